@@ -225,8 +225,10 @@ impl Session {
     ) -> Result<(OperatorRequest, Committed), Failure> {
         let Replicas { client, root, .. } = &self.replicas;
         let committee = root.committee();
-        let (newest, agreed) =
-            client.standing(self.key.public().id(), root, progress(self.output)).await.map_err(failure)?;
+        let (newest, agreed) = client
+            .counter_and_time(self.key.public().id(), root, progress(self.output))
+            .await
+            .map_err(failure)?;
         let now = now_by(agreed, wall_clock(), self.output)?;
         let lifetime = match &request {
             OperatorAction::ChangePolicies { .. } => POLICIES_LIFETIME,

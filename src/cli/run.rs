@@ -10,7 +10,7 @@ use crate::{
         lifecycle::{asked_to_end, asked_to_reload, reload_requests, tell_ready},
         telemetry,
     },
-    replica::{Replica, ReplicaError, Standing, StoreStartError},
+    replica::{Participation, Replica, ReplicaError, StoreStartError},
 };
 
 const EXAMPLES: &str = "\
@@ -39,21 +39,21 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mut hangups = reload_requests();
     let config = resolved(arguments.replica.clone())?;
-    let standing = Standing::read(&config).map_err(failure)?;
+    let participation = Participation::read(&config).map_err(failure)?;
     let telemetry = telemetry::init(&telemetry::TelemetryConfig {
         log_format: config.log,
         log_filter: arguments.log_filter,
         otlp_traces: config.otlp_traces.clone(),
-        service_instance: standing.name(),
+        service_instance: participation.name(),
     })
     .map_err(Failure::configuration)?;
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
     let mut end = std::pin::pin!(asked_to_end());
-    let membership = match standing {
-        Standing::Member(membership) => *membership,
-        Standing::Appointed(appointment) => {
+    let membership = match participation {
+        Participation::Member(membership) => *membership,
+        Participation::Appointed(appointment) => {
             output.say("waiting until the epoch begins in which this replica takes part")?;
             tell_ready();
             tokio::select! {

@@ -293,7 +293,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// [`OperatorClientError::NoAgreement`].
-    pub async fn standing(
+    pub async fn counter_and_time(
         &self,
         key: KeyId,
         root: &VerifiedRoot,

@@ -48,14 +48,14 @@ pub struct Appointment {
 
 /// Where a replica stands.
 #[derive(Debug)]
-pub enum Standing {
+pub enum Participation {
     /// It takes part.
     Member(Box<Membership>),
     /// It will, once its epoch has begun.
     Appointed(Box<Appointment>),
 }
 
-impl Standing {
+impl Participation {
     /// The replica's name, as far as it has one.
     #[must_use]
     pub fn name(&self) -> String {
@@ -95,14 +95,14 @@ impl Standing {
 }
 
 impl Membership {
-    /// As [`Standing::read`], for a replica that takes part.
+    /// As [`Participation::read`], for a replica that takes part.
     ///
     /// # Errors
     /// As there, and [`ReplicaError::NotYet`].
     pub fn read(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
-        match Standing::read(config)? {
-            Standing::Member(member) => Ok(*member),
-            Standing::Appointed(_) => Err(ReplicaError::NotYet),
+        match Participation::read(config)? {
+            Participation::Member(member) => Ok(*member),
+            Participation::Appointed(_) => Err(ReplicaError::NotYet),
         }
     }
 

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 pub use epochs::Epochs;
 pub use error::ReplicaError;
 pub use event::{ReplicaEvent, seen};
-pub use membership::{Appointment, Membership, Standing};
+pub use membership::{Appointment, Membership, Participation};
 pub use storing::StoreStartError;
 
 use self::{

@@ -129,7 +129,7 @@ impl Agreement for Machine<HotStuff> {
     }
 
     /// Who is behind is in an earlier view, and hears of it there (rule HS-P6).
-    fn standing(&self) -> Option<Message> {
+    fn position(&self) -> Option<Message> {
         None
     }
 

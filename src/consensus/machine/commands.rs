@@ -71,8 +71,8 @@ where
     /// Tells a peer which of its commands are committed (rule CONS-D1).
     fn tell_committed(&mut self, now: Millis, to: ReplicaIndex, committed: Vec<Digest>) {
         if !committed.is_empty() && self.rate_limiter.admit(now, to, Answer::Committed, 0) {
-            let standing = self.standing();
-            let messages = standing.into_iter().chain([Message::Committed(committed)]);
+            let position = self.position();
+            let messages = position.into_iter().chain([Message::Committed(committed)]);
             self.outputs.extend(messages.map(|message| Output::Send { to, message }));
         }
     }

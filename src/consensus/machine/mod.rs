@@ -70,7 +70,7 @@ pub(super) trait Agreement {
     fn own_statements(&self) -> Vec<Message>;
 
     /// What a peer must know before it hears that commands are committed for which it waits: it may rest then, and be behind.
-    fn standing(&self) -> Option<Message>;
+    fn position(&self) -> Option<Message>;
 
     /// The current view.
     fn view(&self) -> View;

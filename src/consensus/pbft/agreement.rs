@@ -176,7 +176,7 @@ impl Agreement for Machine<Pbft> {
         [self.status()].into_iter().chain(open.chain(change).map(Message::Pbft)).collect()
     }
 
-    fn standing(&self) -> Option<Message> {
+    fn position(&self) -> Option<Message> {
         Some(self.status())
     }
 
