@@ -177,10 +177,11 @@ fuzz-seeds:
 bench-fleet *flags:
     cargo run --locked --release -- bench fleet {{flags}}
 
-# Writes docs/openapi.json, docs/metrics.md and the list of all messages anew, after what they show has changed
+# Writes docs/openapi.json, docs/metrics.md, the table of docs/conduct.md and the list of all messages anew, after what they show has changed
 references:
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- every_message
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --profile sim -p quorate-sim --test conduct
 
 # The demo on ports of its own, its documents verified once more by the verifier in Python
 demo:

@@ -159,6 +159,77 @@ tests:
               summary: "Evidence against a replica: double_vote, known to 3 of the replicas"
               runbook_url: docs/runbooks.md#quoratereplicafaulty
 
+  - name: Three replicas agree on conduct, and r2 says otherwise of everything
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r2",response="noted",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r0",response="noted",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r0"}', values: '0+0x19 1+0x20'}
+      - {series: 'quorate_threat_level{instance="r0"}', values: '2+0x19 3+0x20'}
+      - {series: 'quorate_bad_link{one="r0",other="r1",instance="r0"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r2",response="noted",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r0",response="noted",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r1"}', values: '0+0x19 1+0x20'}
+      - {series: 'quorate_threat_level{instance="r1"}', values: '2+0x19 3+0x20'}
+      - {series: 'quorate_bad_link{one="r0",other="r1",instance="r1"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r2",response="noted",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_response{replica="r0",response="noted",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_threat_level{instance="r2"}', values: '3+0x40'}
+      - {series: 'quorate_bad_link{one="r0",other="r3",instance="r2"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r2",response="noted",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_response{replica="r0",response="noted",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r3"}', values: '0+0x19 1+0x20'}
+      - {series: 'quorate_threat_level{instance="r3"}', values: '2+0x19 3+0x20'}
+      - {series: 'quorate_bad_link{one="r0",other="r1",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_vital_warning{kind="vote_delay",replica="r2",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_vital_warning{kind="flush_time",instance="r1"}', values: '0+0x40'}
+    alert_rule_test:
+      - {alertname: QuorateReplicaNoted, eval_time: 10m, exp_alerts: []}
+      - alertname: QuorateReplicaNoted
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: ticket, replica: r2}
+            exp_annotations:
+              summary: "r2 weakens the committee: `quorate replica show r2` says how"
+              runbook_url: docs/runbooks.md#quoratereplicanoted
+      - {alertname: QuorateRemovalProposed, eval_time: 10m, exp_alerts: []}
+      - alertname: QuorateRemovalProposed
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: ticket, replica: r2}
+            exp_annotations:
+              summary: "r2 has offended repeatedly: the owners should remove it or replace its key"
+              runbook_url: docs/runbooks.md#quorateremovalproposed
+      - {alertname: QuorateThreatCritical, eval_time: 10m, exp_alerts: []}
+      - alertname: QuorateThreatCritical
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "More replicas are suspect than the committee bears"
+              runbook_url: docs/runbooks.md#quoratethreatcritical
+      - {alertname: QuorateBadLink, eval_time: 10m, exp_alerts: []}
+      - alertname: QuorateBadLink
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: ticket, one: r0, other: r1}
+            exp_annotations:
+              summary: "Messages do not pass between r0 and r1"
+              runbook_url: docs/runbooks.md#quoratebadlink
+      - {alertname: QuorateHealthDeclines, eval_time: 10m, exp_alerts: []}
+      - alertname: QuorateHealthDeclines
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: ticket, kind: vote_delay, replica: r2, instance: r1}
+            exp_annotations:
+              summary: "r1 sees vote_delay get worse for r2"
+              runbook_url: docs/runbooks.md#quoratehealthdeclines
+
   - name: An alarm that is raised once more counts for another hour, and no longer
     interval: 1m
     input_series:

@@ -58,6 +58,52 @@ groups:
             : {{ $labels.kind }}, known to {{ $value }} of the replicas
           runbook_url: docs/runbooks.md#quoratereplicafaulty
 
+      # Longer than a restart, and than the pattern takes to fade after it.
+      - alert: QuorateReplicaNoted
+        expr: quantile by (replica) (0.5, quorate_response{response="noted"}) == 1
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.replica }} weakens the committee: `quorate replica show {{ $labels.replica }}` says how"
+          runbook_url: docs/runbooks.md#quoratereplicanoted
+
+      - alert: QuorateRemovalProposed
+        expr: quantile by (replica) (0.5, quorate_response{response="removal_proposed"}) == 1
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.replica }} has offended repeatedly: the owners should remove it or replace its key"
+          runbook_url: docs/runbooks.md#quorateremovalproposed
+
+      - alert: QuorateThreatCritical
+        expr: quantile(0.5, quorate_threat_level) == 3
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: "More replicas are suspect than the committee bears"
+          runbook_url: docs/runbooks.md#quoratethreatcritical
+
+      - alert: QuorateBadLink
+        expr: count by (one, other) (quorate_bad_link) > scalar(count(up{job="quorate"})) / 2
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Messages do not pass between {{ $labels.one }} and {{ $labels.other }}"
+          runbook_url: docs/runbooks.md#quoratebadlink
+
+      - alert: QuorateHealthDeclines
+        expr: quorate_vital_warning == 1
+        for: 30m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.instance }} sees {{ $labels.kind }} get worse{{ with $labels.replica }} for {{ . }}{{ end }}"
+          runbook_url: docs/runbooks.md#quoratehealthdeclines
+
       # Engines export once a minute or more often.
       - alert: QuorateTelemetryStopped
         expr: quantile(0.5, increase(quorate_points_accepted_total[5m])) == 0

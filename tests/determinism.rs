@@ -212,7 +212,7 @@ fn outcome(rules: Rules, genesis: Genesis, mut recording: Recording, replicas: u
 
 #[test]
 fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
-    let pinned = [(Rules::One, "7bc3b9e16af893c8a16622f"), (Rules::Two, "39aaa2709fa4169e862eaab")];
+    let pinned = [(Rules::One, "7bc3b9e16af893c8a16622f"), (Rules::Two, "7620ca4a79930a7d916dda5")];
     for (rules, digest) in pinned {
         let found = outcome(rules, airflow(), Recording::of(AIRFLOW, 12), 4);
         assert_eq!(found, format!("18 plans; 48 absence, 271 burn-rate, 264 threshold; {digest}"), "{rules}");
@@ -223,7 +223,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
 fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "5 plans; 3 holt, 8 novelty, 3 range; 6fcbe45af60e6a55face41b"),
-        (Rules::Two, "5 plans; 8 novelty, 28 outlier; b3766e39a77c65d358abf11"),
+        (Rules::Two, "5 plans; 8 novelty, 28 outlier; 9103aa929aedb58f165e924"),
     ];
     for (rules, expected) in pinned {
         assert_eq!(outcome(rules, latency(), Recording::of(LATENCY, 1), 1), expected, "{rules}");

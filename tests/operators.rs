@@ -53,14 +53,7 @@ fn quick() -> Options {
 
 /// Runs a command of an operator against all replicas.
 fn operate(cluster: &Cluster, operator: usize, words: &[&str]) -> Output {
-    let layout = Layout::of(cluster.folder().to_owned());
-    let mut command = quorate();
-    command.args(["-o", "jsonl"]).args(words).arg("--operator-key").arg(layout.operator_key(operator));
-    command.arg("--root").arg(layout.root());
-    for place in 0..REPLICAS {
-        command.args(["--replica", &format!("http://{}", cluster.http(place))]);
-    }
-    command.output().expect("the command runs")
+    cluster.command(Some(operator), words).output().expect("the command runs")
 }
 
 /// What a command that succeeded told.

@@ -44,6 +44,12 @@ enum Behaviour {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let Arguments { behaviour, config, wire } = Arguments::parse();
+    // Its evidence is real and lasts, so nobody may put it in the place of a production replica by mistake.
+    anyhow::ensure!(
+        config.canonicalize()?.ancestors().any(|folder| folder.join("dev.json").is_file()),
+        "{}: adversaries run only in a cluster that `quorate dev` has founded",
+        config.display()
+    );
     let flags = ReplicaFlags { config: Some(config), ..ReplicaFlags::default() };
     let config = ReplicaConfig::resolve(flags)?;
     let membership = Membership::read(&config)?;

@@ -34,7 +34,7 @@ use crate::{
     world::{WORLD, sealed},
 };
 
-const PATHS: [&str; 10] = [
+const PATHS: [&str; 12] = [
     "/v1/heads",
     "/v1/plans",
     "/v1/roots/1",
@@ -45,6 +45,8 @@ const PATHS: [&str; 10] = [
     "/",
     "/v1/evidence",
     "/v1/evidence/",
+    "/v1/replicas",
+    "/v1/replicas/",
 ];
 
 /// Timers must have somewhere to live; nothing runs there.
@@ -90,6 +92,7 @@ pub fn requests(bytes: &[u8]) {
         requests,
         series,
         evidence,
+        conduct: watch::channel(state.conduct().cloned().map(Arc::new)).1,
         submitter,
         refused,
         heard: HeardAgents::default(),

@@ -12,6 +12,7 @@ use quorate::{
     knowledge::{
         change::Change,
         command::{ControlCommand, EncodedCommand, SharedBody},
+        conduct::ConductStatement,
         fold::State,
         genesis::policies_digest,
         head::{Head, HeadEntry, Mode},
@@ -26,8 +27,8 @@ use quorate::{
         receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
     },
     types::{
-        CycleNumber, Digest, Epoch, HeadNumber, Quantity, SecretKey, Shard, ShortName, SourceId, UnixMillis,
-        WindowIndex,
+        ConductCounts, CycleNumber, Digest, Epoch, HeadNumber, Quantity, SecretKey, Shard, ShortName,
+        SourceId, UnixMillis, WindowIndex,
     },
 };
 
@@ -231,6 +232,7 @@ impl Log {
             | Change::PoliciesChanged(_)
             | Change::EvidenceLogged(_)
             | Change::EvidenceRefused { .. }
+            | Change::Conduct(_)
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
             | Change::Malformed => {}
@@ -250,7 +252,7 @@ impl Log {
 
     /// The next commands of the script: usually one.
     fn step(&mut self, script: &mut Script<'_>, state: &State) -> Vec<EncodedCommand> {
-        let commands = match script.pick(14) {
+        let commands = match script.pick(15) {
             0 => {
                 self.now = self.now.saturating_add(script.number().saturating_mul(1_000));
                 return Vec::new();
@@ -293,11 +295,37 @@ impl Log {
                 vec![ControlCommand::Receipt { envelope }]
             }
             12 => vec![self.operator_request(script, state)],
+            14 => vec![self.statement(script)],
             _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICAS), script.number()))],
         };
         let encoded: Vec<EncodedCommand> = commands.into_iter().map(ControlCommand::encode).collect();
         self.earlier.extend(encoded.iter().cloned());
         encoded
+    }
+
+    /// A statement of conduct with any counts, or with any bytes in their place.
+    fn statement(&self, script: &mut Script<'_>) -> ControlCommand {
+        let (observer, window) =
+            (script.pick(REPLICAS), WindowIndex::new(self.now / 1_000 + script.pick(3) as u64));
+        let (committee, key) = (WORLD.committee(), &WORLD.replicas[observer]);
+        if script.pick(8) == 0 {
+            return ControlCommand::Conduct(ConductStatement::sign(
+                place(observer),
+                window,
+                &script.bytes(),
+                committee,
+                key,
+            ));
+        }
+        let counts = (0..script.pick(12)).filter_map(|_| {
+            Some((
+                place(script.pick(REPLICAS + 1)),
+                borsh::from_slice(&[script.byte() % 16]).ok()?,
+                script.number(),
+            ))
+        });
+        let totals: ConductCounts = counts.collect();
+        ControlCommand::Conduct(ConductStatement::sign(place(observer), window, &totals, committee, key))
     }
 
     fn tick(&self, replica: usize, script: &mut Script<'_>) -> ControlCommand {

@@ -4,6 +4,7 @@
 
 use borsh::BorshSerialize;
 use quorate::{
+    knowledge::conduct::VerifiedCase,
     knowledge::evidence::VerifiedEvidence,
     types::{Digest, Evidence, Protocol, SecretKey, SignedStatement, StatementKind, View, statement_bytes},
 };
@@ -18,6 +19,10 @@ use crate::{
 /// A document, encoded evidence, or statements that one replica signed: the first byte says which.
 pub fn evidence(bytes: &[u8]) {
     let mut script = Script::new(bytes);
+    assert!(
+        VerifiedCase::verify(bytes.get(1..).unwrap_or_default(), WORLD.committee()).is_err(),
+        "nobody has signed a case"
+    );
     let read = match script.pick(3) {
         0 => VerifiedEvidence::from_json(script.rest(), WORLD.committee()).ok(),
         1 => borsh::from_slice(script.rest()).ok().and_then(verified),

@@ -144,5 +144,6 @@ fn root(replicas: &[SecretKey], owners: &[SecretKey], operators: &[SecretKey], g
         protocol: Protocol::default(),
         parameters: EpochParameters::default(),
         recovery: None,
+        standby: false,
     }
 }

@@ -51,6 +51,7 @@ impl Ballots {
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Approve { .. }
+            | OperatorAction::Conduct { .. }
             | OperatorAction::Reject { .. } => true,
         }
     }
@@ -83,6 +84,7 @@ impl Ballots {
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Approve { .. }
+            | OperatorAction::Conduct { .. }
             | OperatorAction::Reject { .. } => {}
         }
     }

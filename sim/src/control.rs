@@ -4,9 +4,9 @@
 //! leaves. Invariant: an output is carried out by the node, in order.
 
 use quorate::{
-    consensus::{Block, Config},
+    consensus::{Block, Caution, Config},
     cycle::{Cycle, CycleConfig, Folded, Output, Reporting, Seal},
-    types::{Digest, ReplicaIndex, TargetId, UnixMillis},
+    types::{ConductCounts, Digest, ReplicaIndex, TargetId, UnixMillis},
 };
 use std::sync::Arc;
 
@@ -24,6 +24,8 @@ pub(crate) struct Control {
     skew_ms: i64,
     reporting: Reporting,
     next_beat_ms: u64,
+    /// As the core was told last.
+    caution: Caution,
     /// The cycle's root, which only commands change.
     root: Digest,
 }
@@ -43,7 +45,16 @@ impl Control {
         });
         let cycle = cycle.expect("the genesis is sound");
         let root = cycle.root();
-        Self { cycle, telemetry, me: config.me, skew_ms, reporting, next_beat_ms: 0, root }
+        Self {
+            cycle,
+            telemetry,
+            me: config.me,
+            skew_ms,
+            reporting,
+            next_beat_ms: 0,
+            caution: Caution::default(),
+            root,
+        }
     }
 
     pub(crate) fn restore(&mut self, seal: Seal) {
@@ -116,6 +127,12 @@ impl Control {
         self.cycle.kept_of_one_peer()
     }
 
+    /// The caution that conduct asks for, if the core has not been told it.
+    pub(crate) fn new_caution(&mut self) -> Option<Caution> {
+        let caution = self.cycle.caution();
+        (std::mem::replace(&mut self.caution, caution.clone()) != caution).then_some(caution)
+    }
+
     /// Its wall clock was set.
     pub(crate) const fn set_clock(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
@@ -132,7 +149,7 @@ impl Control {
     }
 
     /// Looks at the clock, if it is time.
-    pub(crate) fn beat(&mut self, now_ms: u64) {
+    pub(crate) fn beat(&mut self, now_ms: u64, observed: &ConductCounts) {
         if now_ms < self.next_beat_ms {
             return;
         }
@@ -142,6 +159,7 @@ impl Control {
             // After the last one the engines are silent for good.
             if window <= self.telemetry.last_window() {
                 let (summary, unseen) = self.telemetry.seen(window, self.me);
+                self.cycle.testify(window, observed);
                 self.cycle.report(window, summary, &unseen, now);
             }
         }

@@ -6,6 +6,8 @@
 pub mod adversary;
 pub mod application;
 mod ballots;
+pub mod chronicle;
+pub mod conduct;
 mod control;
 pub mod disk;
 pub mod epochs;

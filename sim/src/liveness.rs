@@ -165,7 +165,7 @@ const fn replica(place: usize) -> ReplicaIndex {
 }
 
 /// A quiet day: nothing goes wrong, clocks are right, one command at each replica shortly before the healing.
-fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
+pub(crate) fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
     let submission = |place| Submission { at_ms: heal_ms - 1, at: replica(place), body: Vec::new() };
     let side = |place: usize| Some(if place.is_multiple_of(2) { Side::Left } else { Side::Right });
     Scenario {
@@ -173,6 +173,7 @@ fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
         replicas,
         protocol: Protocol::default(),
         adversaries: Vec::new(),
+        adversaries_report: false,
         batches: None,
         damaged: Vec::new(),
         sides: vec![(0, (0..replicas).map(side).collect())],

@@ -7,8 +7,8 @@
 use clap::{Parser, builder::PossibleValuesParser};
 use quorate::types::Protocol;
 use quorate_sim::{
-    Outcome, Report, Scenario, adversary::AdversaryKind, liveness, report::BUSY_COMMITS_PER_HOUR, run,
-    run_traced,
+    Outcome, Report, Scenario, adversary::AdversaryKind, conduct, liveness, report::BUSY_COMMITS_PER_HOUR,
+    run, run_traced,
 };
 use std::{
     io::{self, Write as _},
@@ -61,6 +61,8 @@ struct Arguments {
 enum SimCommand {
     /// Run the cases of recovery and tell how many views and how much virtual time each took, as a table
     Liveness,
+    /// Run each adversary against conduct and its responses, and tell what followed, as a table
+    Conduct,
 }
 
 /// Progress is told each time that so many seeds are done.
@@ -70,6 +72,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let done = match arguments.command {
         Some(SimCommand::Liveness) => tell_liveness(),
+        Some(SimCommand::Conduct) => tell_conduct(),
         None => simulate(&arguments),
     };
     match done {
@@ -89,6 +92,20 @@ fn tell_liveness() -> io::Result<bool> {
             let recovered = case.run(protocol);
             all &= recovered.broken.is_none();
             writeln!(io::stdout(), "{recovered}")?;
+        }
+    }
+    Ok(all)
+}
+
+/// Says whether no run broke an invariant.
+fn tell_conduct() -> io::Result<bool> {
+    let mut all = true;
+    for protocol in Protocol::ALL {
+        let rows: Vec<_> = conduct::rows(protocol).collect();
+        write!(io::stdout(), "\n{}:\n\n{}", protocol.name(), conduct::table(&rows))?;
+        for (row, violation) in rows.iter().filter_map(|row| Some((row, row.outcome.violation.as_ref()?))) {
+            all = false;
+            writeln!(io::stdout(), "{}: {violation}", row.name)?;
         }
     }
     Ok(all)

@@ -284,7 +284,10 @@ impl Node {
         let now = self.clock.shows(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
-            control.beat(now_ms);
+            control.beat(now_ms, running.core.observed());
+            if let Some(caution) = control.new_caution() {
+                running.core.handle(now, Input::Caution(caution))?;
+            }
         }
         if running.core.next_timeout().is_some_and(|due| due <= now) {
             return running.core.handle(now, Input::Timer);

@@ -9,13 +9,14 @@ use quorate::{
     cycle::Folded,
     knowledge::{
         change::{Change, Turn},
+        conduct::{Fact, Motion, Response},
         head::{Head, Mode},
         operator_request::{OperatorAction, OperatorRequest, Selection},
         plan::{Plan, Reason},
         policy::Policy,
         receipt::Receipt,
     },
-    types::{Digest, Envelope, KeyId, TargetId, UnixMillis},
+    types::{Digest, Envelope, KeyId, ReplicaIndex, TargetId, UnixMillis},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -125,6 +126,8 @@ pub struct Orders {
     /// The digests of the envelopes that agents signed.
     answered: BTreeSet<Digest>,
     ballots: Ballots,
+    /// The replicas for which a quarantine is proposed.
+    proposed: BTreeSet<ReplicaIndex>,
     counts: Counts,
 }
 
@@ -147,6 +150,7 @@ impl Orders {
             asked: BTreeMap::new(),
             answered: BTreeSet::new(),
             ballots: Ballots::new(policies),
+            proposed: BTreeSet::new(),
             counts: Counts::default(),
         }
     }
@@ -270,6 +274,15 @@ impl Orders {
             Change::PoliciesChanged(change) => self.ballots.told(change),
             Change::ReceiptLogged { receipt, envelope, turn } => self.receipt(receipt, envelope, *turn),
             Change::HeadDerived(head) => self.head(head),
+            Change::Conduct(fact) => {
+                if let Fact::ResponseBegan { replica, response: Response::QuarantineProposed, .. } = **fact {
+                    self.proposed.insert(replica);
+                } else if let Fact::ResponseEnded { replica, response: Response::QuarantineProposed } = **fact
+                {
+                    self.proposed.remove(&replica);
+                }
+                Ok(())
+            }
             Change::Found { .. }
             | Change::PlanRefused { .. }
             | Change::ReceiptRefused { .. }
@@ -306,6 +319,7 @@ impl Orders {
             | Change::EvidenceRefused { .. }
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
+            | Change::Conduct(_)
             | Change::Malformed => {}
         }
     }
@@ -405,6 +419,10 @@ impl Orders {
                 .open_question(target, *plan)
                 .is_some_and(|question| !question.approved_for.contains(&acts_for(by))),
             OperatorAction::Reject { target, plan } => self.open_question(target, *plan).is_some(),
+            OperatorAction::Conduct { motion: Motion::Quarantine { replica } } => {
+                self.proposed.contains(replica)
+            }
+            OperatorAction::Conduct { .. } => true,
         };
         if may { Verdict::Accepted } else { Verdict::NotPermitted }
     }
@@ -473,6 +491,7 @@ impl Orders {
                 | OperatorAction::ChangeAgents { .. }
                 | OperatorAction::Approve { .. }
                 | OperatorAction::Reject { .. }
+                | OperatorAction::Conduct { .. }
                 | OperatorAction::ChangePolicies { .. }
                 | OperatorAction::WithdrawPolicies {} => {}
             }

@@ -9,7 +9,8 @@ use std::{
 };
 
 use crate::{
-    adversary::AdversaryKind, invariants::Violation, liveness::Bounds, net::Traffic, orders::Counts,
+    adversary::AdversaryKind, chronicle::Chronicle, invariants::Violation, liveness::Bounds, net::Traffic,
+    orders::Counts,
 };
 
 /// The fewest commits with commands in an hour of virtual time that make a run worth its hours.
@@ -88,6 +89,8 @@ pub struct Outcome {
     pub witnessed: BTreeSet<(ReplicaIndex, EvidenceKind)>,
     /// What was ordered and logged of it, and of what control cycles saw.
     pub proven: BTreeSet<(ReplicaIndex, EvidenceKind)>,
+    /// What was held of replicas, and when.
+    pub chronicle: Chronicle,
     /// The first broken invariant.
     pub violation: Option<Violation>,
 }

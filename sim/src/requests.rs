@@ -7,6 +7,7 @@ use quorate::{
     consensus::Command,
     knowledge::{
         command::{ControlCommand, EncodedCommand},
+        conduct::{ConductSettings, Motion},
         operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode},
         plan::Plan,
         policy_list::PolicyList,
@@ -97,6 +98,27 @@ pub fn bad_key(stream: &mut Stream) -> Digest {
 #[must_use]
 pub fn is_admissible(key: Digest) -> bool {
     BAD_KEYS.iter().all(|bad| bad.parse() != Ok(key))
+}
+
+/// Operators of both owners sign a motion at this time.
+#[must_use]
+pub fn carry(motion: &Motion, at_ms: u64, everybody: &[ReplicaIndex]) -> [Errand; 2] {
+    [0, 1].map(|by| {
+        let request = OperatorAction::Conduct { motion: motion.clone() };
+        let what = Asked::Request { by, request, lasts: Millis::from_secs(3_600), overlooks: None };
+        Errand { at_ms, at: everybody.to_vec(), what }
+    })
+}
+
+/// They turn responses on at once, with quarantines so short that they end within a run.
+#[must_use]
+pub fn turn_responses_on(everybody: &[ReplicaIndex]) -> [Errand; 2] {
+    let settings = ConductSettings {
+        respond: true,
+        quarantine_ms: Millis::from_secs(240),
+        ..ConductSettings::default()
+    };
+    carry(&Motion::Settings { settings }, 0, everybody)
 }
 
 /// The operators of the simulated root.
@@ -298,6 +320,7 @@ impl Desk {
             | OperatorAction::BindAgent { .. }
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }
+            | OperatorAction::Conduct { .. }
             | OperatorAction::WithdrawPolicies {} => {}
         }
         let request = OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request };

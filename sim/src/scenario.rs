@@ -183,6 +183,8 @@ pub struct Scenario {
     pub protocol: Protocol,
     /// Who is Byzantine, and how.
     pub adversaries: Vec<(ReplicaIndex, AdversaryKind)>,
+    /// Whether they report what others do, so that only their own trick gives them away.
+    pub adversaries_report: bool,
     /// Whether proposals name batches, and what adversaries do to those.
     pub batches: Option<BatchTrick>,
     /// Whose disk will be damaged. With the adversaries they are at most f.

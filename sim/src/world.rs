@@ -23,7 +23,8 @@ use std::{
 };
 
 use crate::{
-    adversary::{Adversary, AdversaryKind, adversary},
+    adversary::{Adversary, AdversaryKind, adversary, reporting},
+    chronicle::Chronicle,
     disk::SimDisk,
     invariants::Invariants,
     letter::{Codec, Letter, Words},
@@ -120,6 +121,7 @@ struct World<'a> {
     /// By replica and life.
     batches: BTreeMap<(ReplicaIndex, u64), Batches>,
     invariants: Invariants,
+    chronicle: Chronicle,
     submitted: Vec<Submitted>,
     desk: Desk,
     /// How many events there were when all faults were over.
@@ -184,6 +186,7 @@ impl<'a> World<'a> {
             network,
             codec: Codec::default(),
             batches: BTreeMap::new(),
+            chronicle: Chronicle::default(),
             invariants: Invariants::new(
                 committee,
                 scenario.adversaries.len() + scenario.damaged.len(),
@@ -258,6 +261,7 @@ impl<'a> World<'a> {
             settled_after_ms: self.settled_after_ms,
             trace: self.trace.digest(),
             witnessed: self.invariants.offences_witnessed().clone(),
+            chronicle: self.chronicle.clone(),
             proven: self.invariants.offences_proven().clone(),
             violation: self.invariants.broken().cloned(),
         }
@@ -501,31 +505,16 @@ impl<'a> World<'a> {
         self.trace.event(self.now_ms, &words, || format!("{replica} witnesses {evidence:?}"));
         let sound = self.scenario.is_sound(evidence.offender());
         self.invariants.witnessed(replica, evidence, sound);
+        self.chronicle.witnessed(self.now_ms);
     }
 
     pub(super) fn proven(&mut self, replica: ReplicaIndex, folded: &Folded) {
-        let logged = |change: &Change| match change {
-            Change::EvidenceLogged(evidence) => Some((evidence.offender(), evidence.kind())),
-            Change::TimeMoved(_)
-            | Change::WindowClosed(_)
-            | Change::Gap { .. }
-            | Change::Found { .. }
-            | Change::PlanLogged(_)
-            | Change::PlanRefused { .. }
-            | Change::HeadDerived(_)
-            | Change::ReceiptLogged { .. }
-            | Change::ReceiptRefused { .. }
-            | Change::EffectSettled { .. }
-            | Change::AdviceScored { .. }
-            | Change::ReportRefused { .. }
-            | Change::OperatorRequestLogged { .. }
-            | Change::OperatorRequestRefused { .. }
-            | Change::PoliciesChanged(_)
-            | Change::EvidenceRefused { .. }
-            | Change::EpochEnded(_)
-            | Change::RootRefused(_)
-            | Change::Malformed => None,
+        let logged = |change: &Change| {
+            let Change::EvidenceLogged(evidence) = change else { return None };
+            Some((evidence.offender(), evidence.kind()))
         };
+        let harm = self.chronicle.folded(self.now_ms, replica, folded, &self.scenario);
+        self.invariants.claim(harm.is_none(), || harm.unwrap_or_default());
         for (offender, kind) in folded.changes.iter().filter_map(logged) {
             let words = [27, number(replica), number(offender)];
             self.trace.event(self.now_ms, &words, || format!("{replica} logs {kind:?} by {offender}"));
@@ -581,7 +570,12 @@ fn seat(scenario: &Scenario, config: Config) -> Seat {
     let place = number(me);
     if let Some((_, kind)) = scenario.adversaries.iter().find(|(whose, _)| *whose == me) {
         let stream = Stream::new(seed, Cause::Adversary, place);
-        return Seat::Adversary(adversary(*kind, config, &scenario.sides, stream));
+        let adversary = adversary(*kind, config.clone(), &scenario.sides, stream);
+        return Seat::Adversary(if scenario.adversaries_report {
+            reporting(adversary, config)
+        } else {
+            adversary
+        });
     }
     let plant = scenario.plants.iter().find(|(whose, _)| *whose == me).map(|(_, plant)| *plant);
     let disk = SimDisk::new(Stream::new(seed, Cause::Disk, place));

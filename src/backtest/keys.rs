@@ -58,6 +58,7 @@ impl Keys {
             protocol: Protocol::default(),
             parameters: EpochParameters::default(),
             recovery: None,
+            standby: false,
         }
         .to_bytes();
         let signature = self.owner.sign(&pae(ROOT_TYPE, &body));

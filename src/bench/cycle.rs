@@ -250,6 +250,7 @@ impl Seen {
                 | ReplicaEvent::Checkpoint { .. }
                 | ReplicaEvent::Installed { .. }
                 | ReplicaEvent::Evidence { .. }
+                | ReplicaEvent::Conduct { .. }
                 | ReplicaEvent::Alarm { .. },
             ) => {}
             // What is not a replica's event is the agent's.

@@ -7,6 +7,7 @@ pub mod consensus;
 pub mod cycle;
 pub mod detectors;
 pub mod edges;
+pub mod evidence;
 pub mod fleet;
 mod folder;
 pub mod footprint;

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     bench::{
-        Quantiles, TemporaryFolder, consensus, cycle, detectors, edges, fleet, footprint, ingest, lineage,
-        paced,
+        Quantiles, TemporaryFolder, consensus, cycle, detectors, edges, evidence, fleet, footprint, ingest,
+        lineage, paced,
     },
     process::lifecycle::asked_to_end,
     types::Protocol,
@@ -53,6 +53,8 @@ enum What {
     Detectors,
     /// What it costs to decide whether something may be tried, and to note how it ended
     Edges,
+    /// What it costs to verify evidence against a replica
+    Evidence,
     /// One replica of `bench consensus`
     #[command(hide = true)]
     Replica(ReplicaArguments),
@@ -217,6 +219,10 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         What::Memory(arguments) => measure_footprint(arguments, true, output).await,
         What::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await,
         What::Detectors => measure_detectors(output),
+        What::Evidence => {
+            output.event(&evidence::measure())?;
+            Ok(ExitCode::Done)
+        }
         What::Edges => {
             output.event(&edges::measure())?;
             Ok(ExitCode::Done)

@@ -17,6 +17,7 @@ pub mod config;
 pub mod debug;
 pub mod dev;
 pub mod draft;
+mod drill;
 pub mod evidence;
 mod exit;
 pub mod hazards;
@@ -24,6 +25,7 @@ pub mod init;
 pub mod inspect_otlp;
 pub mod join;
 pub mod key;
+mod motion;
 mod next_root;
 mod operator;
 pub mod output;
@@ -34,6 +36,7 @@ mod protocol;
 mod reach;
 pub mod relay;
 pub mod replay_otlp;
+mod replica;
 pub mod resume;
 pub mod root;
 pub mod run;
@@ -76,6 +79,8 @@ Examples:
       no agent applies anything new; `quorate resume` lets the next plans through
   quorate policy apply policy.toml --operator-key operator.key
       other policies, once operators of enough owners have signed for them
+  quorate replica list
+      how each replica behaves, and what follows from it
   quorate backtest --policy examples/policies/scaling.toml --plant queue --arrivals FILE --compare
       what a policy costs and how well it serves, on virtual time
   quorate plan explain 32
@@ -116,6 +121,8 @@ enum CliCommand {
     Targets(Box<targets::Arguments>),
     Verify(verify::Arguments),
     Evidence(evidence::Arguments),
+    Replica(Box<replica::Arguments>),
+    Drill(Box<drill::Arguments>),
     Token(token::Arguments),
     Relay(relay::Arguments),
     ReplayOtlp(replay_otlp::Arguments),
@@ -171,6 +178,8 @@ fn dispatch(command: CliCommand, output: Output) -> Result<ExitCode, Failure> {
         CliCommand::Targets(arguments) => wait_for(targets::run(*arguments, output)),
         CliCommand::Verify(arguments) => verify::run(&arguments, output),
         CliCommand::Evidence(arguments) => evidence::run(arguments, output),
+        CliCommand::Replica(arguments) => replica::run(*arguments, output),
+        CliCommand::Drill(arguments) => wait_for(drill::run(*arguments, output)),
         CliCommand::Token(arguments) => token::run(&arguments, output),
         CliCommand::Relay(arguments) => wait_for(relay::run(arguments, output)),
         CliCommand::ReplayOtlp(arguments) => wait_for(replay_otlp::run(arguments, output)),

@@ -1,4 +1,4 @@
-//! `quorate cluster show|propose|replace|sign|submit`: who takes part, and the root that changes it.
+//! `quorate cluster show|propose|remove|replace|sign|submit`: who takes part, and the root that changes it.
 //!
 //! What will change is said before anything is signed. Invariant: an owner signs only what has the fingerprint that it was given by
 //! hand, and follows the root in force.
@@ -25,6 +25,8 @@ use crate::{
     client::Surroundings,
     config::{ReplicaFlags, draft::Draft, key_file::read_secret_key, span_text},
     knowledge::{
+        conduct::Standby,
+        fold::is_standby,
         genesis::some_names,
         root::{EpochParameters, Root, RootReplica, VerifiedRoot},
     },
@@ -36,11 +38,14 @@ Examples:
   quorate cluster propose next.toml
       writes who takes part now into next.toml; from then on, says what would change
   quorate cluster draft next.toml --party acme --replica 10.0.0.5:7100=replica.key
-      adds a replica, on its machine; to remove one, delete its line
+      adds a replica, on its machine
+  quorate cluster remove next.toml r3
   quorate cluster replace next.toml r3 --with 10.0.0.9:7100=replica.key
       a new key in the place of a lost one
   quorate cluster propose next.toml --protocol chained-hotstuff
       has the next committee agree by another protocol
+  quorate cluster propose next.toml --protocol pbft --standby
+      the same, but only once the threat level recommends it
   quorate cluster sign next.toml --after root.json --owner-key owner.key --root root-2.json --fingerprint ...
   quorate cluster submit root-2.json
       once enough owners have signed: the next epoch begins
@@ -65,6 +70,22 @@ pub(super) enum NextCommand {
         /// Have the next committee agree by this protocol
         #[arg(long, value_name = "NAME", value_parser = protocol::by_name())]
         protocol: Option<Protocol>,
+        /// Let the root wait until the threat level recommends that protocol
+        #[arg(long, requires = "protocol")]
+        standby: bool,
+        /// The root in force, to ask nobody [default: what the replicas say]
+        #[arg(long, value_name = "FILE")]
+        after: Option<PathBuf>,
+        #[command(flatten)]
+        replicas: ReplicaArguments,
+    },
+    /// Take a replica out
+    Remove {
+        /// The draft; it is made when it is not there
+        file: PathBuf,
+        /// The replica, such as r3
+        #[arg(value_name = "REPLICA")]
+        old: String,
         /// The root in force, to ask nobody [default: what the replicas say]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
@@ -130,6 +151,14 @@ fn draft_after(file: &Path, root: &VerifiedRoot, around: &Surroundings) -> Resul
     Ok(draft.unwrap_or_else(|| new_draft(root, &around.addresses)))
 }
 
+fn key_of(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
+    let (place, replicas) =
+        (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
+    let unknown =
+        || Failure::usage(anyhow::anyhow!("{replica}: the replicas are r0 to r{}", replicas.len() - 1));
+    Ok(place.and_then(|place| replicas.get(place)).ok_or_else(unknown)?.ed25519)
+}
+
 fn named(text: &str) -> Result<(String, PathBuf), String> {
     let (address, file) = text.split_once('=').ok_or("expected HOST:PORT=KEY")?;
     Ok((address.to_owned(), PathBuf::from(file)))
@@ -149,25 +178,28 @@ pub(super) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
             })?;
             Ok(ExitCode::Done)
         }
-        NextCommand::Propose { file, protocol, after, replicas } => {
+        NextCommand::Propose { file, protocol, standby, after, replicas } => {
             let (root, around) = before(after.as_deref(), replicas, output)?;
             if let Some(protocol) = protocol {
                 let mut draft = draft_after(&file, &root, &around)?;
-                draft.agree_by(protocol);
+                draft.agree_by(protocol, standby);
                 draft.write(&file).map_err(failure)?;
             }
             propose(&file, &root, around, output)
         }
+        NextCommand::Remove { file, old, after, replicas } => {
+            let (root, around) = before(after.as_deref(), replicas, output)?;
+            let mut draft = draft_after(&file, &root, &around)?;
+            draft.remove(key_of(&old, &root)?).map_err(failure)?;
+            draft.write(&file).map_err(failure)?;
+            propose(&file, &root, around, output)
+        }
         NextCommand::Replace { file, old, with: (address, key), after, replicas } => {
             let (root, around) = before(after.as_deref(), replicas, output)?;
-            let place = old.strip_prefix('r').and_then(|place| place.parse::<usize>().ok());
-            let lost = place.and_then(|place| root.root().replicas.get(place)).ok_or_else(|| {
-                let last = root.root().replicas.len() - 1;
-                Failure::usage(anyhow::anyhow!("{old}: the replicas are r0 to r{last}"))
-            })?;
+            let lost = key_of(&old, &root)?;
             let mut draft = draft_after(&file, &root, &around)?;
             let key = read_secret_key(&key).map_err(Failure::refused)?;
-            draft.replace(lost.ed25519, &address, &key).map_err(failure)?;
+            draft.replace(lost, &address, &key).map_err(failure)?;
             draft.write(&file).map_err(failure)?;
             propose(&file, &root, around, output)
         }
@@ -230,7 +262,11 @@ fn propose(
 
 async fn submit(file: &Path, arguments: ReplicaArguments, output: Output) -> Result<ExitCode, Failure> {
     let bytes = read_envelope(file)?;
-    let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
+    let replicas = Replicas::open(arguments, output).await?;
+    if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| is_standby(&bytes)) {
+        return stand_by(&envelope, &replicas, output).await;
+    }
+    let Replicas { client, root, .. } = replicas;
     let next = if Envelope::from_json(&bytes)
         .is_ok_and(|it| Digest::of(it.unverified_body()) == root.committee().root())
     {
@@ -244,6 +280,32 @@ async fn submit(file: &Path, arguments: ReplicaArguments, output: Output) -> Res
     let served_by = client.submit_root(&root, &next, progress(output)).await.map_err(operator::failure)?;
     output.event(&Begun { epoch: next.committee().epoch(), served_by, asked: client.given() })?;
     Ok(ExitCode::Done)
+}
+
+/// Hands over a standby root, and waits until it stands by or has begun its epoch.
+async fn stand_by(envelope: &Envelope, replicas: &Replicas, output: Output) -> Result<ExitCode, Failure> {
+    let digest = Digest::of(envelope.unverified_body());
+    let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
+    let standby = Standby { epoch: root.epoch, protocol: root.protocol, digest };
+    replicas.client.submit_standby(envelope, progress(output)).await.map_err(operator::failure)?;
+    let (overview, _) =
+        replicas.conduct(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch).await?;
+    output.event(&StandsBy { standby, has_begun: overview.epoch >= standby.epoch })?;
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "standby")]
+struct StandsBy {
+    #[serde(flatten)]
+    standby: Standby,
+    has_begun: bool,
+}
+
+impl fmt::Display for StandsBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has_begun { write!(f, "epoch {} has begun", self.standby.epoch) } else { self.standby.fmt(f) }
+    }
 }
 
 #[derive(Serialize)]
@@ -412,7 +474,10 @@ impl Proposal {
         };
         let addresses: Vec<String> = before.replicas.iter().map(address).collect();
         let (before, after) = (Committee::of(before, &addresses), Committee::of(next, &[]));
-        let changes = changes(&before, &after);
+        let mut changes = changes(&before, &after);
+        changes.extend(
+            next.standby.then(|| "stands by until the threat level recommends its protocol".to_owned()),
+        );
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let (file, unheard) = (file.display().to_string(), Vec::new());
         Self { file, fingerprint, before, after, begins_at, changes, unheard }
@@ -430,6 +495,12 @@ fn changes(before: &Committee, after: &Committee) -> Vec<String> {
     let names = |names: &[String]| names.iter().cloned().collect();
     compare("owner ", names(&before.owners), names(&after.owners));
     compare("operator ", names(&before.operators), names(&after.operators));
+    if after.may_fail < before.may_fail {
+        changes.push(format!(
+            "replicas that may fail or lie: {}, then only {}",
+            before.may_fail, after.may_fail
+        ));
+    }
     if before.owners_needed != after.owners_needed {
         changes.push(format!("owners who must sign: {}, then {}", before.owners_needed, after.owners_needed));
     }

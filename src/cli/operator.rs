@@ -18,6 +18,7 @@ use crate::{
     config::key_file::read_secret_key,
     knowledge::{
         certified::Certified,
+        conduct::{Motion, OpenMotion, Overview},
         head::{Head, Mode},
         operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest, Selection},
         plan::Plan,
@@ -26,7 +27,7 @@ use crate::{
     process::clock::wall_clock,
     replica::{
         api::{Outcome, ServedPolicies},
-        status::StopStatus,
+        status::{StatusSnapshot, StopStatus},
     },
     types::{Digest, HeadNumber, Height, Millis, SecretKey, Shard, TargetId, UnixMillis, Utc},
 };
@@ -95,7 +96,7 @@ impl TargetArguments {
 /// that nobody gains by holding it back.
 const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
 
-/// How long a signature for other policies counts: operators of other owners have a working day to look at them.
+/// How long a signature for other policies or a motion counts: operators of other owners have a working day to look at them.
 const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
 
 /// Replicas, and the root by which they are believed.
@@ -128,6 +129,23 @@ impl Replicas {
         let roots = client.roots_after(root).await;
         let root = VerifiedRoot::clone(roots.newest());
         Ok(Self { client, root, roots, served_by, output })
+    }
+
+    /// What the committee holds of its members, once enough replicas say what is waited for; and what each says of itself.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 1 when the replicas do not agree in time, and 4 under rules 1.
+    pub(super) async fn conduct(
+        &self,
+        is_awaited: impl Fn(&Overview) -> bool,
+    ) -> Result<(Overview, Vec<StatusSnapshot>), Failure> {
+        let (overview, said) =
+            self.client.conduct(&self.root, is_awaited, progress(self.output)).await.map_err(failure)?;
+        let too_old = || {
+            Failure::refused(anyhow::anyhow!("this cluster goes by rules 1, which know no conduct"))
+                .next("begin an epoch with rules 2: `quorate cluster propose --help`")
+        };
+        Ok((overview.ok_or_else(too_old)?, said))
     }
 
     /// The policies in force and the signatures for others, once enough replicas say what is waited for.
@@ -231,7 +249,10 @@ impl Session {
             .map_err(failure)?;
         let now = now_by(agreed, wall_clock(), self.output)?;
         let lifetime = match &request {
-            OperatorAction::ChangePolicies { .. } => POLICIES_LIFETIME,
+            OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
+                REQUEST_LIFETIME
+            }
+            OperatorAction::ChangePolicies { .. } | OperatorAction::Conduct { .. } => POLICIES_LIFETIME,
             OperatorAction::Stop { .. }
             | OperatorAction::Resume { .. }
             | OperatorAction::BindAgent { .. }
@@ -261,6 +282,20 @@ impl Session {
         }
         let delivered = client.deliver(&envelope, digest, root, progress(self.output)).await;
         Ok((signed, delivered.map_err(failure)?))
+    }
+
+    /// Signs a motion and waits until that is committed. Gives the request's digest, and the motion if it still lacks signatures.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    pub(super) async fn second(&self, motion: Motion) -> Result<(Digest, Option<OpenMotion>), Failure> {
+        let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
+        let Replicas { client, root, .. } = &self.replicas;
+        let open = client
+            .open_motions(root, (self.key.public().id(), signed.counter), progress(self.output))
+            .await
+            .map_err(failure)?;
+        Ok((committed.outcome.digest, open.into_iter().find(|open| open.motion == motion)))
     }
 
     /// The plans that wait for approvals, as f+1 replicas say.
@@ -301,6 +336,7 @@ impl Session {
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::ChangePolicies { .. }
+            | OperatorAction::Conduct { .. }
             | OperatorAction::WithdrawPolicies {} => Vec::new(),
         };
         let is_stop = matches!(signed.request, OperatorAction::Stop { .. });

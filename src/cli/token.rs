@@ -6,7 +6,7 @@
 use serde::Serialize;
 use std::{fmt, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf};
 
-use super::{ExitCode, Failure, output::Output};
+use super::{ExitCode, Failure, output::Output, words::long_span};
 use crate::{
     http::tokens::{
         ListFileError, ListedToken, Scope, Token, TokenName, add_token, read_tokens, revoke_token,
@@ -69,7 +69,7 @@ struct Create {
     #[arg(long = "source", value_name = "NAME", value_parser = source)]
     sources: Vec<SourceId>,
     /// How long it is valid, such as 12h or 90d; for ever when absent
-    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
+    #[arg(long, value_name = "SPAN", value_parser = long_span)]
     expires: Option<Millis>,
     /// A new file for the token, readable by its owner alone; standard output when absent
     #[arg(long, value_name = "FILE")]
@@ -87,16 +87,6 @@ struct Revoke {
 
 fn source(name: &str) -> Result<SourceId, String> {
     SourceId::new(name).map_err(|error| error.to_string())
-}
-
-fn parse_span(text: &str) -> Result<Millis, String> {
-    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
-    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
-        let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
-        // A hundred years bound what the sum with the clock can be.
-        number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
-    });
-    seconds.map(Millis::from_secs).ok_or_else(|| "a span looks like 30m, 12h or 90d".to_owned())
 }
 
 /// Runs the command.
@@ -237,16 +227,16 @@ impl fmt::Display for Revoked<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_span;
+    use super::long_span;
     use crate::types::Millis;
 
     #[test]
     fn spans_have_units_and_an_end() {
         for (text, seconds) in [("45s", 45), ("30m", 1_800), ("12h", 43_200), ("90d", 7_776_000)] {
-            assert_eq!(parse_span(text), Ok(Millis::from_secs(seconds)), "{text}");
+            assert_eq!(long_span(text), Ok(Millis::from_secs(seconds)), "{text}");
         }
         for text in ["", "d", "0d", "-1d", "1.5h", "10", "1w", "99999d", "18446744073709551615d"] {
-            assert!(parse_span(text).is_err(), "{text}");
+            assert!(long_span(text).is_err(), "{text}");
         }
     }
 }

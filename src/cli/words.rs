@@ -7,7 +7,7 @@ use std::fmt;
 use crate::{
     knowledge::{head::Mode, plan::Reason},
     replica::status::AwaitedApprovals,
-    types::Utc,
+    types::{Millis, Utc},
 };
 
 /// A mode in a word.
@@ -48,4 +48,31 @@ impl fmt::Display for Awaited<'_> {
             approved_by.iter().map(|given| format!("{} ({})", given.operator, given.owner)).collect();
         if by.is_empty() { Ok(()) } else { write!(f, "; approved by {}", by.join(", ")) }
     }
+}
+
+/// A span of seconds to years, as an argument.
+pub(super) fn long_span(text: &str) -> Result<Millis, String> {
+    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
+        let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
+        // A hundred years bound what the sum with the clock can be.
+        number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
+    });
+    seconds.map(Millis::from_secs).ok_or_else(|| "a span looks like 30m, 12h or 90d".to_owned())
+}
+
+/// Rows under a heading, each column as wide as its widest cell.
+pub(super) fn write_table(
+    f: &mut fmt::Formatter<'_>,
+    heading: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> fmt::Result {
+    let rows: Vec<Vec<String>> =
+        [heading.iter().map(|cell| (*cell).to_owned()).collect()].into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..heading.len()).map(width).collect();
+    rows.iter().try_for_each(|row| {
+        let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        writeln!(f, "{}", cells.join("  ").trim_end())
+    })
 }

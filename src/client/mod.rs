@@ -6,6 +6,7 @@
 //! than half of the given replicas serve it. Each replica is asked for itself, so one that is silent, slow or lies holds up
 //! no answer that the others agree on. Invariant: every wait ends at the deadline.
 
+mod conduct;
 mod roots;
 
 pub use roots::Surroundings;

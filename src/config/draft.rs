@@ -55,6 +55,9 @@ pub struct Draft {
     rules: Option<u32>,
     /// By which protocol its committee agrees; as before when absent, like the next three.
     protocol: Option<Protocol>,
+    /// Whether the root waits for a threat level that recommends its protocol.
+    #[serde(default)]
+    standby: bool,
     /// How long its windows are.
     window: Option<SpanText>,
     /// The most series that one report may carry.
@@ -225,6 +228,7 @@ impl Draft {
             owners_needed: None,
             rules: None,
             protocol: None,
+            standby: false,
             window: None,
             series_limit: None,
             checkpoint_interval: None,
@@ -256,8 +260,8 @@ impl Draft {
     }
 
     /// Has the next committee agree by another protocol.
-    pub const fn agree_by(&mut self, protocol: Protocol) {
-        self.protocol = Some(protocol);
+    pub const fn agree_by(&mut self, protocol: Protocol, standby: bool) {
+        (self.protocol, self.standby) = (Some(protocol), standby);
     }
 
     /// Gives a replica's place to a new key, as when its machine is lost.
@@ -265,12 +269,20 @@ impl Draft {
     /// # Errors
     /// [`DraftError::Missing`] when the draft does not have that replica, and those of [`Self::add`].
     pub fn replace(&mut self, replica: Digest, address: &str, key: &SecretKey) -> Result<(), DraftError> {
+        let party = self.remove(replica)?;
+        self.add(&party, Role::Replica, address, key)
+    }
+
+    /// Takes a replica out; gives its party's name.
+    ///
+    /// # Errors
+    /// [`DraftError::Missing`] when the draft does not have it.
+    pub fn remove(&mut self, replica: Digest) -> Result<String, DraftError> {
         let has = |party: &&mut Party| party.replicas.iter().any(|known| known.key == replica);
         let party = self.parties.iter_mut().find(has);
         let party = party.ok_or_else(|| missing("it does not have this replica any more"))?;
         party.replicas.retain(|known| known.key != replica);
-        let name = party.name.clone();
-        self.add(&name, Role::Replica, address, key)
+        Ok(party.name.clone())
     }
 
     /// The draft in a file; `None` when there is no such file.
@@ -380,7 +392,7 @@ impl Draft {
     /// [`DraftError`] says what is missing or wrong.
     pub fn root(&self) -> Result<Root, DraftError> {
         let genesis = self.genesis()?;
-        if self.protocol.is_some() {
+        if self.protocol.is_some() || self.standby {
             return Err(missing("the first epoch always agrees by hotstuff-2; a later root can change that"));
         }
         if !self.parameters()?.is_empty() {
@@ -405,6 +417,7 @@ impl Draft {
             protocol: Protocol::default(),
             parameters: EpochParameters::default(),
             recovery: None,
+            standby: false,
         };
         root.check(&genesis)?;
         Ok(root)
@@ -434,6 +447,7 @@ impl Draft {
             prev: committee.root(),
             rules: Some(rules),
             protocol: self.protocol.unwrap_or(in_force.protocol),
+            standby: self.standby,
             parameters: self.parameters()?,
         };
         root.check_after(before.before()).map_err(UnsignedRootError::from)?;

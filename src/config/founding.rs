@@ -321,6 +321,7 @@ fn first_root(keys: FoundingKeys<'_>, genesis: &Genesis, size: CommitteeSize, no
         protocol: Protocol::default(),
         parameters: EpochParameters::default(),
         recovery: None,
+        standby: false,
     }
 }
 

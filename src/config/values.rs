@@ -8,6 +8,8 @@ use serde::{
 use std::fmt;
 
 use crate::knowledge::observation::AttributeValue;
+use crate::types::SPAN_UNITS;
+pub(crate) use crate::types::span_text;
 use crate::types::{Millis, Quantity};
 
 /// A span of time, such as `"500ms"`, `"10s"`, `"15m"` or `"1h"`.
@@ -22,22 +24,11 @@ pub(super) struct Decimal(pub(super) Quantity);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Attribute(pub(super) AttributeValue);
 
-/// The units of spans with their milliseconds, largest first.
-const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-
-/// A span of time in the largest unit that writes it as a whole number.
-pub(crate) fn span_text(span: Millis) -> String {
-    let millis = span.as_millis();
-    let fits = |(_, size): &(&str, u64)| millis != 0 && millis.is_multiple_of(*size);
-    let (unit, size) = UNITS.into_iter().find(fits).unwrap_or(("ms", 1));
-    format!("{}{unit}", millis / size)
-}
-
 /// The span that a text says, such as `10s`.
 #[must_use]
 pub fn parse_span(text: &str) -> Option<Millis> {
     let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
-    let (_, size) = UNITS.into_iter().find(|(known, _)| *known == unit)?;
+    let (_, size) = SPAN_UNITS.into_iter().find(|(known, _)| *known == unit)?;
     number.parse::<u64>().ok()?.checked_mul(size).map(Millis::new)
 }
 

@@ -9,8 +9,8 @@ use std::{
 };
 
 use super::{
-    Command, CommittedBlock, Config, Core, Input, Message, Output, PeerAnswer, Recovery, Rejected, ViewTimes,
-    limits::MAX_FETCHED_BLOCKS,
+    Caution, Command, CommittedBlock, Config, Core, Input, Message, Output, PeerAnswer, Recovery, Rejected,
+    ViewTimes, limits::MAX_FETCHED_BLOCKS,
 };
 use crate::types::{Committee, CommitteeError, Digest, Epoch, Millis, Protocol, ReplicaIndex, SecretKey};
 
@@ -144,6 +144,14 @@ impl LocalCommittee {
     /// From now on this replica behaves so. At most f may be other than honest, or nothing is decided.
     pub fn behave(&mut self, replica: ReplicaIndex, behaviour: Behaviour) {
         self.behaviours[replica.as_usize()] = behaviour;
+    }
+
+    /// From now on all replicas wait for leaders with this caution.
+    pub fn heed(&mut self, caution: &Caution) {
+        for core in &mut self.cores {
+            // Only messages and commands are ever refused.
+            let _ = core.handle(self.now, Input::Caution(caution.clone()));
+        }
     }
 
     /// What was sent since the beginning.

@@ -21,8 +21,8 @@ use super::{
     vote::Vote,
 };
 use crate::types::{
-    Committee, Evidence, MAX_CERTIFICATES_BYTES, ReplicaIndex, Signature, SignedStatement, StatementKind,
-    View, statement_bytes,
+    Committee, Evidence, MAX_CERTIFICATES_BYTES, Millis, ReplicaIndex, Signature, SignedStatement,
+    StatementKind, View, statement_bytes,
 };
 
 /// Of how many views before the current one, and in PBFT of how many heights on either side of the newest decided one, statements are
@@ -31,6 +31,9 @@ const WITNESSED: u64 = 8;
 
 /// How many offences of one kind by one replica are told: the first proves all that the others would.
 pub(super) const MAX_TOLD: usize = 4;
+
+/// After this long, as many are told again (rule CONS-Y4).
+const TOLD_AGAIN_AFTER: Millis = Millis::from_secs(60);
 
 /// The kinds of offences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,6 +123,8 @@ pub(super) struct Witness {
     heard: BTreeMap<Slot, BTreeMap<(ReplicaIndex, StatementKind), Spoken>>,
     /// For which slots an offence was told.
     told: BTreeMap<(ReplicaIndex, Offence), BTreeSet<Slot>>,
+    /// When these are forgotten.
+    renews: Option<Millis>,
 }
 
 /// Without what it has heard: that decides nothing a replica signs or commits.
@@ -131,7 +136,16 @@ impl fmt::Debug for Witness {
 
 impl Witness {
     pub(super) const fn new(committee: Arc<Committee>) -> Self {
-        Self { committee, heard: BTreeMap::new(), told: BTreeMap::new() }
+        Self { committee, heard: BTreeMap::new(), told: BTreeMap::new(), renews: None }
+    }
+
+    /// Makes room for further offences once a minute.
+    pub(super) fn renew(&mut self, now: Millis) {
+        if self.renews.take_if(|renews| *renews <= now).is_some() {
+            self.told.clear();
+        } else if !self.told.is_empty() {
+            self.renews.get_or_insert(now.plus(TOLD_AGAIN_AFTER));
+        }
     }
 
     /// How many statements are kept: for each of few slots at most three a replica.
@@ -172,7 +186,7 @@ impl Witness {
         Some(Evidence::contradiction(signer, first, second))
     }
 
-    /// A proposal whose own signature verifies, and one of whose certificates does not.
+    /// A proposal whose own signature verifies, and whose certificates do not, or give its signer no right to it.
     pub(super) fn invalid_certificate(&mut self, proposal: &Proposal) -> Option<Evidence> {
         let spoken = Spoken::proposal(proposal);
         let (offender, slot) = (spoken.signer, spoken.slot);

@@ -123,11 +123,22 @@
 //!   certificates. A second, different one with a valid signature is evidence: HS-V1, HS-B3 and HS-P3 let an honest replica sign
 //!   one for a view, and HS-R1 sends it again byte by byte. So are two checkpoints for one height (CONS-K1).
 //! - **CONS-Y2** A proposal whose signature verifies and one of whose certificates does not is evidence: an honest leader signs
-//!   only certificates that it verified.
+//!   only certificates that it verified. So is, in HotStuff, one that its signer had no right to make (HS-B2).
 //! - **CONS-Y3** Evidence holds only bytes that its offender's signatures cover. A timeout's certificates are not covered (its
 //!   signature becomes part of a timeout certificate, which carries views only), nor are those of an answer to a fetch:
 //!   anybody could have put them there, so they are counted against the link they came over and prove nothing.
 //! - **CONS-Y4** A few offences of each kind are told for each replica, each once: the first proves what the others would.
+//!   After a minute a few more are, so that an offender who goes on is seen to.
+//!
+//! Conduct
+//! - **CONS-O1** A replica counts each peer's messages, and those that it refuses by kind.
+//! - **CONS-O2** With its own vote it awaits each peer's for the same slot. That vote is *withheld* when the first timer passes without it,
+//!   and *late* when it takes more than half of the present timer.
+//! - **CONS-O3** A leader's proposal is awaited while the replica has none, and an own command or an unfinished chain waits. A peer's command is no
+//!   reason: its submitter may have kept it from the leader. The proposal is withheld when the replica gives the view up, and late when it takes more
+//!   than half of the timer.
+//! - **CONS-O4** The application may ask for *caution*: a shorter first timer, and a quarter of the timer for leaders that it distrusts. Timers
+//!   still grow while nothing is committed, and neither quorums nor the order of leaders change.
 
 mod archive;
 mod base;
@@ -146,6 +157,7 @@ mod machine;
 mod message;
 mod misbehaviour;
 mod named;
+mod observer;
 #[cfg(feature = "service")]
 mod overflow;
 mod pending;
@@ -184,7 +196,9 @@ pub use command::{Command, CommandError};
 pub use core::{Core, Recovery};
 pub use heirs::{EpochEnd, Heirs};
 pub use history::{History, HistoryError, Kept, PeerAnswer, Recovered};
-pub use machine::{Buffered, Config, Input, InvalidProposal, Output, RecoveryError, Rejected, ViewTimes};
+pub use machine::{
+    Buffered, Caution, Config, Input, InvalidProposal, Output, RecoveryError, Rejected, ViewTimes,
+};
 pub use message::{
     Asked, BlockRequest, BlockResponse, Certificates, ChunkRequest, Chunks, Gone, Message, Proposal, Timeout,
 };

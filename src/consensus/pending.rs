@@ -108,6 +108,11 @@ impl Pending {
         self.queues.values().map(|queue| queue.commands.len()).max().unwrap_or(0)
     }
 
+    /// Whether a command of this submitter waits.
+    pub(super) fn has_one_of(&self, submitter: ReplicaIndex) -> bool {
+        self.queues.get(&submitter).is_some_and(|queue| !queue.commands.is_empty())
+    }
+
     /// Each submitter's oldest waiting command.
     pub(super) fn oldest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Digest)> {
         self.queues

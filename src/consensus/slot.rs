@@ -32,6 +32,7 @@ impl Slot {
             | StatementKind::Timeout
             | StatementKind::Report
             | StatementKind::Tick
+            | StatementKind::Conduct
             | StatementKind::Checkpoint
             | StatementKind::Endorsement
             | StatementKind::ViewChange

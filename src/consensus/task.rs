@@ -6,6 +6,7 @@
 
 mod backlog;
 mod ends;
+mod hindrance;
 mod opened;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -18,6 +19,8 @@ use tokio::{
 
 use backlog::Backlog;
 pub use ends::{ConsensusRequest, ConsensusStatus, Ends, Event, Handles, channels};
+pub use hindrance::Hindrance;
+use hindrance::{Addressed, Held};
 pub use opened::{Opened, StartError, begin, open, read_past};
 
 use super::{
@@ -31,7 +34,7 @@ use super::{
 };
 use crate::{
     certify::{Endorsement, MAX_SUBJECT_NAME_BYTES},
-    types::{Millis, ReplicaIndex},
+    types::{ConductCounter, ConductCounts, Millis, ReplicaIndex},
 };
 
 /// How many inputs are taken before their outputs are carried out together, with one sync.
@@ -152,6 +155,10 @@ struct Task<D> {
     connects: Vec<u64>,
     /// Who sent what no replica sends that keeps the rules.
     unsound: Option<ReplicaIndex>,
+    /// What was refused before it reached the core, which counts the rest (rule CONS-O1).
+    refused: ConductCounts,
+    hindrance: Hindrance,
+    held: Held,
     status: ConsensusStatus,
 }
 
@@ -185,6 +192,9 @@ impl<D: Disk> Task<D> {
             leaving: Vec::new(),
             connects: Vec::new(),
             unsound: None,
+            refused: ConductCounts::default(),
+            hindrance: Hindrance::default(),
+            held: Held::default(),
             status: ConsensusStatus::default(),
         }
     }
@@ -198,7 +208,8 @@ impl<D: Disk> Task<D> {
         let never = Millis::from_secs(3600).plus(self.now());
         let due =
             self.core.next_timeout().into_iter().chain(self.batches.next_timeout()).min().unwrap_or(never);
-        self.began + Duration::from_millis(due.as_millis())
+        let due = self.began + Duration::from_millis(due.as_millis());
+        self.held.due().map_or(due, |held| held.min(due))
     }
 
     /// Whether peers' messages wait until the application has caught up (rule CONS-L1).
@@ -207,20 +218,24 @@ impl<D: Disk> Task<D> {
     }
 
     fn receive(&mut self, from: ReplicaIndex, bytes: &[u8]) {
+        if self.hindrance.is_deaf && self.hindrance.cut.contains(&from) {
+            return;
+        }
         match borsh::from_slice(bytes) {
             Ok(Frame::Consensus(message)) => self.batches.receive(self.now(), from, message),
             Ok(Frame::Batch(message)) => self.batches.handle(self.now(), from, message),
             Ok(Frame::Endorsement(endorsement)) => {
                 if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
-                    self.unsound = Some(from);
+                    self.blame(from, ConductCounter::RefusedMalformed);
                     return self.refuse(from, "long_name", "an endorsement with too long a name");
                 }
                 if !self.backlog.endorse(from, endorsement) {
+                    self.refused.add(from, ConductCounter::RefusedUntimely, 1);
                     self.refuse(from, "endorsements", "more endorsements than the application takes");
                 }
             }
             Err(error) => {
-                self.unsound = Some(from);
+                self.blame(from, ConductCounter::RefusedMalformed);
                 let why = format!("a frame of {} bytes is malformed: {error}", bytes.len());
                 self.refuse(from, "malformed", &why);
             }
@@ -239,7 +254,10 @@ impl<D: Disk> Task<D> {
                 BatchOutput::Answer(to, whole) => {
                     self.leave(Some(to), Frame::Consensus(whole), Class::Urgent);
                 }
-                BatchOutput::Refuse(from, rejected) => self.reject(from, rejected),
+                BatchOutput::Refuse(from, rejected) => {
+                    self.refused.add(from, rejected.counter(), 1);
+                    self.reject(from, rejected);
+                }
             }
         }
     }
@@ -258,6 +276,12 @@ impl<D: Disk> Task<D> {
             self.unsound = Some(from);
         }
         self.refuse(from, rejected.as_str(), &rejected.to_string());
+    }
+
+    /// The peer has sent something unsound that the core never saw.
+    fn blame(&mut self, peer: ReplicaIndex, counter: ConductCounter) {
+        self.unsound = Some(peer);
+        self.refused.add(peer, counter, 1);
     }
 
     fn refuse(&mut self, from: ReplicaIndex, kind: &'static str, why: &str) {
@@ -338,7 +362,13 @@ impl<D: Disk> Task<D> {
                     self.input(None, input);
                 }
             }
-            ConsensusRequest::Unsound(peer) => self.unsound = Some(peer),
+            ConsensusRequest::Unsound(peer) => self.blame(peer, ConductCounter::RefusedSignatures),
+            ConsensusRequest::Heed(caution) => self.input(None, Input::Caution(caution)),
+            ConsensusRequest::Hinder(hindrance) => {
+                for peer in std::mem::replace(&mut self.hindrance, hindrance).cut {
+                    self.reconnected(peer);
+                }
+            }
             ConsensusRequest::KeepAbove(height) => self.history.keep_above(height),
             ConsensusRequest::ReadBase { for_height, answer } => {
                 // A reader that is gone needs no answer.
@@ -478,6 +508,9 @@ impl<D: Disk> Task<D> {
     }
 
     fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
+        if self.hindrance.withholds(&message) {
+            return;
+        }
         let class = match &message {
             Message::Pbft(message) if message.is_bulk() => Class::Bulk,
             Message::Proposal(_)
@@ -521,6 +554,7 @@ impl<D: Disk> Task<D> {
         self.collect()?;
         if self.must_sync && !self.leaving.is_empty() {
             let began = Instant::now();
+            std::thread::sleep(self.hindrance.sync_delay);
             self.history.sync()?;
             self.must_sync = false;
             self.status.syncs += 1;
@@ -536,16 +570,35 @@ impl<D: Disk> Task<D> {
                 Leaving::Event(event) => self.backlog.push(event),
             }
         }
+        while let Some(frame) = self.held.pop_due() {
+            self.hand_to_links(frame);
+        }
         Ok(())
     }
 
-    fn transmit(&self, to: Option<ReplicaIndex>, frame: &Frame, class: Class) {
+    fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &Frame, class: Class) {
         let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
         frame.serialize(&mut bytes).expect("writing to memory does not fail");
-        let bytes = Bytes::from(bytes);
+        let frame = (to, Bytes::from(bytes), class);
+        if self.hindrance.link_delay.is_zero() && self.held.due().is_none() {
+            self.hand_to_links(frame);
+        } else {
+            self.held.push(Instant::now() + self.hindrance.link_delay, frame);
+        }
+    }
+
+    fn hand_to_links(&self, (to, bytes, class): Addressed) {
+        let cut = &self.hindrance.cut;
         let sent = match to {
+            Some(peer) if cut.contains(&peer) => Ok(()),
             Some(peer) => self.links.send(peer, bytes, class),
-            None => self.links.broadcast(&bytes, class),
+            None if cut.is_empty() => self.links.broadcast(&bytes, class),
+            None => {
+                return self
+                    .peers
+                    .iter()
+                    .for_each(|peer| self.hand_to_links((Some(*peer), bytes.clone(), class)));
+            }
         };
         if let Err(error) = sent {
             tracing::error!(%error, "a frame was not sent");
@@ -583,14 +636,19 @@ impl<D: Disk> Task<D> {
         self.status.key_in_use = tellers;
     }
 
+    /// What the peer may have missed is sent again.
+    fn reconnected(&mut self, peer: ReplicaIndex) {
+        self.input(None, Input::PeerConnected(peer));
+        self.leaving.push(Leaving::Event(Event::PeerConnected(peer)));
+    }
+
     fn keep_house(&mut self, status: &watch::Sender<ConsensusStatus>) {
         let peers = self.links.status().peers;
         self.connects.resize(peers.len(), 0);
         for (peer, seen) in peers.iter().zip(std::mem::take(&mut self.connects)) {
             self.connects.push(peer.connects);
             if peer.connects > seen && peer.sending_since.is_some() {
-                self.input(None, Input::PeerConnected(peer.peer));
-                self.leaving.push(Leaving::Event(Event::PeerConnected(peer.peer)));
+                self.reconnected(peer.peer);
             }
         }
         let tellers = peers.iter().filter(|peer| peer.says_key_in_use).map(|peer| peer.peer);
@@ -605,6 +663,7 @@ impl<D: Disk> Task<D> {
         self.status.transfer = self.core.transfer();
         self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
         self.status.backlog = self.backlog.len();
+        self.status.observed = self.core.observed().iter().chain(self.refused.iter()).collect();
         self.tell_failed_removals();
         if *status.borrow() != self.status {
             status.send_replace(self.status.clone());

@@ -8,6 +8,7 @@
 //! Invariants: an [`Output::Seal`] is durable before any later output leaves the replica, and no output
 //! carries a plan's bytes to a peer before a quorum has endorsed them.
 
+mod conduct;
 mod ending;
 mod reporting;
 mod reports;
@@ -44,10 +45,12 @@ use crate::{
     monitor::Unseen,
     plan::{PlanningReport, plan},
     types::{
-        Committee, CycleNumber, Digest, Evidence, ReplicaIndex, SecretKey, SourceId, UnixMillis, WindowIndex,
+        Committee, ConductCounter, CycleNumber, Digest, Evidence, ReplicaIndex, SecretKey, SourceId,
+        UnixMillis, WindowIndex,
     },
 };
 
+use conduct::OwnCounts;
 pub use ending::{Ending, EndingError};
 pub use reporting::Reporting;
 use reports::HeardReports;
@@ -178,7 +181,8 @@ pub struct Cycle {
     collector: Collector,
     seals: Seals,
     reports: HeardReports,
-    /// The evidence that this replica had ordered since its start.
+    counts: OwnCounts,
+    /// The evidence that this replica has submitted and that may still be logged.
     accused: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<Slot, VerifiedEvidence>>,
     /// Certified plans that are not logged yet.
     submissions: BTreeMap<Subject, Submission>,
@@ -214,6 +218,7 @@ impl Cycle {
             collector,
             seals: Seals::default(),
             reports: HeardReports::default(),
+            counts: OwnCounts::default(),
             accused: BTreeMap::new(),
             submissions: BTreeMap::new(),
             planned: 0,
@@ -338,7 +343,7 @@ impl Cycle {
     pub fn resubmit(&mut self) {
         self.outputs.extend(self.seals.newest_report_command().map(Output::Submit));
         let evidence = self.accused.values().flat_map(BTreeMap::values);
-        let unknown = evidence.filter(|evidence| self.state.evidence().check(&evidence.claim()).is_ok());
+        let unknown = evidence.filter(|evidence| self.state.admits(&evidence.claim()).is_ok());
         let commands = unknown.map(|evidence| self.accusation(evidence)).collect::<Vec<_>>();
         self.outputs.extend(commands.into_iter().map(Output::Submit));
     }
@@ -472,6 +477,12 @@ impl Cycle {
                 self.collector.expect(self.state.genesis().policies.len());
                 findings
             }
+            Change::EvidenceLogged(_) => {
+                for accused in self.accused.values_mut() {
+                    accused.retain(|_, evidence| self.state.admits(&evidence.claim()).is_ok());
+                }
+                findings
+            }
             Change::Found { finding, .. } => {
                 findings.push(finding.clone());
                 findings
@@ -486,8 +497,8 @@ impl Cycle {
             | Change::AdviceScored { .. }
             | Change::OperatorRequestLogged { .. }
             | Change::OperatorRequestRefused { .. }
-            | Change::EvidenceLogged(_)
             | Change::EvidenceRefused { .. }
+            | Change::Conduct(_)
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
             | Change::Malformed => findings,
@@ -596,6 +607,7 @@ impl Cycle {
                 },
                 Certification::Proven(evidence) => self.accuse(evidence),
                 Certification::Contradicted { subject, by, theirs, ours } => {
+                    self.counts.endorsements.add(by, ConductCounter::OtherEndorsements, 1);
                     self.outputs.push_back(Output::Alarm(Alarm::Disagreement { subject, by, theirs, ours }));
                 }
             }

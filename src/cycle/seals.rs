@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{
     certify::{Subject, SubjectKind},
     knowledge::command::EncodedCommand,
-    types::{Digest, WindowIndex},
+    types::{ConductCounts, Digest, WindowIndex},
 };
 
 /// How many subjects are remembered of each target, shard and policy. A plan lapses within two or three cycles, and a head
@@ -36,6 +36,13 @@ pub enum Seal {
     },
     /// Everything of this kind and name up to this number may have been signed: none of it is signed again.
     Forgotten(Subject),
+    /// A statement of conduct.
+    Conduct {
+        /// On which window.
+        window: WindowIndex,
+        /// Its totals, below which no later one may be.
+        totals: ConductCounts,
+    },
 }
 
 /// What is known of a subject.
@@ -54,6 +61,7 @@ pub(super) struct Seals {
     /// By kind, and by the target's, the shard's or the policy's name. Names are the genesis'.
     endorsed: BTreeMap<(SubjectKind, String), Numbers>,
     newest_report: Option<(WindowIndex, EncodedCommand)>,
+    newest_conduct: Option<(WindowIndex, ConductCounts)>,
 }
 
 /// What was signed for one target, shard or policy.
@@ -89,6 +97,10 @@ impl Seals {
             Seal::Report { window, head, body } => {
                 self.newest_report = Some((window, EncodedCommand { head, body }));
             }
+            // A base restates an older one, and may stand behind a newer one in the journal.
+            Seal::Conduct { window, .. }
+                if self.newest_conduct().is_some_and(|(newest, _)| window < *newest) => {}
+            Seal::Conduct { window, totals } => self.newest_conduct = Some((window, totals)),
             Seal::Endorsed { subject, digest } => {
                 let Subject { kind, number, of } = subject;
                 self.endorsed.entry((kind, of)).or_default().keep(number, digest);
@@ -122,7 +134,12 @@ impl Seals {
             head: head.clone(),
             body: body.clone(),
         });
-        report.chain(endorsed).collect()
+        let conduct = self.newest_conduct.clone().map(|(window, totals)| Seal::Conduct { window, totals });
+        report.chain(conduct).chain(endorsed).collect()
+    }
+
+    pub(super) const fn newest_conduct(&self) -> Option<&(WindowIndex, ConductCounts)> {
+        self.newest_conduct.as_ref()
     }
 
     pub(super) const fn newest_report(&self) -> Option<WindowIndex> {

@@ -420,7 +420,7 @@ fn a_replica_that_starts_again_signs_what_it_signed_before() {
     };
     let sealed = cluster.said[0].seals.iter().find_map(|seal| match seal {
         Seal::Report { head, .. } => Some(head.clone()),
-        Seal::Endorsed { .. } | Seal::Forgotten(_) => None,
+        Seal::Endorsed { .. } | Seal::Forgotten(_) | Seal::Conduct { .. } => None,
     });
     assert_eq!(Some(command.head), sealed);
 }
@@ -558,7 +558,7 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
 fn the_form_of_a_snapshot_has_its_own_version() {
     let pinned = [
         (Rules::One, 10, "b1672f79ab6f03b134fc55cda9e9194bc3ac9923039dc2fc0fe3379f3467ba62"),
-        (Rules::Two, 16, "c880456dc992f201aadbaec493088f17336d92e7c2f44fef2c70759d16dd1fc5"),
+        (Rules::Two, 17, "c880456dc992f201aadbaec493088f17336d92e7c2f44fef2c70759d16dd1fc5"),
     ];
     for (rules, pinned_version, digest) in pinned {
         let mut cluster = Cluster::of(&Genesis { rules, ..genesis() });

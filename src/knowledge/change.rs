@@ -6,6 +6,7 @@ use strum::IntoStaticStr;
 
 use super::{
     certified::Certified,
+    conduct::Fact,
     evidence::VerifiedEvidence,
     finding::{Finding, Interval},
     head::Head,
@@ -205,7 +206,7 @@ pub enum Change {
         /// The score.
         regret: Regret,
     },
-    /// A report or a tick was refused.
+    /// A report, a tick or a statement of conduct was refused.
     ReportRefused {
         /// Whose it claims to be.
         replica: ReplicaIndex,
@@ -237,10 +238,32 @@ pub enum Change {
         /// Why.
         why: EvidenceRefusal,
     },
+    /// The committee holds something else of its members.
+    Conduct(Box<Fact>),
     /// The epoch ends with this block, and this root begins the next.
     EpochEnded(Box<VerifiedRoot>),
     /// A root does not begin the next epoch.
     RootRefused(RootRefusal),
     /// Bytes that are not a command.
     Malformed,
+}
+
+impl Change {
+    /// Whether what is held of replicas may be different after it.
+    #[must_use]
+    pub const fn touches_conduct(&self) -> bool {
+        matches!(
+            self,
+            Self::WindowClosed(_)
+                | Self::EvidenceLogged(_)
+                | Self::OperatorRequestLogged { .. }
+                | Self::Conduct(_)
+        )
+    }
+}
+
+impl From<Fact> for Change {
+    fn from(fact: Fact) -> Self {
+        Self::Conduct(Box::new(fact))
+    }
 }

@@ -4,7 +4,10 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use std::{cell::OnceCell, sync::Arc};
 
-use super::observation::{SignedReport, SignedTick, WindowSummary};
+use super::{
+    conduct::ConductStatement,
+    observation::{SignedReport, SignedTick, WindowSummary},
+};
 use crate::types::{Digest, Evidence};
 
 /// A command of the control loop.
@@ -48,6 +51,8 @@ pub enum ControlCommand {
         /// The envelope's JSON.
         envelope: Vec<u8>,
     },
+    /// What one replica has counted of its peers (rules 2).
+    Conduct(ConductStatement),
 }
 
 /// A command as consensus carries it: a head of its own and a body that equal commands of one block share.
@@ -120,6 +125,7 @@ enum CommandHead {
     Evidence(Evidence),
     EvidenceAt(Evidence, u16),
     Root(Vec<u8>),
+    Conduct(ConductStatement),
 }
 
 impl ControlCommand {
@@ -141,6 +147,7 @@ impl ControlCommand {
             Self::Evidence(evidence) => (CommandHead::Evidence(evidence), Vec::new()),
             Self::EvidenceAt { evidence, place } => (CommandHead::EvidenceAt(evidence, place), Vec::new()),
             Self::Root { envelope } => (CommandHead::Root(envelope), Vec::new()),
+            Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
         };
         EncodedCommand { head: borsh::to_vec(&head).expect("writing to memory does not fail"), body }
     }
@@ -157,7 +164,8 @@ impl ControlCommand {
                 | CommandHead::OperatorRequest(_)
                 | CommandHead::Evidence(_)
                 | CommandHead::EvidenceAt(..)
-                | CommandHead::Root(_),
+                | CommandHead::Root(_)
+                | CommandHead::Conduct(_),
             )
             | Err(_) => None,
         }
@@ -182,6 +190,7 @@ impl ControlCommand {
             CommandHead::Evidence(evidence) => Self::Evidence(evidence),
             CommandHead::EvidenceAt(evidence, place) => Self::EvidenceAt { evidence, place },
             CommandHead::Root(envelope) => Self::Root { envelope },
+            CommandHead::Conduct(statement) => Self::Conduct(statement),
         };
         if body.size_bytes() == 0 { Ok(command) } else { Err(malformed("body")) }
     }

@@ -5,8 +5,8 @@
 //! cannot be made of what an honest replica with its journal signs, whatever others put together.
 //!
 //! An honest replica signs at most one vote, one proposal and one timeout for a view, in PBFT one vote of each kind for a height in a view, one checkpoint for a height, one
-//! report on a window and one endorsement of a subject, and sends the stored bytes again after a restart; and it proposes only on certificates
-//! that it verified. What evidence proves is that the *key* signed otherwise: a replica that lies, a key that is
+//! report and one statement of conduct on a window, and one endorsement of a subject, and sends the stored bytes again after a restart; and it proposes only in its turn, on certificates
+//! that it verified and that enter the view. What evidence proves is that the *key* signed otherwise: a replica that lies, a key that is
 //! used twice, or a journal that was lost or rolled back.
 
 use base64::Engine as _;
@@ -62,11 +62,11 @@ pub enum EvidenceKind {
     DoubleProposal,
     /// Two timeouts of one view, with different highest certificates.
     DoubleTimeout,
-    /// Two reports on one window.
+    /// Two reports on one window: of telemetry, or of conduct.
     DoubleReport,
     /// Two endorsements of one subject, a plan or an advice of one control cycle or a head of one number.
     DoubleEndorsement,
-    /// A proposal on a certificate that does not verify.
+    /// A proposal on a certificate that does not verify, out of turn, or without a certificate that enters its view.
     InvalidCertificate,
     /// Two checkpoints for one height.
     DoubleCheckpoint,
@@ -226,7 +226,9 @@ impl VerifiedEvidence {
             Evidence::Contradiction { statements, .. } => statements.iter().try_for_each(check)?,
             Evidence::InvalidCertificate { proposal, certificates, .. } => {
                 check(proposal)?;
-                check_invalid(certificates, place, committee)?;
+                if is_entitled(&evidence, committee) {
+                    check_invalid(certificates, place, committee)?;
+                }
             }
         }
         Ok(Self {
@@ -345,8 +347,6 @@ pub(crate) struct EvidenceDocument {
     document_type: String,
     cluster: Digest,
     epoch: Epoch,
-    #[serde(with = "place")]
-    #[cfg_attr(test, schemars(with = "String"))]
     replica: ReplicaIndex,
     keyid: KeyId,
     kind: EvidenceKind,
@@ -408,26 +408,6 @@ impl EvidenceDocument {
     }
 }
 
-/// A replica by its place, as `r3`.
-mod place {
-    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
-
-    use crate::types::ReplicaIndex;
-
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields by reference")]
-    pub(super) fn serialize<S: Serializer>(replica: &ReplicaIndex, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(replica)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ReplicaIndex, D::Error> {
-        let name = String::deserialize(deserializer)?;
-        let place = name.strip_prefix('r').and_then(|place| place.parse().ok()).map(ReplicaIndex::new);
-        place
-            .filter(|place| place.to_string() == name)
-            .ok_or_else(|| D::Error::custom(format_args!("{name:?} is not a replica's name")))
-    }
-}
-
 /// What evidence says that it proves, read from its form alone: no signature and no certificate was looked at.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvidenceClaim {
@@ -479,9 +459,30 @@ impl EvidenceClaim {
 pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
     statements.iter().filter_map(|signed| Statement::read(&signed.bytes)).all(|statement| {
+        if statement.kind == StatementKind::Conduct {
+            return rules >= Rules::Two;
+        }
         statement.kind != StatementKind::Report
             || read::<ReportHeader>(statement.body).is_ok_and(|header| header.is_of(rules))
     })
+}
+
+/// Whether the signer of a proposal had the right to it if its certificates verify: it leads the view, and they enter that (HS-B2).
+/// Other evidence holds no proposal that could lack the right.
+#[must_use]
+pub fn is_entitled(evidence: &Evidence, committee: &Committee) -> bool {
+    let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
+    let view = proposed_on(proposal, certificates, committee);
+    let (Ok(view), Ok((justify, entry))) = (view, read::<(Quorum, Option<TimeoutQuorum>)>(certificates))
+    else {
+        return true;
+    };
+    let precedes = |certified: View| certified.number().checked_add(1) == Some(view.number());
+    let enters_by = |entry: TimeoutQuorum| {
+        let is_stale = committee.protocol() == Protocol::HotStuff2 && justify.view < entry.high_qc.view;
+        precedes(entry.view) && justify.view < view && !is_stale
+    };
+    committee.size().leader(view) == *offender && (precedes(justify.view) || entry.is_some_and(enters_by))
 }
 
 /// What a statement is one of, by its bytes.
@@ -498,7 +499,7 @@ fn said(
         StatementKind::Proposal | StatementKind::NewView => (EvidenceKind::DoubleProposal, consensus),
         StatementKind::Timeout | StatementKind::ViewChange => (EvidenceKind::DoubleTimeout, consensus),
         StatementKind::Checkpoint => (EvidenceKind::DoubleCheckpoint, consensus),
-        StatementKind::Report => (EvidenceKind::DoubleReport, NO_PROTOCOL),
+        StatementKind::Report | StatementKind::Conduct => (EvidenceKind::DoubleReport, NO_PROTOCOL),
         StatementKind::Endorsement => (EvidenceKind::DoubleEndorsement, NO_PROTOCOL),
         // A replica says the time as often as it likes.
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
@@ -527,6 +528,7 @@ fn said(
             }
             Slot::Window(header.window)
         }
+        StatementKind::Conduct => Slot::Window(read::<Conduct>(body)?.window),
         StatementKind::Endorsement => read::<Endorsement>(body)?.slot(),
         StatementKind::Checkpoint => Slot::Height(read::<Checkpoint>(body)?.height),
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
@@ -664,6 +666,14 @@ struct Checkpoint {
     view: View,
     block: Digest,
     state: (Digest, u32, u64),
+}
+
+#[derive(BorshDeserialize)]
+#[expect(dead_code, reason = "all that is signed is read, so that nothing else can stand there")]
+struct Conduct {
+    observer: ReplicaIndex,
+    window: WindowIndex,
+    totals: Digest,
 }
 
 #[derive(BorshDeserialize)]

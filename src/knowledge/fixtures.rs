@@ -117,6 +117,7 @@ pub(crate) fn root() -> Root {
         protocol: Protocol::default(),
         parameters: EpochParameters::default(),
         recovery: None,
+        standby: false,
     }
 }
 
@@ -145,6 +146,7 @@ pub(crate) fn operators() -> Operators {
     let operators: Vec<Operator> = root.operators().iter().map(|(_, operator)| operator.clone()).collect();
     let owners: Vec<PublicKey> = owner_keys().iter().map(SecretKey::public).collect();
     Operators::new(operators, &owners, 2)
+        .with_replicas_of(root.root().replicas.iter().map(|it| it.owner.clone()))
 }
 
 pub(crate) fn committee() -> Committee {

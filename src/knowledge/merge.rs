@@ -36,6 +36,8 @@
 //!   every selection since that one, and where it lacks a series, only if such a selector names it: otherwise a new policy would read
 //!   silence from everybody. One that names none of the last eight selections counts for nothing. A conservation check and an agent's
 //!   claim are judged only where enough reports count for each of their selectors.
+//! - **MERGE-13** A report is *outlying* when its value of an indicator lies outside the merged interval by more than a tenth of that
+//!   interval's magnitude, or when it has a value where a majority has none, or none where a majority has.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -164,6 +166,40 @@ impl<'a> CountedReports<'a> {
         self.merge(&mut values, silent)
     }
 
+    /// MERGE-2: whether these reports say something wherever those do, of the window and of each indicator.
+    pub fn says_as_much_as<'i>(
+        &self,
+        all: &Self,
+        mut indicators: impl Iterator<Item = &'i Indicator>,
+    ) -> bool {
+        (!self.says_nothing() || all.says_nothing())
+            && indicators.all(|it| self.has_enough_for(&it.selector) || !all.has_enough_for(&it.selector))
+    }
+
+    fn has_enough_for(&self, selector: &Selector) -> bool {
+        let counted = self.distinct.iter().filter(|weighted| self.counts_for(weighted, selector));
+        says_something(self.size, counted.map(|weighted| weighted.reports).sum())
+    }
+
+    /// MERGE-13.
+    pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<Weighted<'a>> {
+        let mut outlying = BTreeSet::new();
+        for indicator in indicators {
+            let (merged, selector) = (self.indicator(indicator), &indicator.selector);
+            let reports = self.distinct.iter().zip(&self.indexed).enumerate();
+            for (place, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
+                let is_outlying = match (merged, indexed.value(indicator)) {
+                    (Merged::Value(interval), Some(value)) => is_far_from(interval, value),
+                    (Merged::Value(_), None) => weighted.silent(selector.source.as_ref()) > 0,
+                    (Merged::NoSamples, value) => value.is_some(),
+                    (Merged::Unknown, _) => false,
+                };
+                outlying.extend(is_outlying.then_some(place));
+            }
+        }
+        outlying.into_iter().map(|place| self.distinct[place]).collect()
+    }
+
     /// MERGE-8. Nothing when all reports are equal, as they are where all replicas saw the same samples.
     #[must_use]
     pub fn by_report(&self, indicators: &[&Indicator]) -> Option<ByReport> {
@@ -172,10 +208,7 @@ impl<'a> CountedReports<'a> {
         }
         // Of series for which too few reports count nothing new is known, so nobody's own value is asked for.
         let mut selectors: Vec<_> = indicators.iter().map(|indicator| &indicator.selector).collect();
-        selectors.retain(|selector| {
-            let counted = self.distinct.iter().filter(|weighted| self.counts_for(weighted, selector));
-            says_something(self.size, counted.map(|weighted| weighted.reports).sum())
-        });
+        selectors.retain(|selector| self.has_enough_for(selector));
         let reports = (self.distinct.iter().zip(&self.indexed))
             .filter(|(weighted, _)| selectors.iter().all(|selector| self.counts_for(weighted, selector)))
             .map(|(weighted, indexed)| {
@@ -264,6 +297,13 @@ impl<'a> CountedReports<'a> {
 pub const fn says_something(size: CommitteeSize, counted: usize) -> bool {
     let faults = size.faults();
     counted.saturating_sub(faults) > faults
+}
+
+/// MERGE-13. Replicas that missed a sample differ a little, and then two of four always lie outside.
+fn is_far_from(Interval { low, high, .. }: Interval, value: Quantity) -> bool {
+    let negated = |quantity| Quantity::ZERO.minus(quantity);
+    let slack = high.max(negated(low)).divided_by(10).unwrap_or(Quantity::ZERO);
+    value < low.minus(slack) || high.plus(slack) < value
 }
 
 /// What is left of sorted values without so many at either end.

@@ -9,6 +9,7 @@ pub mod buckets;
 pub mod certified;
 pub mod change;
 pub mod command;
+pub mod conduct;
 pub mod evidence;
 pub mod expression;
 pub mod finding;

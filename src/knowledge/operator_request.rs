@@ -11,6 +11,7 @@ use std::{
 };
 
 use super::{
+    conduct::Motion,
     genesis::{MAX_OPERATORS, some_names},
     head::Mode,
     policy_list::PolicyList,
@@ -132,6 +133,11 @@ pub enum OperatorAction {
         /// SHA-256 of the plan's body.
         plan: Digest,
     },
+    /// Something is to be done about replicas, once operators of enough owners want the same; the rules since 2 know this.
+    Conduct {
+        /// What.
+        motion: Motion,
+    },
 }
 
 impl OperatorAction {
@@ -148,6 +154,7 @@ impl OperatorAction {
             Self::WithdrawPolicies {} => "withdraw_policies",
             Self::Approve { .. } => "approve",
             Self::Reject { .. } => "reject",
+            Self::Conduct { .. } => "conduct",
         }
     }
 }
@@ -371,7 +378,8 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         | OperatorAction::ChangePolicies { .. }
         | OperatorAction::WithdrawPolicies {}
         | OperatorAction::Approve { .. }
-        | OperatorAction::Reject { .. } => Ok(request),
+        | OperatorAction::Reject { .. }
+        | OperatorAction::Conduct { .. } => Ok(request),
     }
 }
 
@@ -409,6 +417,7 @@ impl fmt::Display for OperatorAction {
                 }
                 if times.is_some() { f.write_str("; change times") } else { Ok(()) }
             }
+            Self::Conduct { motion } => motion.fmt(f),
             Self::WithdrawPolicies {} => f.write_str("withdraw the signature for other policies"),
             Self::Approve { target, plan } => write!(f, "approve plan {plan} for {target}"),
             Self::Reject { target, plan } => write!(f, "reject plan {plan} for {target}"),

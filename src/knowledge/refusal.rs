@@ -89,6 +89,9 @@ impl ReceiptRefusal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum OperatorRefusal {
+    /// A motion cannot be carried as things are.
+    #[error("{0}")]
+    Motion(String),
     /// No operator of the root signed it for this cluster and epoch, or it is malformed.
     #[error("{0}")]
     NotVerified(String),
@@ -342,9 +345,16 @@ pub enum RootRefusal {
         "it goes on from the state of closed replicas, and this one has not closed epoch {0}: `quorate cluster close --help`"
     )]
     NotClosed(Epoch),
+    /// It is a standby root that cannot wait.
+    #[error("it cannot stand by: {0}")]
+    Standby(&'static str),
 }
 
 impl RootRefusal {
+    /// A standby root under rules 1.
+    pub const STANDBY_TOO_SOON: Self =
+        Self::Standby("that needs rules 2 in force; begin an epoch with them first");
+
     /// Its name in the store and as a label.
     #[must_use]
     pub fn as_str(&self) -> &'static str {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::types::{
     Committee, CommitteeError, Digest, Envelope, EnvelopeError, Epoch, KeyError, KeyId, Origin, Protocol,
-    PublicKey, SecretKey, TargetId, UnixMillis, from_strict_json, pae,
+    PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, from_strict_json, on_off, pae,
 };
 
 pub use following::{Before, Roots, is_address};
@@ -101,6 +101,9 @@ pub struct Root {
     /// Where the epoch begins, when the one before it has lost its quorum; otherwise its replicas certify that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// Whether it begins its epoch only once the threat level recommends its protocol (rule COND-T3).
+    #[serde(default, with = "on_off", skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
 }
 
 fn is_usual(protocol: &Protocol) -> bool {
@@ -183,7 +186,8 @@ impl Root {
         let is_first = self.rules.is_none()
             && is_usual(&self.protocol)
             && self.parameters.is_empty()
-            && self.recovery.is_none();
+            && self.recovery.is_none()
+            && !self.standby;
         if self.replicas.iter().any(|replica| replica.address.is_some()) || !is_first {
             return refused(
                 "a first root has neither addresses nor rules nor a protocol nor parameters, and follows nothing",
@@ -215,7 +219,8 @@ impl Root {
             key,
             owner: operator.owner.clone(),
         });
-        Ok((keys, Operators::new(operators, owners, self.owner_threshold as usize)))
+        let operators = Operators::new(operators, owners, self.owner_threshold as usize);
+        Ok((keys, operators.with_replicas_of(self.replicas.iter().map(|replica| replica.owner.clone()))))
     }
 
     fn check_genesis(&self, operators: &Operators, genesis: &Genesis) -> Result<(), GenesisMismatch> {
@@ -272,6 +277,8 @@ pub struct Operators {
     operators: BTreeMap<KeyId, Operator>,
     owners: BTreeMap<KeyId, PublicKey>,
     owners_needed: usize,
+    /// Who runs each replica, by place.
+    replica_owners: Vec<String>,
 }
 
 impl Operators {
@@ -283,7 +290,24 @@ impl Operators {
         owners_needed: usize,
     ) -> Self {
         let operators = operators.into_iter().map(|operator| (operator.key.id(), operator)).collect();
-        Self { operators, owners: owners.iter().map(|key| (key.id(), *key)).collect(), owners_needed }
+        Self {
+            operators,
+            owners: owners.iter().map(|key| (key.id(), *key)).collect(),
+            owners_needed,
+            replica_owners: Vec::new(),
+        }
+    }
+
+    /// The same, where these owners run the replicas, in the order of their places.
+    #[must_use]
+    pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
+        Self { replica_owners: owners.into_iter().collect(), ..self }
+    }
+
+    /// Who runs a replica.
+    #[must_use]
+    pub fn owner_of(&self, replica: ReplicaIndex) -> Option<&str> {
+        self.replica_owners.get(replica.as_usize()).map(String::as_str)
     }
 
     /// For how many different owners operators must have signed what was first the owners' own to decide.

@@ -26,9 +26,9 @@ use crate::{
         api::{DocumentKind, RefusedDocuments, Stage},
         outside::Outside,
         status::{
-            AlarmKind, CheckpointStatus, EvidenceStatus, FindingStatus, GapStatus, HeadStatus,
-            HinderedPolicyStatus, NotReady, NotReadyReason, PeerStatus, PoliciesStatus, RefusedStatus,
-            SourceStatus, StatusSnapshot, StoreState, StoreStatus, TransferStatus,
+            AlarmKind, CheckpointStatus, DrillReport, EvidenceStatus, FindingStatus, GapStatus, HeadStatus,
+            HinderedPolicyStatus, Margin, NotReady, NotReadyReason, PeerStatus, PoliciesStatus,
+            RefusedStatus, SourceStatus, StatusSnapshot, StoreState, StoreStatus, TransferStatus, Vital,
         },
     },
     types::{Height, KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex},
@@ -136,7 +136,7 @@ impl Board {
         self.lines.arrange(&mut self.snapshot.targets, state);
         self.operations(state);
         self.snapshot.windows.closed = state.newest_closed();
-        self.evidence(state);
+        self.conduct(state);
     }
 
     /// Looks at all that moves without telling.
@@ -214,6 +214,21 @@ impl Board {
         let settled_at = self.began.plus(self.parameters.window.times(4));
         let is_settled = self.began > UnixMillis::ZERO && self.snapshot.agreed_time_ms >= settled_at;
         self.snapshot.weigh(&self.parameters, is_settled);
+    }
+
+    /// Shows the margin, new vitals if there are any, and what is measured of a drill.
+    pub(super) fn oversee(&mut self, vitals: Option<Vec<Vital>>, drill: Option<DrillReport>, state: &State) {
+        let snapshot = &mut self.snapshot;
+        let unlinked = snapshot.peers.iter().filter(|peer| !peer.connected).map(|peer| &peer.replica);
+        let missing =
+            unlinked.chain(self.is_silent.then_some(&snapshot.replica)).filter_map(|name| name.parse().ok());
+        let size = state.committee().size();
+        snapshot.margin =
+            Some(Margin::of(size, missing.collect(), snapshot.conduct.as_ref(), state.operators()));
+        snapshot.drill = drill;
+        if let Some(vitals) = vitals {
+            snapshot.vitals = vitals;
+        }
     }
 
     /// Names peers whose key two processes have.
@@ -295,9 +310,10 @@ impl Board {
                 self.found(finding);
             } else if let Change::WindowClosed(closed) = change {
                 self.closed(closed);
-            } else if let Change::EvidenceLogged(_) = change {
-                self.evidence(state);
             }
+        }
+        if folded.changes.iter().any(Change::touches_conduct) {
+            self.conduct(state);
         }
         if folded.changes.iter().any(|change| !matches!(change, Change::TimeMoved(_))) {
             self.snapshot.height = self.snapshot.height.max(folded.block.height());
@@ -318,8 +334,9 @@ impl Board {
             state.operations().newest().map(|(key, newest)| (key, newest.counter)).collect();
     }
 
-    /// Shows what is proven of replicas.
-    fn evidence(&mut self, state: &State) {
+    /// Shows what is proven of replicas, and what the committee holds of them.
+    fn conduct(&mut self, state: &State) {
+        self.snapshot.conduct = state.conduct().map(|it| it.overview(state.committee(), state.operators()));
         self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::of).collect();
     }
 

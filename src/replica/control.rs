@@ -9,6 +9,7 @@
 //!    [`traces`](CycleTimes), the metrics and the [`Board`], to the [`events`], and to the [`store`].
 //! 4. What this replica signed of it becomes durable and leaves by [`endorsements`]. A quorum's certificate of a plan is ordered like a
 //!    report, and one of a head is served by the [`feed`].
+//! 5. [`oversight`] carries out what conduct and drills ask of this replica, and measures its health.
 //!
 //! What a block changed is published in one order: first what the API serves of it, then the status, and only then the outcomes of
 //! requests and the events. So whoever reads the status finds what it names, and whoever hears of a change finds it in the status.
@@ -17,6 +18,7 @@
 mod endorsements;
 mod events;
 mod feed;
+mod oversight;
 mod store;
 mod surroundings;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use self::{
     endorsements::{Endorsements, Leaving},
     events::Events,
     feed::Served,
+    oversight::Oversight,
     store::Store,
     windows::Windows,
 };
@@ -99,6 +102,7 @@ pub(super) struct Control {
     status: watch::Sender<StatusSnapshot>,
     events: Events,
     store: Store,
+    oversight: Oversight,
     /// Where consensus and the links stand, which the board shows.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
@@ -156,7 +160,7 @@ impl Control {
         let (parameters, now) = (self.cycle.state().genesis().parameters, clock::wall_clock());
         match &reported {
             Some(Seal::Report { window, .. }) => self.windows.go_on_after(*window, parameters),
-            Some(Seal::Endorsed { .. } | Seal::Forgotten(_)) | None => {
+            Some(Seal::Endorsed { .. } | Seal::Forgotten(_) | Seal::Conduct { .. }) | None => {
                 self.windows.resume_after(self.cycle.newest_report(), parameters, now);
             }
         }
@@ -189,6 +193,9 @@ impl Control {
         let (consensus, links) = (self.consensus.borrow().clone(), self.links.status());
         self.board.look(&consensus, &links, self.store.progress(), self.cycle.state(), now);
         self.board.weigh(&self.outside, self.cycle.state(), now);
+        self.oversight.steer(&self.cycle, &links, &self.endorsements).await;
+        let vitals = self.oversight.measure(self.cycle.state(), &consensus, &links, now);
+        self.board.oversee(vitals, self.oversight.drill_report(), self.cycle.state());
         self.windows.close_due(now).await;
         if self.board.must_not_report() || self.awaits_state {
             self.cycle.pass(now);
@@ -214,6 +221,7 @@ impl Control {
         if unseen.is_empty() {
             self.board.set_whole(window);
         }
+        self.cycle.testify(window, &self.consensus.borrow().observed);
         self.cycle.report(window, summary, &unseen, now);
     }
 
@@ -282,6 +290,10 @@ impl Control {
         if self.replaying {
             leaving.keep_notes_only();
         }
+        leaving
+            .commands()
+            .iter()
+            .for_each(|command| self.oversight.pace.submitted(command, clock::wall_clock()));
         // A certificate holds this replica's own signature, which must not leave before its note is durable.
         let is_awaited = !heads.is_empty() || !advice.is_empty();
         if !self.endorsements.send(leaving, is_awaited).await {
@@ -319,6 +331,9 @@ impl Control {
                 self.windows.follow(state);
                 self.board.retime(state.genesis());
             }
+        }
+        if !self.replaying {
+            self.oversight.folded(&folded, state, since_close, now);
         }
         self.events.changed(changes, since_close);
         self.board.folded(&folded, state);

@@ -9,7 +9,9 @@ use std::fmt;
 use crate::{
     certify::{Subject, SubjectKind},
     cycle::Alarm,
-    knowledge::{evidence::EvidenceKind, genesis::some_names, plan::DesiredState, receipt::Outcome},
+    knowledge::{
+        conduct::Fact, evidence::EvidenceKind, genesis::some_names, plan::DesiredState, receipt::Outcome,
+    },
     types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex},
 };
 
@@ -205,6 +207,13 @@ pub enum ReplicaEvent {
         /// SHA-256 of the evidence.
         digest: Digest,
     },
+    /// The committee holds something else of its members.
+    Conduct {
+        /// The replica that tells.
+        replica: String,
+        /// What.
+        fact: Fact,
+    },
     /// Operators should know.
     Alarm {
         /// The replica.
@@ -325,6 +334,7 @@ impl fmt::Display for ReplicaEvent {
             Self::Installed { replica, height, state } => {
                 write!(f, "{replica} continues from height {height}, with the state {state:?} from its peers")
             }
+            Self::Conduct { replica, fact } => write!(f, "{replica}: {fact}"),
             Self::Evidence { replica, offender, kind, about, .. } => {
                 write!(f, "{replica} EVIDENCE against {offender}: {}, {about}", kind.as_str())
             }

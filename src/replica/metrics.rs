@@ -4,6 +4,8 @@
 //! else is read, at the moment of the scrape, from where the status has it too, so that the two cannot
 //! disagree. Invariant: labels come from closed sets and the committee, never from telemetry or clients.
 
+mod conduct;
+
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -93,6 +95,7 @@ pub struct Metrics {
     operator_requests_refused: Family<By, Counter>,
     evidence: Family<By, Counter>,
     evidence_refused: Family<By, Counter>,
+    conduct_facts: Family<By, Counter>,
     roots_refused: Family<By, Counter>,
     malformed_commands: Counter,
     plan_seconds: Histogram,
@@ -119,6 +122,7 @@ impl Metrics {
             operator_requests_refused: Family::default(),
             evidence: Family::default(),
             evidence_refused: Family::default(),
+            conduct_facts: Family::default(),
             roots_refused: Family::default(),
             malformed_commands: Counter::default(),
             plan_seconds: Histogram::new(SECONDS),
@@ -163,6 +167,7 @@ impl Metrics {
             }
             Change::EvidenceLogged(evidence) => count(&self.evidence, evidence.kind().as_str()),
             Change::EvidenceRefused { why, .. } => count(&self.evidence_refused, why.as_str()),
+            Change::Conduct(fact) => count(&self.conduct_facts, fact.kind()),
             Change::RootRefused(why) => count(&self.roots_refused, why.as_str()),
             // The epoch's number is in the status.
             Change::EpochEnded(_) => {}
@@ -178,7 +183,7 @@ impl Metrics {
     }
 
     /// The counters by kind, each with its name and what it counts.
-    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<By, Counter>); 13] {
+    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<By, Counter>); 14] {
         [
             ("windows_closed", "Windows closed, by finality", &self.windows_closed),
             ("findings", "Findings, by symptom", &self.findings),
@@ -191,7 +196,11 @@ impl Metrics {
                 &self.advice_scored,
             ),
             ("receipts_refused", "Receipts that took no effect, by reason", &self.receipts_refused),
-            ("reports_refused", "Reports and ticks that took no effect, by reason", &self.reports_refused),
+            (
+                "reports_refused",
+                "Reports, ticks and statements of conduct that took no effect, by reason",
+                &self.reports_refused,
+            ),
             (
                 "operator_requests_logged",
                 "Operators' requests that took effect, by kind",
@@ -204,6 +213,11 @@ impl Metrics {
             ),
             ("evidence", "Proven offences of replicas, by kind", &self.evidence),
             ("evidence_refused", "Evidence that proved nothing new, by reason", &self.evidence_refused),
+            (
+                "conduct_facts",
+                "Changes of patterns, standing, responses, threat level and drills, by kind",
+                &self.conduct_facts,
+            ),
             ("roots_refused", "Roots that began no epoch, by reason", &self.roots_refused),
         ]
     }
@@ -455,6 +469,7 @@ impl Sources {
             let labels = [("replica", alarm.replica.as_str()), ("kind", alarm.kind.as_str())];
             ConstGauge::new(alarm.count).encode(alarms.encode_family(&labels)?)?;
         }
+        conduct::encode(encoder, &status)?;
         encode_policies(encoder, &status)
     }
 }

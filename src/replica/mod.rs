@@ -6,6 +6,7 @@
 pub mod api;
 mod board;
 mod control;
+mod drill;
 mod epochs;
 mod error;
 mod event;
@@ -14,11 +15,14 @@ mod lineage_file;
 mod membership;
 pub mod metrics;
 mod outside;
+mod pace;
 mod published;
 mod running;
 pub mod status;
 mod storing;
 mod tracing_cycle;
+mod trend;
+mod vitals;
 
 use tokio::sync::{mpsc, watch};
 

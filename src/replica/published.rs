@@ -11,7 +11,7 @@ use crate::{
     execute::feed::Feed,
     knowledge::{
         change::Change,
-        fold::{EvidenceLog, Operations, State},
+        fold::{Conduct, EvidenceLog, Operations, State},
     },
     monitor::UnselectedSeries,
     replica::api::{
@@ -29,6 +29,7 @@ pub(super) struct Published {
     requests: watch::Sender<Arc<RequestLog>>,
     series: watch::Sender<Arc<KnownSeries>>,
     evidence: watch::Sender<Arc<EvidenceLog>>,
+    conduct: watch::Sender<Option<Arc<Conduct>>>,
     refused: RefusedDocuments,
     waiting: Waiting,
 }
@@ -46,6 +47,7 @@ impl Published {
         let (requests, outcomes) = watch::channel(Arc::default());
         let (series, known) = watch::channel(Arc::default());
         let (evidence, proven) = watch::channel(Arc::new(state.evidence().clone()));
+        let (conduct, held) = watch::channel(state.conduct().cloned().map(Arc::new));
         let refused = RefusedDocuments::default();
         let (submitter, submissions) = queues(refused.clone());
         let (operators, committee) = (state.operators().clone(), state.committee().clone());
@@ -58,13 +60,18 @@ impl Published {
             requests: outcomes,
             series: known,
             evidence: proven,
+            conduct: held,
             heard: HeardAgents::default(),
             submitter,
             refused: refused.clone(),
             closed,
         };
         let waiting = api.submitter.waiting().clone();
-        (Self { operations, in_force, requests, series, evidence, refused, waiting }, api, submissions)
+        (
+            Self { operations, in_force, requests, series, evidence, conduct, refused, waiting },
+            api,
+            submissions,
+        )
     }
 
     /// The counts of refused documents.
@@ -94,7 +101,6 @@ impl Published {
                 | Change::ReceiptLogged { .. }
                 | Change::PlanLogged(_) => has_operations = true,
                 Change::PoliciesChanged(_) => self.in_force(state),
-                Change::EvidenceLogged(_) => self.evidence(state),
                 Change::RootRefused(why) => {
                     self.refused.count(DocumentKind::Root, Stage::Fold, why.as_str());
                 }
@@ -110,10 +116,15 @@ impl Published {
                 | Change::EffectSettled { .. }
                 | Change::AdviceScored { .. }
                 | Change::ReportRefused { .. }
+                | Change::EvidenceLogged(_)
                 | Change::EvidenceRefused { .. }
+                | Change::Conduct(_)
                 | Change::EpochEnded(_)
                 | Change::Malformed => {}
             }
+        }
+        if changes.iter().any(Change::touches_conduct) {
+            self.conduct(state);
         }
         if has_operations {
             self.operations(state);
@@ -135,7 +146,7 @@ impl Published {
     pub(super) fn state(&self, state: &State) {
         self.in_force(state);
         self.operations(state);
-        self.evidence(state);
+        self.conduct(state);
     }
 
     /// Publishes what such a state tells of the requests in blocks that were not folded here.
@@ -159,8 +170,11 @@ impl Published {
         }
     }
 
-    /// Publishes what is proven of replicas.
-    fn evidence(&self, state: &State) {
-        self.evidence.send_replace(Arc::new(state.evidence().clone()));
+    /// Publishes what is proven of replicas, and what the committee holds of them.
+    fn conduct(&self, state: &State) {
+        if **self.evidence.borrow() != *state.evidence() {
+            self.evidence.send_replace(Arc::new(state.evidence().clone()));
+        }
+        self.conduct.send_replace(state.conduct().cloned().map(Arc::new));
     }
 }

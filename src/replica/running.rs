@@ -21,6 +21,7 @@ use super::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
     api::{self, AgentApi, ClosedEpoch},
     control::{Control, Ended, Remembered, Surroundings},
+    drill::drilled,
     epochs::{Entered, begin_cycle},
     health,
     lineage_file::LineageFile,
@@ -128,6 +129,7 @@ pub(super) enum Over {
 
 impl Running {
     /// Starts the tasks in the newest epoch that the replica's journals lead to.
+    #[expect(clippy::too_many_lines, reason = "it wires each task to the others, and nothing else")]
     pub(super) async fn start(
         config: &ReplicaConfig,
         member: &mut Membership,
@@ -153,7 +155,13 @@ impl Running {
         lasting.status.send_replace(starting(config, member));
         let (stop, stopping) = watch::channel(false);
         let journal = requests.downgrade();
-        let follows = Follows { journal, consensus: consensus_status.clone(), stop: stopping.clone() };
+        let (trouble, troubled) = watch::channel(None);
+        let follows = Follows {
+            journal,
+            consensus: consensus_status.clone(),
+            trouble: troubled.clone(),
+            stop: stopping.clone(),
+        };
         let (store, store_task) = start_store(database, &seat, remembered.height(), follows).unzip();
         let me = seat.me;
         let cycle = begin_cycle(seat, remembered.base.as_ref())?;
@@ -171,7 +179,7 @@ impl Running {
         };
         let edges = store.as_ref().map(|store: &StoreEnds| store.edge.clone()).into_iter();
         let outside = Outside::new(edges.chain(lasting.tracer.edge()), &agent_api, &entrance, &member.root);
-        let router = routes(lasting.door.clone(), agent_api, &lasting.metrics, sources);
+        let router = routes(drilled(lasting.door.clone(), troubled), agent_api, &lasting.metrics, sources);
         let server = tokio::spawn(entrance.serve(http_listener, router, stopping.clone()));
 
         let surroundings = Surroundings {
@@ -190,6 +198,8 @@ impl Running {
             metrics: Arc::clone(&lasting.metrics),
             tracer: lasting.tracer.clone(),
             outside,
+            trouble,
+            folder: config.data_dir.clone(),
             told: lasting.told.clone(),
             stop: stopping,
         };

@@ -11,11 +11,18 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 use tokio::sync::watch;
 
+mod margin;
 mod policies;
 mod sources;
 mod targets;
 mod working;
 
+pub use super::{
+    drill::DrillReport,
+    pace::Pace,
+    vitals::{Vital, VitalKind},
+};
+pub use margin::Margin;
 pub use policies::{HinderedPolicyStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus};
 pub use sources::{AboveShare, SourceStatus};
 pub use targets::{AdviceStatus, ApprovalStatus, AwaitedApprovals, StandingStatus, StopStatus, TargetStatus};
@@ -24,7 +31,8 @@ pub use working::Working;
 use crate::{
     http::entrance::Expiry,
     knowledge::{
-        evidence::EvidenceKind, finding::Finding, fold::Proven, genesis::Genesis, store::StoreTrouble,
+        conduct::Overview, evidence::EvidenceKind, finding::Finding, fold::Proven, genesis::Genesis,
+        store::StoreTrouble,
     },
     process::edges::EdgeStatus,
     types::{
@@ -107,6 +115,18 @@ pub struct StatusSnapshot {
     /// What expires, and when.
     #[serde(default)]
     pub expires: Vec<Expiry>,
+    /// What the committee holds of its members; absent under rules 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conduct: Option<Overview>,
+    /// How many more faults the committee bears.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub margin: Option<Margin>,
+    /// The health of consensus, links and replicas.
+    #[serde(default)]
+    pub vitals: Vec<Vital>,
+    /// What this replica has measured of the newest drill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill: Option<DrillReport>,
 }
 
 /// A certified state.
@@ -508,6 +528,10 @@ impl StatusSnapshot {
             without: vec!["its journal (being read)".to_owned()],
             edges: Vec::new(),
             expires: Vec::new(),
+            conduct: None,
+            margin: None,
+            vitals: Vec::new(),
+            drill: None,
         }
     }
 
@@ -586,6 +610,7 @@ pub(crate) mod tests {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "a value for each field")]
     pub(crate) fn snapshot() -> StatusSnapshot {
         let peer =
             |place, connected| PeerStatus { connected, ..PeerStatus::unknown(ReplicaIndex::new(place)) };
@@ -655,6 +680,10 @@ pub(crate) mod tests {
             without: Vec::new(),
             edges: vec![database()],
             expires: vec![Expiry { what: "root".to_owned(), at_ms: UnixMillis::new(4_000_000_000_000) }],
+            conduct: None,
+            margin: None,
+            vitals: Vec::new(),
+            drill: None,
         }
     }
 

@@ -79,8 +79,32 @@ counter!(
 );
 
 /// A replica's place in its epoch's committee, counted from 0 in the order of the root document.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    BorshSerialize,
+    BorshDeserialize,
+    Serialize,
+    Deserialize,
+)]
+#[cfg_attr(
+    test,
+    derive(schemars::JsonSchema),
+    schemars(rename = "Replica", description = "A replica's name, such as `r2`")
+)]
+#[serde(into = "String", try_from = "String")]
 pub struct ReplicaIndex(u16);
+
+/// A text that does not name a replica.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a replica's name, such as r2")]
+pub struct InvalidReplicaName(String);
 
 impl ReplicaIndex {
     /// Wraps a place in the committee. Whether that place exists is the committee's to say.
@@ -105,6 +129,29 @@ impl ReplicaIndex {
 impl fmt::Display for ReplicaIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "r{}", self.0)
+    }
+}
+
+impl std::str::FromStr for ReplicaIndex {
+    type Err = InvalidReplicaName;
+
+    fn from_str(name: &str) -> Result<Self, InvalidReplicaName> {
+        let place = name.strip_prefix('r').and_then(|place| place.parse().ok()).map(Self);
+        place.filter(|place| place.to_string() == name).ok_or_else(|| InvalidReplicaName(name.to_owned()))
+    }
+}
+
+impl TryFrom<String> for ReplicaIndex {
+    type Error = InvalidReplicaName;
+
+    fn try_from(name: String) -> Result<Self, InvalidReplicaName> {
+        name.parse()
+    }
+}
+
+impl From<ReplicaIndex> for String {
+    fn from(replica: ReplicaIndex) -> Self {
+        replica.to_string()
     }
 }
 

@@ -5,11 +5,13 @@
 //! clock, a file or a random number. Invariant: a value of one of these types is valid by construction.
 
 mod committee;
+mod conduct_counts;
 mod digest;
 mod dsse;
 mod ids;
 mod keys;
 mod merkle;
+pub(crate) mod on_off;
 mod protocol;
 mod quantity;
 mod quorum;
@@ -24,10 +26,12 @@ mod utc;
 mod verified;
 
 pub use committee::{Committee, CommitteeError, MAX_REPLICAS, Origin};
+pub use conduct_counts::{ConductCounter, ConductCounts};
 pub use digest::{Digest, Hasher, ParseDigestError};
 pub use dsse::{Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, Signed, pae};
 pub use ids::{
-    CycleNumber, Epoch, HeadNumber, Height, InvalidName, ReplicaIndex, Shard, SourceId, TargetId, View,
+    CycleNumber, Epoch, HeadNumber, Height, InvalidName, InvalidReplicaName, ReplicaIndex, Shard, SourceId,
+    TargetId, View,
 };
 pub use keys::{KeyError, KeyId, PublicKey, SecretKey, Signature, SignatureError};
 pub use merkle::{InclusionProof, MerkleTree, ProofTree, leaf_hash};
@@ -39,5 +43,5 @@ pub use short_name::{InvalidShortName, ShortName};
 pub use signed_statement::{Evidence, MAX_CERTIFICATES_BYTES, SignedStatement};
 pub use statement::{Domain, Statement, StatementKind, statement_bytes};
 pub use strict_json::{StrictJsonError, from_strict_json};
-pub use time::{Millis, UnixMillis, WindowIndex};
+pub use time::{Millis, SPAN_UNITS, UnixMillis, WindowIndex, span_text};
 pub use utc::Utc;

@@ -48,6 +48,11 @@ impl CommitteeSize {
         self.0 as usize
     }
 
+    /// All places, in order.
+    pub fn places(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
+        (0..self.0).map(ReplicaIndex::new)
+    }
+
     /// f: how many of them may be Byzantine without harm.
     #[must_use]
     pub const fn faults(self) -> usize {

@@ -34,6 +34,8 @@ pub enum StatementKind {
     ViewChange = 10,
     /// PBFT: by whose view changes a view begins.
     NewView = 11,
+    /// What a replica has counted of its peers up to one window.
+    Conduct = 12,
 }
 
 impl StatementKind {
@@ -52,6 +54,7 @@ impl StatementKind {
             9 => Some(Self::Commit),
             10 => Some(Self::ViewChange),
             11 => Some(Self::NewView),
+            12 => Some(Self::Conduct),
             _ => None,
         }
     }

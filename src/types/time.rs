@@ -120,6 +120,18 @@ impl Millis {
     }
 }
 
+/// The units of spans with their milliseconds, largest first.
+pub const SPAN_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
+
+/// A span of time in the largest unit that writes it as a whole number.
+#[must_use]
+pub fn span_text(span: Millis) -> String {
+    let millis = span.as_millis();
+    let fits = |(_, size): &(&str, u64)| millis != 0 && millis.is_multiple_of(*size);
+    let (unit, size) = SPAN_UNITS.into_iter().find(fits).unwrap_or(("ms", 1));
+    format!("{}{unit}", millis / size)
+}
+
 impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ms", self.0)

@@ -306,6 +306,19 @@ impl Cluster {
         named.and_then(|address| address.parse().ok()).expect("each replica has an address")
     }
 
+    /// A command that asks all replicas and writes JSON. With an operator's place it signs with that one's key.
+    pub(crate) fn command(&self, operator: Option<usize>, words: &[&str]) -> Command {
+        let (layout, mut command) = (Layout::of(self.folder().to_owned()), quorate());
+        command.current_dir(self.folder()).args(["-o", "jsonl"]).args(words).arg("--root").arg(layout.root());
+        if let Some(operator) = operator {
+            command.arg("--operator-key").arg(layout.operator_key(operator));
+        }
+        for place in 0..self.replicas {
+            command.args(["--replica", &format!("http://{}", self.http(place))]);
+        }
+        command
+    }
+
     /// Starts telemetry to all doors.
     pub(crate) fn engine(&self) -> telemetry::Engine {
         telemetry::Engine::start((0..self.replicas).map(|place| self.http(place)).collect())

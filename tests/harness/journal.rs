@@ -18,7 +18,7 @@ use quorate::{
     },
     cycle::Seal,
     replica::Membership,
-    types::{Digest, Height, View, WindowIndex},
+    types::{ConductCounts, Digest, Height, View, WindowIndex},
 };
 
 /// What was counted while a journal was checked.
@@ -51,6 +51,7 @@ pub(crate) struct Rules {
     slots: BTreeMap<&'static str, (View, Height)>,
     blocks: BTreeMap<BlockId, Arc<Block>>,
     last_report: Option<WindowIndex>,
+    last_conduct: Option<(WindowIndex, ConductCounts)>,
     signed: Signed,
 }
 
@@ -176,6 +177,11 @@ impl Rules {
                 self.signed.endorsements += 1;
                 let earlier = self.endorsed.insert(subject.clone(), digest);
                 assert!(earlier.is_none_or(|earlier| earlier == digest), "two digests for {subject:?}");
+            }
+            Seal::Conduct { window, totals } => {
+                if let Some((earlier, before)) = self.last_conduct.replace((window, totals.clone())) {
+                    assert!(earlier < window && totals.since(&before).is_some(), "conduct falls at {window}");
+                }
             }
             // It takes nothing back: what it names is not signed again.
             Seal::Forgotten(_) => {}

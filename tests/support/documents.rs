@@ -88,6 +88,7 @@ pub(crate) fn root() -> Root {
         protocol: Protocol::default(),
         parameters: EpochParameters::default(),
         recovery: None,
+        standby: false,
     }
 }
 

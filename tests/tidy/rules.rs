@@ -55,6 +55,7 @@ pub(crate) const IO: &[&str] = &[
     "src/config/",
     "src/consensus/journal/files.rs",
     "src/consensus/journal/tests/files.rs",
+    "src/consensus/task.rs",
     "src/consensus/transport/",
     "src/dev/",
     "src/http/",

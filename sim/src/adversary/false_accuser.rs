@@ -4,8 +4,14 @@
 //! Else it behaves as an honest replica. Invariant: nothing that it hands in proves an offence.
 
 use quorate::{
+    consensus::Config,
     consensus::{Command, Message, Proposal, Vote},
     knowledge::command::ControlCommand,
+    knowledge::{
+        command::SharedBody,
+        conduct::{ConductHeader, ConductStatement},
+    },
+    types::{ConductCounter, ConductCounts, WindowIndex},
     types::{Digest, Evidence, ReplicaIndex, SignedStatement},
 };
 
@@ -25,6 +31,17 @@ const MOST_SIGNATURES: u64 = 24;
 /// How many accusations it hands in.
 const MOST_ACCUSATIONS: u32 = 40;
 
+/// What it says that each peer does a hundred times in each window.
+const ACCUSED_OF: [ConductCounter; 7] = [
+    ConductCounter::Messages,
+    ConductCounter::ProposalsAwaited,
+    ConductCounter::ProposalsLate,
+    ConductCounter::VotesAwaited,
+    ConductCounter::VotesWithheld,
+    ConductCounter::OtherEndorsements,
+    ConductCounter::RefusedSignatures,
+];
+
 /// Accuses who did nothing.
 #[derive(Debug)]
 pub(super) struct FalseAccuser {
@@ -32,12 +49,21 @@ pub(super) struct FalseAccuser {
     stream: Stream,
     memory: Memory,
     left: u32,
+    /// The newest window on which it has made a statement of conduct.
+    stated: Option<WindowIndex>,
     extra: Vec<Addressed>,
 }
 
 impl FalseAccuser {
     pub(super) fn new(signer: Signer, stream: Stream) -> Self {
-        Self { signer, stream, memory: Memory::default(), left: MOST_ACCUSATIONS, extra: Vec::new() }
+        Self {
+            signer,
+            stream,
+            memory: Memory::default(),
+            left: MOST_ACCUSATIONS,
+            stated: None,
+            extra: Vec::new(),
+        }
     }
 
     fn signed_vote(&self, vote: &Vote) -> SignedStatement {
@@ -60,6 +86,33 @@ impl FalseAccuser {
         Some(Evidence::contradiction(vote.voter, one, other))
     }
 
+    /// Answers the first statement of conduct on a window: it accuses every peer of everything, forges the same in that statement's name,
+    /// and hands that one in again.
+    fn slander(&mut self, heard: &Command) {
+        let Ok(ControlCommand::Conduct(statement)) =
+            ControlCommand::decode(heard.head(), &SharedBody::of(heard.body()))
+        else {
+            return;
+        };
+        let ConductHeader { observer, window, .. } = statement.signed.header;
+        if self.stated >= Some(window) {
+            return;
+        }
+        self.stated = Some(window);
+        let Config { committee, me, key, .. } = &self.signer.config;
+        let of_all = |signer: ReplicaIndex| {
+            let peers = committee.replicas().filter(move |peer| *peer != signer);
+            let counts =
+                peers.flat_map(|peer| ACCUSED_OF.map(|counter| (peer, counter, window.index() * 100)));
+            ConductStatement::sign(signer, window, &counts.collect::<ConductCounts>(), committee, key)
+        };
+        let commands = [of_all(*me), of_all(observer), statement].map(|statement| {
+            let encoded = ControlCommand::Conduct(statement).encode();
+            Command::new(encoded.head, encoded.body).expect("it is small")
+        });
+        self.extra.extend(self.signer.to_all(Message::Commands(commands.into())));
+    }
+
     /// A proposal with its certificates, which are sound.
     fn of_proposal(&self, proposal: &Proposal) -> Evidence {
         let (block, entry) = (&proposal.block, proposal.entry.as_ref());
@@ -76,6 +129,9 @@ impl FalseAccuser {
 impl Behaviour for FalseAccuser {
     fn hears(&mut self, _from: ReplicaIndex, message: &Message) -> bool {
         self.memory.hear(message);
+        if let Message::Commands(commands) = message {
+            commands.iter().for_each(|command| self.slander(command));
+        }
         if self.left == 0 || !self.stream.chance(ACCUSATIONS_PER_MILLE) {
             return true;
         }

@@ -110,6 +110,7 @@ impl Behaviour for LyingReporter {
                     | ControlCommand::Certified { .. }
                     | ControlCommand::Evidence(_)
                     | ControlCommand::EvidenceAt { .. }
+                    | ControlCommand::Conduct(_)
                     | ControlCommand::Root { .. },
                 )
                 | Err(_) => continue,

@@ -23,6 +23,7 @@ mod pbft;
 mod puppet;
 mod puppeteer;
 mod replayer;
+mod reporting;
 mod selective_sender;
 mod signer;
 mod silent;
@@ -62,6 +63,7 @@ use self::{
 };
 use crate::{letter::Letter, rng::Stream};
 
+pub use reporting::reporting;
 pub use twin::{Side, Sides};
 
 /// A Byzantine replica. Time is in milliseconds.

@@ -55,6 +55,7 @@ pub(super) fn first(members: &[u8]) -> VerifiedRoot {
         protocol: Protocol::default(),
         parameters: EpochParameters::default(),
         recovery: None,
+        standby: false,
     };
     VerifiedRoot::first(&signed(&root)).expect("its owner has signed it")
 }

@@ -104,6 +104,7 @@ impl Scenario {
             sides: Vec::new(),
             damaged: Vec::new(),
             adversaries,
+            adversaries_report: seed.is_multiple_of(8),
             plants: Vec::new(),
             heal_ms: length.heal_ms,
             weather: weather(&mut Stream::new(seed, Cause::Weather, 0)),
@@ -132,6 +133,9 @@ impl Scenario {
         scenario.submissions = scenario.draw_submissions(length, &everybody);
         if let Some(telemetry) = &scenario.telemetry {
             scenario.errands = requests::draw(seed, length.heal_ms, telemetry.window(), &everybody);
+            if seed.is_multiple_of(4) {
+                scenario.errands.extend(requests::turn_responses_on(&everybody));
+            }
         }
         scenario
     }

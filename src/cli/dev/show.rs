@@ -15,6 +15,7 @@ use crate::{
         output::{Format, Output, OutputError, terminal_width, time_of_day},
     },
     dev::{ReadyInfo, Shown},
+    knowledge::conduct::Fact,
     replica::ReplicaEvent,
 };
 
@@ -105,6 +106,8 @@ impl Screen {
             | ReplicaEvent::Ready { .. }
             | ReplicaEvent::Installed { .. }
             | ReplicaEvent::Alarm { .. } => return Some(line),
+            // They come with every window while a pattern lasts.
+            ReplicaEvent::Conduct { fact: Fact::Standing { .. }, .. } => return None,
             ReplicaEvent::WindowFinal { .. }
             | ReplicaEvent::Found { .. }
             | ReplicaEvent::ReceiptLogged { .. }
@@ -114,6 +117,7 @@ impl Screen {
             | ReplicaEvent::EpochEnded { .. }
             | ReplicaEvent::Checkpoint { .. }
             | ReplicaEvent::Evidence { .. }
+            | ReplicaEvent::Conduct { .. }
             | ReplicaEvent::EffectSettled { .. } => {
                 let (_replica, rest) = line.split_once(' ')?;
                 return self.first(rest).then(|| rest.to_owned());

@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, fmt};
 
 use super::answers::{Line, works};
 use crate::{
-    cli::words::{Awaited, word},
+    cli::words::{Awaited, word, write_table},
     http::entrance::Expiry,
-    knowledge::head::Mode,
+    knowledge::{conduct::ThreatLevel, head::Mode},
     replica::{
         seen,
         status::{
@@ -61,14 +61,7 @@ impl fmt::Display for Table<'_> {
             let without = without.into_iter().collect::<Vec<_>>().join("; without ");
             let separator = if without.is_empty() { "" } else { ", without " };
             writeln!(f, "{}{separator}{without}", word.as_str())?;
-            let headings = HEADING.map(str::to_owned);
-            let widths = std::array::from_fn(|column| {
-                rows.iter().chain([&headings]).map(|row| row[column].len()).max().unwrap_or(0)
-            });
-            write_row(f, &headings, widths)?;
-            for row in &rows {
-                write_row(f, row, widths)?;
-            }
+            write_table(f, &HEADING, rows.into_iter().map(Vec::from))?;
         }
         for line in self.0 {
             match &line.said {
@@ -80,6 +73,7 @@ impl fmt::Display for Table<'_> {
         write_checkpoints(f, self.0)?;
         write_some(f, "findings", |f| write_findings(f, self.0))?;
         write_evidence(f, self.0)?;
+        write_conduct(f, self.0)?;
         write_targets(f, self.0)?;
         write_policies(f, self.0)?;
         write_hindered(f, self.0)?;
@@ -106,14 +100,12 @@ fn write_some(
     }
 }
 
-fn write_row(f: &mut fmt::Formatter<'_>, row: &[String; 10], widths: [usize; 10]) -> fmt::Result {
-    let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-    writeln!(f, "{}", cells.join("  ").trim_end())
-}
-
 fn write_troubles(f: &mut fmt::Formatter<'_>, said: &StatusSnapshot) -> fmt::Result {
     for NotReady { reason: _, detail } in &said.not_ready {
         writeln!(f, "{} is not ready: {detail}", said.replica)?;
+    }
+    for warning in said.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
+        writeln!(f, "{} warns: {warning}", said.replica)?;
     }
     for alarm in &said.alarms {
         let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
@@ -204,6 +196,30 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         writeln!(f, "evidence {digest} against {replica}: {kind}, {about}{only}")?;
     }
     Ok(())
+}
+
+/// The margin, and what is held against replicas.
+fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut said_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        let mut facts = Vec::from_iter(said.margin.as_ref().map(|margin| format!("margin: {margin}")));
+        if let Some(conduct) = &said.conduct {
+            let level = conduct.threat.level;
+            facts.extend(
+                (level > ThreatLevel::Low)
+                    .then(|| format!("threat level {level}; see `quorate replica list`")),
+            );
+            facts.extend(conduct.reach.troubles());
+            let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
+            facts.extend(answered.map(|it| {
+                format!("replica {}: {}", it.replica, it.responses_in_words(conduct.settings.respond))
+            }));
+            let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
+            facts.extend(drill.map(|record| format!("a drill runs: {}", record.drill)));
+        }
+        facts.into_iter().for_each(|fact| said_by.entry(fact).or_default().push(&said.replica));
+    }
+    said_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only(replicas, lines)))
 }
 
 /// Of more targets than this only those are listed that need a look, and no more idle policies.

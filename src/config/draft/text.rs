@@ -19,6 +19,7 @@ impl fmt::Display for Draft {
             owners_needed,
             rules,
             protocol,
+            standby,
             window,
             series_limit,
             checkpoint_interval,
@@ -35,6 +36,9 @@ impl fmt::Display for Draft {
         }
         if let Some(protocol) = protocol {
             writeln!(f, "protocol = \"{}\"", protocol.name())?;
+        }
+        if *standby {
+            writeln!(f, "standby = true")?;
         }
         if let Some(SpanText(window)) = window {
             writeln!(f, "window = \"{}\"", span_text(*window))?;

@@ -18,7 +18,7 @@ use super::{
     transfer::TransferProgress,
     tree::CommittedBlock,
 };
-use crate::types::{Height, Millis, Protocol, View};
+use crate::types::{ConductCounts, Height, Millis, Protocol, View};
 
 /// One replica's consensus. A copy is for models that ask what comes next; a driver runs one, for two of one key are
 /// two replicas that contradict each other.
@@ -97,6 +97,12 @@ impl Core {
     #[must_use]
     pub fn pending_commands(&self) -> usize {
         with!(&self.0, machine => machine.pending_commands())
+    }
+
+    /// What this replica has counted of its peers since its start (rules CONS-O1 to CONS-O3).
+    #[must_use]
+    pub fn observed(&self) -> &ConductCounts {
+        with!(&self.0, machine => machine.observed())
     }
 
     /// How much is kept of what peers and submitters sent.

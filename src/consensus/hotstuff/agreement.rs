@@ -11,7 +11,7 @@ use crate::{
         base::{HotStuffSafety, RestatedSafety},
         block::Block,
         certificate::{CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signers},
-        machine::{Agreement, Config, Machine, Output, RecoveryError, Rejected},
+        machine::{Agreement, Caution, Config, Machine, Output, RecoveryError, Rejected},
         message::{Message, Proposal},
         misbehaviour::{Checked, Spoken},
         record::{Record, StoredProposal},
@@ -49,6 +49,15 @@ impl HotStuff {
             candidate: None,
             own_proposal: None,
         }
+    }
+}
+
+impl Machine<HotStuff> {
+    /// Whether certificates show that something is unfinished, so that the leader knows it too (rule HS-I1).
+    fn are_all_awake(&self) -> bool {
+        // Whoever holds the QC of the view before may hold its TC too, and has nothing to wait for.
+        let entered_by_tc = self.high_qc().get().view.next() != self.view();
+        entered_by_tc || self.chain_needs_a_commit()
     }
 }
 
@@ -107,6 +116,9 @@ impl Agreement for Machine<HotStuff> {
 
     fn advance(&mut self, now: Millis) {
         while self.try_vote() || self.try_certify() || self.try_give_up() || self.try_propose() {}
+        let is_owed =
+            self.protocol.candidate.is_none() && (self.pending.has_one_of(self.me) || self.are_all_awake());
+        self.observer.await_proposal(now, self.view(), is_owed); // CONS-O3
         if self.is_awake() {
             self.protocol.pacemaker.start_timer(now);
         } else {
@@ -116,6 +128,14 @@ impl Agreement for Machine<HotStuff> {
 
     fn deadline(&self) -> Option<Millis> {
         self.protocol.pacemaker.deadline()
+    }
+
+    fn usual_timer(&self) -> Millis {
+        self.protocol.pacemaker.base()
+    }
+
+    fn heed(&mut self, caution: Caution) {
+        self.protocol.pacemaker.heed(caution);
     }
 
     fn own_statements(&self) -> Vec<Message> {
@@ -139,9 +159,7 @@ impl Agreement for Machine<HotStuff> {
 
     /// Rule HS-I1.
     fn is_awake(&self) -> bool {
-        // Whoever holds the QC of the view before may hold its TC too, and has nothing to wait for.
-        let entered_by_tc = self.high_qc().get().view.next() != self.view();
-        !self.pending.is_empty() || entered_by_tc || self.chain_needs_a_commit()
+        !self.pending.is_empty() || self.are_all_awake()
     }
 
     fn kept_statements(&self) -> (usize, usize) {

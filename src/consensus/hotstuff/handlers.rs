@@ -38,31 +38,38 @@ impl Machine<HotStuff> {
         let leader = self.protocol.pacemaker.leader(view);
         let proposal = proposal.verify(&self.committee)?;
         // HS-P2: certificates first, whatever the view.
-        let (justify, entry) = self.absorb_certificates_of(&proposal).inspect_err(|_| {
-            let evidence = self.witness.invalid_certificate(proposal.get()); // CONS-Y2
-            self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
-        })?;
+        let (justify, entry) =
+            self.absorb_certificates_of(&proposal).inspect_err(|_| self.accuse(&proposal))?;
         self.hear([Spoken::proposal(proposal.get())], Checked::Yes);
-        let block = with_checked_justify(proposal.into_inner().block, &justify);
+        let block = with_checked_justify(Arc::clone(&proposal.get().block), &justify);
         if view < self.view() {
             self.take_overtaken_block(&block);
             self.answer_certificates(now, from);
             return Ok(());
         }
         if view > self.view() {
+            self.accuse(&proposal); // Certificates that enter its view would have led there.
             return Err(Rejected::ViewAhead);
         }
-        check_proposal(self.committee.protocol(), &block, leader, &justify, entry.as_ref())?;
+        check_proposal(self.committee.protocol(), &block, leader, &justify, entry.as_ref())
+            .inspect_err(|_| self.accuse(&proposal))?;
         match &self.protocol.candidate {
             Some(known) if known.block.id() == block.id() => Ok(()),
             Some(_) => Err(Rejected::SecondProposal),
             None => {
                 self.protocol.pacemaker.heard(leader); // HS-P5: new, and of this view.
+                self.observer.take_proposal((now, self.usual_timer()), view, leader);
                 self.wait_for_commands_of(&block);
                 self.protocol.candidate = Some(Candidate { block, justify, entry });
                 Ok(())
             }
         }
+    }
+
+    /// Rule CONS-Y2.
+    fn accuse(&mut self, proposal: &Verified<Proposal>) {
+        let evidence = self.witness.invalid_certificate(proposal.get());
+        self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
     }
 
     fn absorb_certificates_of(

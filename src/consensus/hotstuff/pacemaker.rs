@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::{
     consensus::{
         certificate::{SignedTimeoutView, TimeoutCertificate, Verified},
-        machine::ViewTimes,
+        machine::{Caution, ViewTimes},
         message::Timeout,
     },
     types::{CommitteeSize, Millis, ReplicaIndex, View},
@@ -39,6 +39,7 @@ const LEAST_PART: u64 = 5;
 pub(super) struct Pacemaker {
     size: CommitteeSize,
     times: ViewTimes,
+    caution: Caution,
     /// A commit needs so many views in a row.
     pipeline: u64,
     view: View,
@@ -76,6 +77,7 @@ impl Pacemaker {
         Self {
             size,
             times,
+            caution: Caution::default(),
             pipeline,
             view: View::new(1),
             high_tc: None,
@@ -173,13 +175,17 @@ impl Pacemaker {
     }
 
     /// The timer of a view right after a commit: it follows the views that were, and is never longer than the one that they begin with.
-    fn base(&self) -> Millis {
-        let slowest = self.slowest[0].max(self.slowest[1]);
+    pub(super) fn base(&self) -> Millis {
+        let (slowest, most) = (self.slowest[0].max(self.slowest[1]), self.caution.base(self.times));
         if slowest == Millis::ZERO {
-            return self.times.base;
+            return most;
         }
         let least = Millis::new(self.times.base.as_millis() / LEAST_PART);
-        slowest.times(TIMES_THE_SLOWEST).clamp(least, self.times.base)
+        slowest.times(TIMES_THE_SLOWEST).clamp(least, most)
+    }
+
+    pub(super) fn heed(&mut self, caution: Caution) {
+        self.caution = caution;
     }
 
     pub(super) const fn stop_timer(&mut self) {
@@ -235,7 +241,8 @@ impl Pacemaker {
         let explained = self.pipeline * (self.size.faults() as u64 + 1);
         let usual = self.last_commit_view.number().saturating_add(explained);
         let times = ViewTimes { base: self.base(), ..self.times };
-        times.after(self.view.number().saturating_sub(usual))
+        let grown = times.after(self.view.number().saturating_sub(usual));
+        self.caution.share_of(self.leader(self.view), grown) // CONS-O4
     }
 
     /// The current leader said nothing in its view.
@@ -299,7 +306,7 @@ impl Pacemaker {
 
 #[cfg(test)]
 mod tests {
-    use super::{Pacemaker, ViewTimes};
+    use super::{Caution, Pacemaker, ViewTimes};
     use crate::types::{CommitteeSize, Millis, View};
 
     fn pacemaker() -> Pacemaker {
@@ -391,6 +398,21 @@ mod tests {
         assert_eq!(after(1, 500), 1_000, "never longer than at first");
         assert_eq!(after(2, 1), 1_000, "its leader may need that again in the next round");
         assert_eq!(after(8, 1), 200, "never shorter than a fifth");
+    }
+
+    /// CONS-O4.
+    #[test]
+    fn caution_shortens_timers_that_still_grow() {
+        let mut pacemaker = pacemaker();
+        let distrusted = [pacemaker.leader(View::new(2))].into();
+        pacemaker.heed(Caution { distrusted, halves_timer: true });
+        let mut durations = Vec::new();
+        for view in 1..=14 {
+            durations.push(pacemaker.duration().as_millis());
+            pacemaker.enter(View::new(view));
+        }
+        assert_eq!(durations[..6], [500, 125, 500, 500, 750, 282]);
+        assert_eq!(durations[12..], [8_000, 2_000]);
     }
 
     /// HS-P7.

@@ -146,6 +146,7 @@ impl Machine<HotStuff> {
         let Some(timeout) = self.protocol.safety.time_out(&mut self.signer, view, entry) else {
             return false;
         };
+        self.observer.give_up(view, self.protocol.pacemaker.leader(view));
         if self.protocol.candidate.is_none() && self.protocol.pacemaker.leader(self.view()) != self.me {
             self.protocol.pacemaker.mark_silent();
         }

@@ -3,7 +3,7 @@
 //! It handles nothing. Invariant: outputs are carried out in order, and what a [`Output::Persist`] holds is durable before
 //! anything later leaves the replica.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use strum::IntoStaticStr;
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
         snapshot::{Snapshot, SnapshotId},
         tree::CommittedBlock,
     },
-    types::{Committee, Evidence, Height, Millis, ReplicaIndex, SecretKey},
+    types::{Committee, ConductCounter, Evidence, Height, Millis, ReplicaIndex, SecretKey},
 };
 
 /// What a replica needs to know to take part.
@@ -74,6 +74,27 @@ impl ViewTimes {
     }
 }
 
+/// How the application wants leaders to be waited for (rule CONS-O4).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Caution {
+    /// The leaders that get a quarter of the timer.
+    pub distrusted: BTreeSet<ReplicaIndex>,
+    /// Whether the timer right after a commit is at most half of [`ViewTimes::base`].
+    pub halves_timer: bool,
+}
+
+impl Caution {
+    /// The longest timer right after a commit.
+    pub(in crate::consensus) const fn base(&self, times: ViewTimes) -> Millis {
+        if self.halves_timer { Millis::new(times.base.as_millis().div_ceil(2)) } else { times.base }
+    }
+
+    /// What a leader gets of a view's timer.
+    pub(in crate::consensus) fn share_of(&self, leader: ReplicaIndex, timer: Millis) -> Millis {
+        if self.distrusted.contains(&leader) { Millis::new(timer.as_millis().div_ceil(4)) } else { timer }
+    }
+}
+
 /// What happens to a replica.
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -120,6 +141,8 @@ pub enum Input {
     KeyInUse,
     /// The application begins anew at the state of this stable checkpoint, as [`Output::Stable`] asked for.
     Reloaded(Height),
+    /// The application asks for this caution from the next timer on.
+    Caution(Caution),
     /// The time that [`Core::next_timeout`](crate::consensus::Core::next_timeout) named has come.
     Timer,
 }
@@ -196,20 +219,25 @@ impl Rejected {
     /// Whether no replica that keeps the rules sends such a message, late, twice or in a bad hour.
     #[must_use]
     pub const fn is_unsound(self) -> bool {
+        !matches!(self.counter(), ConductCounter::RefusedUntimely)
+    }
+
+    /// What it counts as in its sender's conduct.
+    #[must_use]
+    pub const fn counter(self) -> ConductCounter {
         match self {
-            Self::Certificate(_)
-            | Self::Proposal(_)
-            | Self::SecondProposal
-            | Self::SecondVote
-            | Self::SecondCheckpoint
-            | Self::FalseChunk
-            | Self::BatchOutOfBounds
-            | Self::OtherProtocol => true,
+            Self::Certificate(_) => ConductCounter::RefusedSignatures,
+            Self::Proposal(_) => ConductCounter::RefusedProposals,
+            Self::SecondProposal | Self::SecondVote | Self::SecondCheckpoint => {
+                ConductCounter::RefusedContradictions
+            }
+            Self::FalseChunk | Self::BatchOutOfBounds => ConductCounter::RefusedData,
+            Self::OtherProtocol => ConductCounter::RefusedMalformed,
             Self::ViewAhead
             | Self::Unsolicited
             | Self::BrokenChain
             | Self::BatchMissing
-            | Self::PendingFull => false,
+            | Self::PendingFull => ConductCounter::RefusedUntimely,
         }
     }
 }

@@ -22,6 +22,7 @@ use super::{
     fetch::Fetch,
     message::Message,
     misbehaviour::{Checked, Spoken, Witness},
+    observer::{Heard, Observer},
     pending::{Pending, Share},
     rate_limiter::{Answer, RateLimiter},
     record::Record,
@@ -31,10 +32,13 @@ use super::{
     transfer::{Transfer, TransferProgress},
     tree::BlockTree,
 };
-use crate::types::{Committee, Height, Millis, ReplicaIndex, StatementKind, View};
+use crate::types::{Committee, ConductCounts, Height, Millis, ReplicaIndex, StatementKind, View};
 
-pub use boundary::{Config, Input, InvalidProposal, Output, Rejected, ViewTimes};
+pub use boundary::{Caution, Config, Input, InvalidProposal, Output, Rejected, ViewTimes};
 pub use recovery::RecoveryError;
+
+/// The kinds of votes, of all protocols.
+const VOTES: [StatementKind; 3] = [StatementKind::Vote, StatementKind::Prepare, StatementKind::Commit];
 
 /// How much a replica keeps of what peers and submitters sent; each has its bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,10 @@ pub(super) trait Agreement {
     fn advance(&mut self, now: Millis);
     /// When the protocol's next timer ends.
     fn deadline(&self) -> Option<Millis>;
+    /// The timer of a view right after a commit.
+    fn usual_timer(&self) -> Millis;
+    /// Waits for leaders as the application asks (rule CONS-O4).
+    fn heed(&mut self, caution: Caution);
     /// This replica's own statements of the current view, and how it was entered, for a peer that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
 
@@ -115,6 +123,7 @@ pub(super) struct Machine<P> {
     pub(super) signer: Signer,
     pub(super) tree: BlockTree,
     pub(super) witness: Witness,
+    pub(super) observer: Observer,
     pub(super) pending: Pending,
     /// How many more bytes fit the batch that was put out last.
     batch_room: usize,
@@ -136,7 +145,7 @@ pub(super) struct Machine<P> {
 
 impl<P> Machine<P> {
     pub(super) fn new(config: Config, protocol: P) -> Self {
-        let Config { committee, me, key, checkpoint_interval, .. } = config;
+        let Config { committee, me, key, times, checkpoint_interval } = config;
         let size = committee.size();
         Self {
             pending: Pending::new(HashKey::of(&key)),
@@ -144,6 +153,7 @@ impl<P> Machine<P> {
             signer: Signer::new(Arc::clone(&committee), me, key),
             tree: BlockTree::new(&committee),
             witness: Witness::new(Arc::clone(&committee)),
+            observer: Observer::new(me, size, times.base),
             room: Room::whole(),
             fetch: Fetch::default(),
             checkpoints: Checkpoints::new(size, checkpoint_interval),
@@ -175,6 +185,10 @@ impl<P> Machine<P> {
 
     pub(super) fn signed_view(&self) -> View {
         self.signer.signed_view()
+    }
+
+    pub(super) const fn observed(&self) -> &ConductCounts {
+        self.observer.counts()
     }
 
     pub(super) fn pending_commands(&self) -> usize {
@@ -247,8 +261,15 @@ where
     Self: Agreement,
 {
     pub(super) fn handle(&mut self, now: Millis, input: Input) -> Result<(), Rejected> {
+        self.witness.renew(now);
+        let voted = VOTES.map(|kind| self.signer.newest(kind));
         let result = match input {
-            Input::Message { from, message } => self.handle_message(now, from, message),
+            Input::Message { from, message } => {
+                let heard = Heard::of(from, &message);
+                let result = self.handle_message(now, from, message);
+                self.observer.hear((now, self.usual_timer()), from, heard, result.err());
+                result
+            }
             Input::Submit(command) => self.handle_submission(Share::Own, command),
             Input::SubmitFor(share, command) => self.handle_submission(share, command),
             Input::Queue(share, command) => return self.handle_submission(share, command),
@@ -277,6 +298,10 @@ where
                 self.key_in_use = true;
                 Ok(())
             }
+            Input::Caution(caution) => {
+                self.heed(caution);
+                Ok(())
+            }
             Input::Timer => {
                 self.handle_timer(now);
                 Ok(())
@@ -284,6 +309,12 @@ where
         };
         self.fresh = false;
         self.advance(now);
+        for (kind, before) in VOTES.into_iter().zip(voted) {
+            let slot = self.signer.newest(kind);
+            if slot != before {
+                self.observer.await_votes(now, (kind, slot));
+            }
+        }
         self.request_blocks(now);
         self.request_chunks(now);
         self.resend_checkpoint(now);

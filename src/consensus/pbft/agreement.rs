@@ -15,7 +15,7 @@ use crate::{
         block::Block,
         certificate::{BlockId, CertificateError, QuorumCertificate, Verified},
         limits::PBFT_WINDOW,
-        machine::{Agreement, Config, Machine, RecoveryError, Rejected},
+        machine::{Agreement, Caution, Config, Machine, RecoveryError, Rejected},
         message::Message,
         misbehaviour::{Checked, Spoken},
         record::Record,
@@ -65,7 +65,7 @@ impl Pbft {
             high_qc: Verified::vouch(QuorumCertificate::genesis(&config.committee)),
             change: None,
             changes: BTreeMap::new(),
-            patience: Patience::new(config.times),
+            patience: Patience::new(size, config.times),
         }
     }
 
@@ -157,6 +157,8 @@ impl Agreement for Machine<Pbft> {
             || self.try_join()
             || self.try_begin()
         {}
+        let is_owed = self.protocol.proposals.is_empty() && self.pending.has_one_of(self.me);
+        self.observer.await_proposal(now, self.view(), is_owed); // CONS-O3
         if self.is_awake() {
             let view = self.protocol.target();
             self.protocol.patience.start(now, view);
@@ -167,6 +169,14 @@ impl Agreement for Machine<Pbft> {
 
     fn deadline(&self) -> Option<Millis> {
         self.protocol.patience.deadline()
+    }
+
+    fn usual_timer(&self) -> Millis {
+        self.protocol.patience.base()
+    }
+
+    fn heed(&mut self, caution: Caution) {
+        self.protocol.patience.heed(caution);
     }
 
     fn own_statements(&self) -> Vec<Message> {

@@ -24,6 +24,7 @@ use crate::{
 impl Machine<Pbft> {
     /// Nothing was committed in time: asks for the next view, or says again that it does while too few others have (rule PBFT-V1).
     pub(super) fn give_up(&mut self) {
+        self.observer.give_up(self.protocol.view, self.primary(self.protocol.view));
         let target = self.protocol.target();
         let asked = self.protocol.changes.values().filter(|change| change.get().view >= target).count();
         if target == self.protocol.view || asked >= self.committee.size().quorum() {

@@ -93,6 +93,7 @@ impl Machine<Pbft> {
             Some(known) if known.id() == block.id() => Ok(()),
             Some(_) => Err(Rejected::SecondProposal),
             None => {
+                self.observer.take_proposal((now, self.usual_timer()), view, leader);
                 self.wait_for_commands_of(&block);
                 self.protocol.proposals.insert(height, block);
                 Ok(())

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    consensus::machine::ViewTimes,
-    types::{Digest, Millis, ReplicaIndex, View},
+    consensus::machine::{Caution, ViewTimes},
+    types::{CommitteeSize, Digest, Millis, ReplicaIndex, View},
 };
 
 /// How often in the time of a view a replica looks whether anything was committed: links that lose a message cost a part of that time, not all.
@@ -18,7 +18,9 @@ const TURNS_TO_BE_SERVED: u64 = 4;
 
 #[derive(Clone, Debug)]
 pub(super) struct Patience {
+    size: CommitteeSize,
     times: ViewTimes,
+    caution: Caution,
     /// In which view something was committed last.
     last_commit: View,
     gives_up: Option<Millis>,
@@ -41,9 +43,11 @@ pub(super) struct Look {
 }
 
 impl Patience {
-    pub(super) const fn new(times: ViewTimes) -> Self {
+    pub(super) fn new(size: CommitteeSize, times: ViewTimes) -> Self {
         Self {
+            size,
             times,
+            caution: Caution::default(),
             last_commit: View::ZERO,
             gives_up: None,
             looks: None,
@@ -54,7 +58,18 @@ impl Patience {
 
     /// The time of a view.
     fn duration(&self, view: View) -> Millis {
-        self.times.after(view.number().saturating_sub(self.last_commit.number().max(1)))
+        let times = ViewTimes { base: self.base(), ..self.times };
+        let grown = times.after(view.number().saturating_sub(self.last_commit.number().max(1)));
+        self.caution.share_of(self.size.leader(view), grown) // CONS-O4
+    }
+
+    /// The time of a view right after a commit.
+    pub(super) const fn base(&self) -> Millis {
+        self.caution.base(self.times)
+    }
+
+    pub(super) fn heed(&mut self, caution: Caution) {
+        self.caution = caution;
     }
 
     /// Whether the view has the longest time that there is.
@@ -135,10 +150,14 @@ mod tests {
     use super::{Look, Patience};
     use crate::{
         consensus::ViewTimes,
-        types::{Digest, Millis, ReplicaIndex, View},
+        types::{CommitteeSize, Digest, Millis, ReplicaIndex, View},
     };
 
     const VIEW: View = View::new(1);
+
+    fn patience() -> Patience {
+        Patience::new(CommitteeSize::new(4).expect("four"), ViewTimes::default())
+    }
 
     fn looks(patience: &mut Patience, oldest: &[(u16, &str)]) -> Look {
         let now = patience.looks.expect("it runs");
@@ -153,7 +172,7 @@ mod tests {
     /// PBFT-V1.
     #[test]
     fn a_submitter_whose_oldest_command_stays_while_others_are_committed_is_left_out() {
-        let mut patience = Patience::new(ViewTimes::default());
+        let mut patience = patience();
         patience.start(Millis::ZERO, VIEW);
         for number in 0..16 {
             patience.committed(VIEW);
@@ -170,7 +189,7 @@ mod tests {
 
     #[test]
     fn the_time_of_a_view_grows_until_something_is_committed_and_begins_anew_with_each_commit() {
-        let mut patience = Patience::new(ViewTimes::default());
+        let mut patience = patience();
         let time = |patience: &mut Patience, view| {
             patience.begin();
             patience.start(Millis::ZERO, View::new(view));

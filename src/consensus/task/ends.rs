@@ -5,13 +5,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::hindrance::Hindrance;
 use crate::{
     certify::Endorsement,
     consensus::{
-        ArchiveError, Base, Checkpoint, Command, CommittedBlock, EpochEnd, Rejected, Share, Snapshot,
-        SnapshotId, StableCheckpoint, TransferProgress, block::Block,
+        ArchiveError, Base, Caution, Checkpoint, Command, CommittedBlock, EpochEnd, Rejected, Share,
+        Snapshot, SnapshotId, StableCheckpoint, TransferProgress, block::Block,
     },
-    types::{Evidence, Height, ReplicaIndex, View},
+    types::{ConductCounts, Evidence, Height, ReplicaIndex, View},
 };
 
 /// How many requests wait for the task: enough for a burst of a client, small enough to push back soon.
@@ -68,6 +69,10 @@ pub enum ConsensusRequest {
     },
     /// An endorsement of this peer does not verify: its next messages wait a moment (rule CONS-L2).
     Unsound(ReplicaIndex),
+    /// Wait for leaders with this caution (rule CONS-O4).
+    Heed(Caution),
+    /// A drill begins or ends: be hindered so from now on.
+    Hinder(Hindrance),
     /// Keep the blocks above this height readable, within [`MAX_KEPT_CHECKPOINTS`](crate::consensus::limits::MAX_KEPT_CHECKPOINTS).
     KeepAbove(Height),
     /// Read a checkpoint with its state back from the journal: the newest at or below a height, otherwise the oldest.
@@ -157,6 +162,8 @@ pub struct ConsensusStatus {
     pub backlog: usize,
     /// Messages of each peer that were refused since the start, by kind.
     pub rejected: BTreeMap<(ReplicaIndex, &'static str), u64>,
+    /// What was counted of peers since the start (rules CONS-O1 to CONS-O3).
+    pub observed: ConductCounts,
 }
 
 impl ConsensusStatus {

@@ -93,6 +93,8 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
             | ConsensusRequest::Remind { .. }
             | ConsensusRequest::Checkpoint { .. }
             | ConsensusRequest::Unsound(_)
+            | ConsensusRequest::Heed(_)
+            | ConsensusRequest::Hinder(_)
             | ConsensusRequest::KeepAbove(_) => {}
         }
     }

@@ -195,7 +195,7 @@ fn a_proposal_is_judged_by_the_certificates_that_it_signed() {
         (certificate(3, Digest::ZERO), certificate(0, genesis_id(&committee())))
     };
     let judged = |signed: &[u8], shown: &[u8]| {
-        let (proposal, certificates) = (proposal(7, b"a", signed), shown.to_vec());
+        let (proposal, certificates) = (proposal(1, b"a", signed), shown.to_vec());
         let evidence = Evidence::InvalidCertificate { offender: OFFENDER, proposal, certificates };
         VerifiedEvidence::verify(evidence, &committee()).map(|verified| verified.kind())
     };
@@ -203,6 +203,31 @@ fn a_proposal_is_judged_by_the_certificates_that_it_signed() {
     assert_eq!(judged(&genesis, &genesis), Err(EvidenceError::CertificatesVerify));
     assert_eq!(judged(&genesis, &no_quorum), Err(EvidenceError::OtherCertificates));
     assert_eq!(judged(b"noise", b"noise"), Err(EvidenceError::NoStatement));
+}
+
+#[test]
+fn a_proposal_needs_its_turn_and_certificates_that_enter_its_view() {
+    let quorum = |view: u64| (view, 0_u64, Digest::ZERO, 0_u32);
+    // The view, that of the justification, and those of a timeout certificate and its highest one; r1 leads views 1 and 5.
+    let cases = [
+        (5, 4, None, true),
+        (6, 5, None, false),
+        (5, 3, None, false),
+        (5, 5, None, false),
+        (5, 2, Some((4, 2)), true),
+        (5, 3, Some((4, 2)), true),
+        (5, 2, Some((3, 2)), false),
+        (5, 1, Some((4, 2)), false),
+        (5, 5, Some((4, 2)), false),
+        (1, u64::MAX, None, false),
+    ];
+    for (view, justified, entry, expected) in cases {
+        let timeouts = entry.map(|(view, highest): (u64, u64)| (view, 0_u32, quorum(highest)));
+        let certificates = borsh::to_vec(&(quorum(justified), timeouts)).expect("it is written to memory");
+        let proposal = proposal(view, b"a", &certificates);
+        let evidence = Evidence::InvalidCertificate { offender: OFFENDER, proposal, certificates };
+        assert_eq!(super::is_entitled(&evidence, &committee()), expected, "{view} on {justified}, {entry:?}");
+    }
 }
 
 #[test]

@@ -208,7 +208,7 @@
 //! - **FOLD-N2** Reports on open windows are void, because they name the epoch before: whoever reported reports again.
 //! - **FOLD-N3** A logged plan keeps its certificate, which the committee of its own epoch signed. One that was not logged in its epoch
 //!   never is (FOLD-P1).
-//! - **FOLD-N4** What was proven of replicas is forgotten: the owners who signed the new root have judged it.
+//! - **FOLD-N4** Proofs against replicas are dropped, because they verify only in their own epoch. Standing goes on (COND-G5).
 //! - **FOLD-N5** Of whoever is no operator any more, or acts for another owner now, neither signatures for other policies nor approvals
 //!   of a plan that still waits count. The stops stand.
 //! - **FOLD-N6** A `Root` command ends the epoch with its block ([`Change::EpochEnded`]) when the root follows the one in force and as
@@ -284,11 +284,12 @@
 //!
 //! # Evidence
 //!
-//! - **FOLD-V1** Evidence is refused unless its offender's own signatures prove it ([`super::evidence`]).
+//! - **FOLD-V1** Evidence is refused unless its offender's own signatures prove it ([`super::evidence`]). Rules 1 know none of a proposal
+//!   that its signer had no right to make.
 //! - **FOLD-V2** It is refused as a duplicate when an offence of the same kind and about the same thing is proven of the
 //!   replica.
-//! - **FOLD-V3** Of each replica and kind the first 4 are logged; more prove nothing more. Nothing follows from them but that
-//!   the replica is named.
+//! - **FOLD-V3** Of each replica and kind the first 4 are logged; more prove nothing more. Under rules 1 nothing follows from them but
+//!   that the replica is named. From rules 2 on it is 4 for each offence, of which the newest are kept, and [`conduct`] says what follows.
 //! - **FOLD-V4** It is refused when it is about the plan of a target or the advice of a policy that is not in the
 //!   genesis, or the head of no shard. FOLD-V2 to FOLD-V4 are looked at before any signature is.
 //! - **FOLD-V5** Evidence of a proposal on a false certificate names the signature that does not verify, the first one
@@ -310,6 +311,7 @@
 mod agreed_time;
 mod approvals;
 mod claim;
+pub mod conduct;
 mod effect;
 mod next_root;
 mod offences;
@@ -330,6 +332,7 @@ mod windows;
 mod tests;
 
 pub use approvals::Consent;
+pub use conduct::{Conduct, is_standby};
 pub use next_root::{check_ordered, judge_root};
 pub use offences::{EvidenceLog, Proof, Proven};
 pub use operations::{MAX_COUNTER_JUMP, Newest, Operations};

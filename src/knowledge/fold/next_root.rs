@@ -30,6 +30,9 @@ pub fn check_ordered(next: &VerifiedRoot, parties: Parties<'_>) -> Result<(), Ro
     if next.root().recovery.is_some() {
         return Err(RootRefusal::NotClosed(committee.epoch()));
     }
+    if next.root().standby {
+        return Err(RootRefusal::STANDBY_TOO_SOON);
+    }
     let is_known = *rules > Rules::One && next.root().rules == Some(rules.number());
     let (got, needed) = (next.accepted_by(committee), committee.size().quorum());
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }

@@ -1,6 +1,6 @@
 //! Evidence in the replicated state: which replicas are proven to have broken a rule (rules FOLD-V1 to FOLD-V3).
 //!
-//! Nothing follows from it here. Invariant: of each replica and kind of offence at most [`MAX_PROOFS`] are kept.
+//! What follows from it is [`super::conduct`]'s to say. Invariant: of each replica and kind of offence at most [`MAX_PROOFS`] are kept.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -56,10 +56,24 @@ impl EvidenceLog {
         }
     }
 
-    /// Logs evidence that is new.
+    /// Drops the proofs that are not wanted any more.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(&Proven<'_>) -> bool) {
+        self.proofs.retain(|(offender, kind), proofs| {
+            proofs.retain(|slot, proof| is_wanted(&Proven { offender: *offender, kind: *kind, slot, proof }));
+            !proofs.is_empty()
+        });
+    }
+
+    /// Logs evidence that is new, in the place of the oldest if there is no room.
     pub(super) fn log(&mut self, evidence: &VerifiedEvidence, at: Option<UnixMillis>) {
         let proof = Proof { evidence: evidence.evidence().clone(), digest: evidence.digest(), at };
         let proofs = self.proofs.entry((evidence.offender(), evidence.kind())).or_default();
+        if proofs.len() >= MAX_PROOFS
+            && let Some(oldest) =
+                proofs.iter().min_by_key(|(_, proof)| proof.at).map(|(slot, _)| slot.clone())
+        {
+            proofs.remove(&oldest);
+        }
         proofs.insert(evidence.slot().clone(), proof);
     }
 

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     knowledge::{
         change::Turn,
+        conduct::Motion,
         genesis::Genesis,
         operator_request::{All, OperatorAction, Selection, VerifiedOperatorRequest},
         policy::Target,
@@ -61,12 +62,14 @@ impl Consequences {
 
 /// FOLD-O1 and FOLD-O17: what only later rules know is malformed, and takes no counter.
 pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Result<(), OperatorRefusal> {
-    if rules < Rules::Two && matches!(request.request().request, OperatorAction::ChangeAgents { .. }) {
-        return Err(OperatorRefusal::NotVerified(
-            "the body is malformed: unknown variant `change_agents`".to_owned(),
-        ));
+    let action = &request.request().request;
+    if rules < Rules::Two
+        && matches!(action, OperatorAction::ChangeAgents { .. } | OperatorAction::Conduct { .. })
+    {
+        let why = format!("the body is malformed: unknown variant `{}`", action.kind());
+        return Err(OperatorRefusal::NotVerified(why));
     }
-    let OperatorAction::ChangePolicies { targets, sources, times, .. } = &request.request().request else {
+    let OperatorAction::ChangePolicies { targets, sources, times, .. } = action else {
         return Ok(());
     };
     let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
@@ -150,7 +153,8 @@ impl Operations {
         self.newest.iter().map(|(key, newest)| (*key, *newest))
     }
 
-    /// Whether the request would be accepted now, its expiry aside, without taking it.
+    /// Whether the request would be accepted now, without taking it. Its expiry is not looked at. A motion always passes: whether it can be
+    /// carried changes with every window, and some replicas would refuse what another has ordered.
     ///
     /// # Errors
     /// [`OperatorRefusal`] names the first rule that it breaks.
@@ -180,6 +184,7 @@ impl Operations {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
                 wanted(&Asked { in_force: *in_force, policies, targets, sources, times }, parties).map(drop)
             }
+            OperatorAction::Conduct { .. } => Ok(()),
             OperatorAction::WithdrawPolicies {} => self.policies.may_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
                 self.approvable(target, *plan, operator, parties, None).map(drop)
@@ -190,13 +195,13 @@ impl Operations {
         }
     }
 
-    /// FOLD-O2 to FOLD-O18: takes a verified request.
+    /// FOLD-O2 to FOLD-O18: takes a verified request. `check` judges a motion, which the caller carries out.
     pub(super) fn take(
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: Parties<'_>,
-        now: Option<UnixMillis>,
-        cycle: CycleNumber,
+        check: impl Fn(&Motion) -> Result<(), OperatorRefusal>,
+        (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<Consequences, OperatorRefusal> {
         self.judge_counter(request)?;
@@ -204,7 +209,7 @@ impl Operations {
         if now.is_some_and(|now| now > signed.expires_at) {
             return Err(OperatorRefusal::Expired(signed.expires_at)); // FOLD-O2
         }
-        let taken = self.carry_out(request, parties, now, cycle, has_plan);
+        let taken = self.carry_out(request, parties, check, (now, cycle), has_plan);
         let (counter, digest, took_effect) = (signed.counter, request.digest(), taken.is_ok());
         self.newest.insert(request.operator().key.id(), Newest { counter, digest, took_effect }); // FOLD-O2
         taken
@@ -216,8 +221,8 @@ impl Operations {
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: Parties<'_>,
-        now: Option<UnixMillis>,
-        cycle: CycleNumber,
+        check: impl Fn(&Motion) -> Result<(), OperatorRefusal>,
+        (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<Consequences, OperatorRefusal> {
         let (operator, signed) = (request.operator(), request.request());
@@ -272,6 +277,7 @@ impl Operations {
                 let adopted = requests.map(|requests| (wanted, requests));
                 Ok(Consequences { places: BTreeSet::new(), adopted })
             }
+            OperatorAction::Conduct { motion } => check(motion).map(|()| Consequences::default()),
             OperatorAction::WithdrawPolicies {} => {
                 self.policies.withdraw(operator.key.id())?; // FOLD-O16
                 Ok(Consequences::default())

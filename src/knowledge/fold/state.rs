@@ -4,6 +4,7 @@
 //! refused command changes nothing but what the rules name, and no input makes it panic.
 
 mod changes;
+mod conduct;
 mod encoding;
 mod evidence;
 mod heads;
@@ -17,6 +18,7 @@ use std::{
 use super::{
     agreed_time::AgreedTime,
     approvals::Consent,
+    conduct::Conduct,
     offences::EvidenceLog,
     operations::{Consequences, Operations, judge_form},
     parties::Parties,
@@ -25,7 +27,7 @@ use super::{
     selections::Selections,
     spans::Spans,
     targets::Targets,
-    windows::{Closing, HeldReport, OpenWindows, counted, is_too_new},
+    windows::{Closing, HeldReport, OpenWindows, Reports, counted, is_too_new},
 };
 use crate::{
     knowledge::{
@@ -33,6 +35,7 @@ use crate::{
         certified::{CertificateError, Certified},
         change::{Change, ClosedWindow, Turn},
         command::{ControlCommand, SharedBody},
+        conduct::Motion,
         genesis::{Genesis, GenesisError},
         head::{Mode, SHARD_TARGETS},
         merge::{ByReport, CountedReports},
@@ -86,6 +89,8 @@ pub struct State {
     targets: Targets,
     operations: Operations,
     evidence: EvidenceLog,
+    /// As at the beginning under rules 1.
+    conduct: Conduct,
     /// The shards whose heads are derived when the block ends.
     owed_heads: BTreeSet<usize>,
 }
@@ -129,6 +134,7 @@ const fn as_closed(change: &Change) -> Option<&ClosedWindow> {
         | Change::PoliciesChanged(_)
         | Change::EvidenceLogged(_)
         | Change::EvidenceRefused { .. }
+        | Change::Conduct(_)
         | Change::EpochEnded(_)
         | Change::RootRefused(_)
         | Change::Malformed => None,
@@ -158,6 +164,7 @@ impl State {
             targets: Targets::new(&genesis),
             operations: Operations::new(&genesis),
             evidence: EvidenceLog::default(),
+            conduct: Conduct::new(committee.size()),
             owed_heads: BTreeSet::new(),
             genesis,
             former: Vec::new(),
@@ -184,8 +191,13 @@ impl State {
             body.share(known);
         }
         let command = ControlCommand::decode(head, body);
-        if !matches!(command, Ok(ControlCommand::Certified { .. } | ControlCommand::Receipt { .. }) | Err(_))
-        {
+        if !matches!(
+            command,
+            Ok(ControlCommand::Certified { .. }
+                | ControlCommand::Receipt { .. }
+                | ControlCommand::Conduct(_))
+                | Err(_)
+        ) {
             self.targets.recount_all();
         }
         match command {
@@ -201,13 +213,16 @@ impl State {
             Ok(ControlCommand::OperatorRequest { envelope }) => {
                 self.operator_request(&envelope, &mut changes);
             }
-            Ok(ControlCommand::EvidenceAt { .. }) if self.genesis.rules < Rules::Two => {
+            Ok(ControlCommand::EvidenceAt { .. } | ControlCommand::Conduct(_))
+                if self.genesis.rules < Rules::Two =>
+            {
                 changes.push(Change::Malformed); // FOLD-C1
             }
-            Ok(ControlCommand::Evidence(evidence)) => changes.push(self.take_evidence(evidence, 0)),
+            Ok(ControlCommand::Evidence(evidence)) => self.take_evidence(evidence, 0, &mut changes),
             Ok(ControlCommand::EvidenceAt { evidence, place }) => {
-                changes.push(self.take_evidence(evidence, place));
+                self.take_evidence(evidence, place, &mut changes);
             }
+            Ok(ControlCommand::Conduct(statement)) => self.take_statement(&statement, &mut changes),
             Ok(ControlCommand::Root { envelope }) => changes.push(self.take_root(&envelope)),
             Err(_) => changes.push(Change::Malformed), // FOLD-C1
         }
@@ -428,9 +443,9 @@ impl State {
                 self.memories.iter_mut().for_each(|memory| memory.interrupt(last)); // FOLD-R4
                 changes.push(Change::Gap { first, last, cycle: self.cycle });
             }
-            let mut closed = self.merge(&closing, now);
-            let is_too_new =
-                |selector: &Selector| is_too_new(selector, &closing.reports, &self.selections, size);
+            let trusted = self.trusted(&closing.reports); // COND-R4
+            let mut closed = self.merge(&closing, &trusted, now);
+            let is_too_new = |selector: &Selector| is_too_new(selector, &trusted, &self.selections, size);
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
                     && (is_too_new(outflow) || is_too_new(stock))
@@ -443,10 +458,11 @@ impl State {
             let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
             changes.push(Change::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
+            self.judge_conduct(&closing.reports, now, changes);
         }
     }
 
-    fn merge(&mut self, closing: &Closing, now: UnixMillis) -> ClosedWindow {
+    fn merge(&mut self, closing: &Closing, trusted: &Reports, now: UnixMillis) -> ClosedWindow {
         let size = self.committee.size();
         self.cycle = self.cycle.next(); // FOLD-W9
         let finality = if closing.reports.len() >= size.quorum() {
@@ -454,7 +470,7 @@ impl State {
         } else {
             Finality::Unconfirmed // FOLD-W7
         };
-        let reports = counted(&closing.reports, &self.genesis, &self.selections);
+        let reports = counted(trusted, &self.genesis, &self.selections);
         let counted = CountedReports::new(self.genesis.rules, size, reports, self.genesis.named_sources());
         let parameters = &self.genesis.parameters;
         let readings = self.genesis.indicators().zip(&mut self.memories).enumerate().map(
@@ -477,8 +493,10 @@ impl State {
                 .reports
                 .values()
                 .map(|held| match self.selections.named(held.header.selection) {
-                    Ok(_) => (held.header.replica, held.header.missed.clone()),
-                    Err(_) => (held.header.replica, Missed::Anything), // MERGE-12
+                    Ok(_) if trusted.contains_key(&held.header.replica) => {
+                        (held.header.replica, held.header.missed.clone())
+                    }
+                    Ok(_) | Err(_) => (held.header.replica, Missed::Anything), // COND-R4, MERGE-12
                 })
                 .collect(),
             readings: readings.collect(),
@@ -646,9 +664,14 @@ impl State {
             changes.push(Change::OperatorRequestRefused { request: None, why }); // FOLD-O1
             return;
         }
-        match self.operations.take(&request, parties, self.agreed.now(), self.cycle, has_plan) {
+        let check = |motion: &Motion| self.conduct.check(motion, request.operator(), parties);
+        match self.operations.take(&request, parties, check, (self.agreed.now(), self.cycle), has_plan) {
             Ok(Consequences { places, adopted }) => {
-                match request.request().request {
+                let mut facts = Vec::new();
+                match &request.request().request {
+                    OperatorAction::Conduct { motion } => {
+                        facts = self.conduct.second(motion, &request, parties, self.agreed.now());
+                    }
                     OperatorAction::Resume { .. } => {
                         places.iter().for_each(|place| self.targets.forgive(*place));
                     } // FOLD-E6
@@ -666,7 +689,7 @@ impl State {
                 let mut heads = Vec::new();
                 let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect(); // FOLD-O9
                 changes.push(Change::OperatorRequestLogged { request: Box::new(request), heads: numbers });
-                changes.extend(heads);
+                changes.extend(heads.into_iter().chain(facts.into_iter().map(Change::from)));
                 let denied = |place: &&usize| self.operations.target(**place).is_some_and(Permit::is_denied);
                 for place in places.iter().filter(denied) {
                     changes.extend(self.targets.give_up(*place, now, &self.genesis)); // FOLD-G4, FOLD-G5

@@ -34,6 +34,7 @@ use crate::{
 
 mod approvals;
 mod claims;
+mod conduct;
 mod effects;
 mod epochs;
 mod missed;

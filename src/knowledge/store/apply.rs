@@ -243,6 +243,7 @@ async fn insert_changes(
                 decisions::insert_evidence(connection, place, evidence).await?;
             }
             Change::EvidenceRefused { offender, why } => refusals.push_evidence(place, *offender, why),
+            Change::Conduct(fact) => decisions::insert_fact(connection, place, fact).await?,
             Change::EpochEnded(next) => decisions::insert_epoch(connection, place, next).await?,
             Change::RootRefused(why) => refusals.push_root(place, why),
             Change::Malformed => refusals.push_malformed(place),

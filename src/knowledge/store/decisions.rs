@@ -13,6 +13,7 @@ use crate::{
     knowledge::{
         certified::Certified,
         change::{Effect, PolicyChange, Regret, Turn},
+        conduct::Fact,
         evidence::VerifiedEvidence,
         genesis::policies_digest,
         head::Head,
@@ -324,6 +325,29 @@ pub(super) async fn insert_evidence(
     .execute(connection)
     .await
     .map_err(StatementError::on("evidence"))?;
+    Ok(())
+}
+
+pub(super) async fn insert_fact(
+    connection: &mut PgConnection,
+    place: Place,
+    fact: &Fact,
+) -> Result<(), ApplyError> {
+    let detail = serde_json::to_string(fact).expect("integers and strings are valid JSON");
+    sqlx::query!(
+        "INSERT INTO conduct_facts (height, ordinal, agreed_time, kind, replica, account, detail)
+         VALUES ($1, $2, from_unix_ms($3), $4, $5, $6, $7::text::jsonb)",
+        place.height,
+        place.ordinal,
+        time_ms(place.agreed_time),
+        fact.kind(),
+        fact.replica().map(|replica| i32::from(replica.place())),
+        text(&fact.to_string()),
+        detail,
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::on("conduct_facts"))?;
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 
 mod advice;
 mod bundles;
+mod conduct;
 mod heads;
 mod heard;
 mod offences;
@@ -34,7 +35,7 @@ use tokio::sync::watch;
 use crate::{
     execute::feed::Feed,
     knowledge::{
-        fold::{EvidenceLog, Operations, Parties},
+        fold::{Conduct, EvidenceLog, Operations, Parties},
         root::Operators,
     },
     types::{Committee, SecretKey},
@@ -72,6 +73,8 @@ pub struct AgentApi {
     pub series: watch::Receiver<Arc<KnownSeries>>,
     /// Which replicas are proven to have broken a rule.
     pub evidence: watch::Receiver<Arc<EvidenceLog>>,
+    /// What the committee holds of its members; nothing under rules 1.
+    pub conduct: watch::Receiver<Option<Arc<Conduct>>>,
     /// Which agents ask for heads.
     pub heard: HeardAgents,
     /// Where verified receipts and requests go to be ordered.
@@ -89,7 +92,7 @@ pub struct Members {
     pub operators: Operators,
     /// The replicas.
     pub committee: Committee,
-    /// This one's key. The interface signs nothing with it but roots that its program can go on with.
+    /// This one's key. The interface signs nothing with it but cases, and roots that its program can go on with.
     pub key: SecretKey,
 }
 
@@ -114,6 +117,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(policies::router())
         .merge(series::router())
         .merge(offences::router())
+        .merge(conduct::router())
         .with_state(api)
         .merge(openapi::router())
 }

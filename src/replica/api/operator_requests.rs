@@ -188,6 +188,7 @@ fn refused(why: &OperatorRefusal) -> ApiError {
         | OperatorRefusal::BadSources(_)
         | OperatorRefusal::BadTimes(_) => ApiError::BadRequest(why.to_string()),
         OperatorRefusal::Duplicate { .. }
+        | OperatorRefusal::Motion(_)
         | OperatorRefusal::Expired(_)
         | OperatorRefusal::OldCounter { .. }
         | OperatorRefusal::CounterAhead { .. }

@@ -23,7 +23,8 @@ use crate::{
     cycle::Ending,
     knowledge::{
         command::ControlCommand,
-        fold::{check_ordered, judge_root},
+        conduct::Standby,
+        fold::{check_ordered, is_standby, judge_root},
         refusal::RootRefusal,
         root::VerifiedRoot,
     },
@@ -46,7 +47,10 @@ pub(super) fn describe(document: &mut super::Description) {
     document
         .post("/v1/roots", "Post the root that is to begin the next epoch")
         .takes_json::<Envelope>("The root, signed by owners of both epochs")
-        .json::<Queued>(200, "This replica accepts it and has signed it, too; or it began its epoch before")
+        .json::<Queued>(
+            200,
+            "This replica accepts it and has signed it, too; or it began its epoch before, or stands by",
+        )
         .json::<Queued>(
             202,
             "It waits to be ordered, or goes on from a closed epoch: its own has begun once it is served",
@@ -114,6 +118,9 @@ async fn receive(
         let (epoch, digest) = (newest.committee().epoch(), newest.committee().root());
         return Ok(Json(Queued { epoch, digest, status: "committed", envelope: None }).into_response());
     }
+    if is_standby(&envelope) {
+        return stand_by(&api, &envelope, newest.root().genesis).await;
+    }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let (parties, founding) = (api.members.parties(&in_force), newest.root().genesis);
     let next = judge_root(&envelope, parties, founding, &operations, Some(clock::wall_clock()));
@@ -121,21 +128,7 @@ async fn receive(
         Some(_) => api.closed.leave(&next, &api.members.committee).map(|()| next),
         None => Ok(next),
     });
-    let next = next.map_err(|why| {
-        api.refused.count(DocumentKind::Root, Stage::Api, why.as_str());
-        match why {
-            RootRefusal::NotVerified(_) => ApiError::Refused(why.to_string()),
-            RootRefusal::AlreadyEnded
-            | RootRefusal::TooFewAccept { .. }
-            | RootRefusal::Rules { .. }
-            | RootRefusal::TooFewStay { .. }
-            | RootRefusal::InForce(_)
-            | RootRefusal::AgentKeyTaken(_)
-            | RootRefusal::Expires(_)
-            | RootRefusal::ParametersTooSoon
-            | RootRefusal::NotClosed(_) => ApiError::Conflict(why.to_string()),
-        }
-    })?;
+    let next = next.map_err(|why| refused(&api, &why))?;
     let (epoch, digest) = (next.committee().epoch(), next.committee().root());
     if next.root().recovery.is_none() && check_ordered(&next, parties).is_err() {
         let envelope = Some(next.accept(&api.members.key));
@@ -149,6 +142,40 @@ async fn receive(
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
     api.submitter.submit(DocumentKind::Root, signer, command).await?;
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
+}
+
+/// Rule COND-T3.
+async fn stand_by(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
+    let conduct = api.conduct().map_err(|_| refused(api, &RootRefusal::STANDBY_TOO_SOON))?;
+    let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();
+    if let Some(Standby { epoch, digest, .. }) = conduct.standby().find(|root| Some(root.digest) == digest) {
+        return Ok(Json(Queued { epoch, digest, status: "committed", envelope: None }).into_response());
+    }
+    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let parties = (api.members.parties(&in_force), &*operations);
+    let checked = conduct.check_standby(envelope, parties, genesis, Some(clock::wall_clock()));
+    let Standby { epoch, digest, .. } = checked.map_err(|why| refused(api, &why))?;
+    let command = ControlCommand::Root { envelope: envelope.to_vec() };
+    api.submitter.submit(DocumentKind::Root, KeyId::ZERO, command).await?;
+    Ok((StatusCode::ACCEPTED, Json(Queued { epoch, digest, status: "queued", envelope: None }))
+        .into_response())
+}
+
+fn refused(api: &AgentApi, why: &RootRefusal) -> ApiError {
+    api.refused.count(DocumentKind::Root, Stage::Api, why.as_str());
+    match why {
+        RootRefusal::NotVerified(_) => ApiError::Refused(why.to_string()),
+        RootRefusal::AlreadyEnded
+        | RootRefusal::TooFewAccept { .. }
+        | RootRefusal::Rules { .. }
+        | RootRefusal::TooFewStay { .. }
+        | RootRefusal::InForce(_)
+        | RootRefusal::AgentKeyTaken(_)
+        | RootRefusal::Expires(_)
+        | RootRefusal::ParametersTooSoon
+        | RootRefusal::NotClosed(_)
+        | RootRefusal::Standby(_) => ApiError::Conflict(why.to_string()),
+    }
 }
 
 async fn root(

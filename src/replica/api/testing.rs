@@ -86,6 +86,7 @@ pub(crate) fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissio
         requests: watch::channel(Arc::default()).1,
         series: watch::channel(Arc::default()).1,
         evidence: watch::channel(Arc::default()).1,
+        conduct: watch::channel(None).1,
         heard: HeardAgents::default(),
         submitter,
         refused,

@@ -38,6 +38,10 @@ impl Leaving {
         }
     }
 
+    pub(super) fn commands(&self) -> &[Command] {
+        &self.commands
+    }
+
     /// What left before a restart does not leave again.
     pub(super) fn keep_notes_only(&mut self) {
         self.endorsements.clear();
@@ -103,7 +107,7 @@ impl Endorsements {
         }
     }
 
-    async fn request(&self, request: ConsensusRequest) {
+    pub(super) async fn request(&self, request: ConsensusRequest) {
         if self.0.send(request).await.is_err() {
             tracing::error!("consensus is gone");
         }

@@ -146,6 +146,12 @@ impl Events {
                     targets: change.targets.clone(),
                 }),
                 Change::EvidenceLogged(evidence) => self.evidence(evidence),
+                Change::Conduct(fact) => {
+                    self.push(ReplicaEvent::Conduct {
+                        replica: self.replica.clone(),
+                        fact: (**fact).clone(),
+                    });
+                }
                 Change::ReportRefused { replica, why } => tracing::debug!(%replica, ?why, "a report is void"),
                 Change::PlanRefused { plan, why } => tracing::debug!(?plan, ?why, "a plan is not logged"),
                 Change::ReceiptRefused { target, why } => {

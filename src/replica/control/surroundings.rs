@@ -2,11 +2,12 @@
 //!
 //! It starts nothing. Invariant: a step holds only the handles that it needs itself.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    Control, endorsements::Endorsements, events::Events, feed::Served, store::Store, windows::Windows,
+    Control, endorsements::Endorsements, events::Events, feed::Served, oversight::Oversight, store::Store,
+    windows::Windows,
 };
 use crate::{
     consensus::{
@@ -15,6 +16,7 @@ use crate::{
     },
     cycle::Cycle,
     execute::feed::Feed,
+    knowledge::conduct::Trouble,
     monitor::task::MonitorHandle,
     process::{clock, telemetry::CycleTracer},
     replica::{
@@ -41,6 +43,9 @@ pub(in crate::replica) struct Surroundings {
     pub(in crate::replica) metrics: Arc<Metrics>,
     pub(in crate::replica) tracer: CycleTracer,
     pub(in crate::replica) outside: Outside,
+    pub(in crate::replica) trouble: watch::Sender<Option<Trouble>>,
+    /// Where the journal lies.
+    pub(in crate::replica) folder: PathBuf,
     pub(in crate::replica) told: mpsc::Sender<ReplicaEvent>,
     pub(in crate::replica) stop: watch::Receiver<bool>,
 }
@@ -73,6 +78,7 @@ impl Surroundings {
             status,
             events: Events::new(me, committee, parameters.window, told),
             store: Store(store),
+            oversight: Oversight::new(me, self.trouble, self.folder, clock::wall_clock()),
             consensus,
             links,
             outside,

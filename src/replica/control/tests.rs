@@ -113,6 +113,7 @@ struct Rig {
 }
 
 impl Rig {
+    #[expect(clippy::too_many_lines, reason = "it stands in for all other tasks")]
     async fn start() -> Self {
         let key = replica_keys()[0].clone();
         let committee =
@@ -145,6 +146,8 @@ impl Rig {
         let (stop, stopping) = watch::channel(false);
         let (monitor, ..) = start_monitor(&genesis(), Default::default());
         let around = Surroundings {
+            trouble: watch::Sender::new(None),
+            folder: std::env::temp_dir(),
             committee: Arc::clone(&committee),
             me: ME,
             requests: request_sender,
@@ -231,6 +234,8 @@ impl Rig {
                 other @ (ConsensusRequest::Submit { .. }
                 | ConsensusRequest::Remind { .. }
                 | ConsensusRequest::Unsound(_)
+                | ConsensusRequest::Heed(_)
+                | ConsensusRequest::Hinder(_)
                 | ConsensusRequest::KeepAbove(_)
                 | ConsensusRequest::ReadBase { .. }
                 | ConsensusRequest::Read { .. }) => panic!("nothing led to {other:?}"),

@@ -13,6 +13,9 @@ use super::{By, Metrics, Of, Sources, router};
 use crate::{
     consensus::task::ConsensusStatus,
     http::entrance::EntranceMetrics,
+    knowledge::conduct::{
+        NotedPattern, Overview, Pattern, Reach, ReplicaSummary, Response, Threat, ThreatLevel,
+    },
     knowledge::{
         change::Change,
         refusal::{PlanRefusal, ReportRefusal},
@@ -20,10 +23,43 @@ use crate::{
     monitor::{Reason, Tally, task::MonitorCounters},
     replica::{
         api::{DocumentKind, RefusedDocuments, Stage},
-        status::{AlarmKind, HinderedPolicyStatus, RecordStatus, tests::snapshot},
+        status::{AlarmKind, HinderedPolicyStatus, Margin, RecordStatus, Vital, VitalKind, tests::snapshot},
     },
     types::{Height, Millis, ReplicaIndex, UnixMillis},
 };
+
+/// Conduct in which r0 shows a pattern, and does not hear r1.
+fn troubled() -> Overview {
+    let (r0, r1) = (ReplicaIndex::new(0), ReplicaIndex::new(1));
+    let noted = NotedPattern {
+        pattern: Pattern::Lagging,
+        since_ms: UnixMillis::ZERO,
+        witnesses: [].into(),
+        percent: 80,
+    };
+    let summary = ReplicaSummary {
+        replica: r0,
+        owner: String::new(),
+        standing: 93,
+        patterns: vec![noted],
+        offences: Vec::new(),
+        responses: [Response::Noted].into(),
+        quarantines: 0,
+        quarantine_left_ms: Millis::ZERO,
+    };
+    Overview {
+        epoch: Default::default(),
+        protocol: Default::default(),
+        judged_ms: UnixMillis::ZERO,
+        replicas: vec![summary],
+        reach: Reach(vec![Some([r1].into()), None, Some([].into())]),
+        threat: Threat { level: ThreatLevel::High, history: Vec::new() },
+        standby: Vec::new(),
+        settings: Default::default(),
+        motions: Vec::new(),
+        drill: None,
+    }
+}
 
 /// What is scraped after some changes, with a sample at least of every metric.
 async fn scraped() -> String {
@@ -57,6 +93,9 @@ async fn scraped() -> String {
     metrics.plan_took(Millis::new(40));
     sender.send_modify(|status| {
         status.height = Height::new(42);
+        let (kind, warning) = (VitalKind::VoteDelay, Some(String::new()));
+        status.vitals.push(Vital { kind, peer: Some(replica), now: 90_000, usual: Some(2_000), warning });
+        (status.margin, status.conduct) = (Some(Margin { liars: -1, ..Margin::default() }), Some(troubled()));
         status.raise(AlarmKind::OtherPlan, "r3", String::new(), UnixMillis::ZERO);
         let [policy, by] = ["silence", "never_seen"].map(str::to_owned);
         status.hindered.push(HinderedPolicyStatus { policy, by, detail: String::new() });
@@ -86,6 +125,12 @@ async fn counters_count_changes_and_gauges_show_the_status_of_the_moment() {
         "quorate_source_series_left_out{source=\"\"} 0",
         "quorate_otlp_requests_turned_away_total 0",
         "quorate_height 42",
+        "quorate_margin_liars -1",
+        "quorate_vital_warning{kind=\"vote_delay\",replica=\"r1\"} 1",
+        "quorate_standing{replica=\"r0\"} 93",
+        "quorate_response{replica=\"r0\",response=\"quarantine\"} 0",
+        "quorate_bad_link{one=\"r0\",other=\"r1\"} 1",
+        "quorate_threat_level 2",
         "quorate_checkpoint_height 0",
         "quorate_store_gap_height 0",
         "quorate_store_lag_milliseconds 0",

@@ -22,6 +22,7 @@ use crate::{
     cycle::CycleConfig,
     knowledge::{
         certified::Certified,
+        conduct::Trouble,
         head::Head,
         store::{ApplyError, Budget, ConnectError, LogGap, StoreBase, StoreTrouble, Swept, Writer},
     },
@@ -76,6 +77,8 @@ pub(in crate::replica) struct Follows {
     pub(in crate::replica) journal: mpsc::WeakSender<ConsensusRequest>,
     /// Where consensus stands.
     pub(in crate::replica) consensus: watch::Receiver<ConsensusStatus>,
+    /// What a drill does to this replica.
+    pub(in crate::replica) trouble: watch::Receiver<Option<Trouble>>,
     /// Whether the replica ends.
     pub(in crate::replica) stop: watch::Receiver<bool>,
 }
@@ -92,6 +95,7 @@ pub(in crate::replica) struct StoreTask {
     heads: mpsc::Receiver<Box<Certified<Head>>>,
     consensus: watch::Receiver<ConsensusStatus>,
     progress: watch::Sender<StoreProgress>,
+    trouble: watch::Receiver<Option<Trouble>>,
     stop: watch::Receiver<bool>,
     /// Whether the journal was compared with the database.
     is_checked: bool,
@@ -126,7 +130,7 @@ impl StoreTask {
         follows: Follows,
         former: Option<Former>,
     ) -> (Self, StoreEnds) {
-        let Follows { journal, consensus, stop } = follows;
+        let Follows { journal, consensus, trouble, stop } = follows;
         let (queue, queued) = Queue::new();
         let (head_sender, heads) = mpsc::channel(HEAD_QUEUE);
         let (progress, seen) = watch::channel(StoreProgress::new(height));
@@ -142,6 +146,7 @@ impl StoreTask {
             heads,
             consensus,
             progress,
+            trouble,
             stop,
             is_checked: false,
             swept: None,
@@ -162,10 +167,11 @@ impl StoreTask {
                 attempt = self.edge.ready() => Some(attempt),
                 () = stopped(&mut stop) => return Ok(()),
             };
-            let connected = match first.take() {
-                Some(writer) => Ok(writer),
-                None => tokio::select! {
-                    connected = self.connect() => connected,
+            let connected = match (self.check_drill(), first.take()) {
+                (Err(failure), _) => Err(failure),
+                (Ok(()), Some(writer)) => Ok(writer),
+                (Ok(()), None) => tokio::select! {
+                    connected = self.connect() => connected.map_err(|error| Failure::of(error.trouble(), &error)),
                     () = stopped(&mut stop) => return Ok(()),
                 },
             };
@@ -183,7 +189,7 @@ impl StoreTask {
                         Err(Ended::Failed(failure)) => failure,
                     }
                 }
-                Err(error) => Failure::of(error.trouble(), &error),
+                Err(failure) => failure,
             };
             // A connection that worked has told so; its end is another failure.
             if let Some(attempt) = attempt.or_else(|| self.edge.begin()) {
@@ -204,6 +210,17 @@ impl StoreTask {
             Ok(_) | Err(_) => None,
         };
         connected
+    }
+
+    /// While a drill stops Postgres, it is as if that did not answer.
+    fn check_drill(&self) -> Result<(), Failure> {
+        if matches!(*self.trouble.borrow(), Some(Trouble::StopPostgres {})) {
+            return Err(Failure {
+                trouble: StoreTrouble::Unreachable,
+                words: "a drill has stopped it".to_owned(),
+            });
+        }
+        Ok(())
     }
 
     fn report(&mut self, failure: Failure) {
@@ -230,6 +247,7 @@ impl StoreTask {
         self.count_swept(leftovers)?;
         let mut lives = false;
         while !*stop.borrow() {
+            self.check_drill()?;
             while let Ok(head) = self.heads.try_recv() {
                 record(writer, &head).await?;
             }

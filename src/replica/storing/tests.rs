@@ -94,6 +94,8 @@ fn owner(
                 | ConsensusRequest::Remind { .. }
                 | ConsensusRequest::Checkpoint { .. }
                 | ConsensusRequest::Unsound(_)
+                | ConsensusRequest::Heed(_)
+                | ConsensusRequest::Hinder(_)
                 | ConsensusRequest::KeepAbove(_)) => panic!("a follower asks no {other:?}"),
             }
         }

@@ -9,7 +9,7 @@ use crate::{
         TimeoutCertificate, Vote,
         certificate::{proposal_statement, timeout_statement, vote_statement},
     },
-    knowledge::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence},
+    knowledge::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence, false_signature, is_entitled},
     types::{Committee, Digest, Evidence, Height, ReplicaIndex, Signature, SignedStatement, View},
 };
 use std::sync::Arc;
@@ -215,12 +215,11 @@ fn judgements(
 ) -> (bool, bool) {
     let verifies = justify.clone().verify(committee).is_ok()
         && entry.is_none_or(|entry| entry.clone().verify(committee).is_ok());
-    let evidence = VerifiedEvidence::verify(accusation(justify, entry), committee);
-    let is_cleared = match evidence {
-        Ok(_) => false,
-        Err(EvidenceError::CertificatesVerify) => true,
-        Err(other) => panic!("the proposal is signed: {other}"),
-    };
+    let evidence = accusation(justify, entry);
+    let is_cleared = false_signature(&evidence, committee).is_none();
+    let expected =
+        (is_cleared && is_entitled(&evidence, committee)).then_some(EvidenceError::CertificatesVerify);
+    assert_eq!(VerifiedEvidence::verify(evidence, committee).err(), expected);
     (verifies, is_cleared)
 }
 

@@ -7,8 +7,8 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeSet;
 
 use super::{
-    AgreedTime, EvidenceLog, IndicatorMemory, OpenWindows, Operations, Selections, Spans, State, Targets,
-    places_of,
+    AgreedTime, Conduct, EvidenceLog, IndicatorMemory, OpenWindows, Operations, Selections, Spans, State,
+    Targets, places_of,
 };
 use crate::{
     knowledge::{fold::restore_error::RestoreError, genesis::Genesis, rules::Rules},
@@ -20,7 +20,7 @@ use crate::{
 const fn version(rules: Rules) -> u32 {
     match rules {
         Rules::One => 10,
-        Rules::Two => 16,
+        Rules::Two => 17,
     }
 }
 
@@ -66,7 +66,8 @@ impl BorshSerialize for State {
             self.selections.serialize(writer)?;
         }
         (&self.agreed, &self.windows, &self.memories, self.cycle).serialize(writer)?;
-        (&self.operations, &self.targets, &self.evidence).serialize(writer)
+        (&self.operations, &self.targets, &self.evidence).serialize(writer)?;
+        self.conduct().map_or(Ok(()), |conduct| conduct.serialize(writer))
     }
 }
 
@@ -98,6 +99,7 @@ impl State {
         let targets = Targets::restore(bytes, &genesis, || former.iter().chain([committee]).rev())?;
         let evidence: EvidenceLog = read(bytes)?;
         let size = committee.size();
+        let conduct = if genesis.rules >= Rules::Two { read(bytes)? } else { Conduct::new(size) };
         let checks = [
             (agreed.fits(size), "its times are not those of the committee"),
             (windows.fits(size), "its open windows are not those of the committee"),
@@ -105,6 +107,7 @@ impl State {
             (memories.iter().all(IndicatorMemory::is_sound), "it remembers too many distances"),
             (spans.fits(&genesis), "its counts are not those of its policies"),
             (operations.fits(&genesis, operators), "its orders are not about the genesis' targets"),
+            (conduct.fits(size), "its conduct is not that of the committee"),
             (evidence.is_sound(committee), "its evidence proves nothing, or something else"),
         ];
         if let Some((_, why)) = checks.into_iter().find(|(holds, _)| !holds) {
@@ -127,6 +130,7 @@ impl State {
             targets,
             operations,
             evidence,
+            conduct,
             owed_heads: BTreeSet::new(),
         };
         let read_bytes = &written[..written.len() - bytes.len()];

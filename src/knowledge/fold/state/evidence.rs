@@ -4,7 +4,9 @@ use super::State;
 use crate::{
     knowledge::{
         change::Change,
-        evidence::{EvidenceClaim, EvidenceError, Slot, VerifiedEvidence, is_known_to},
+        evidence::{
+            EvidenceClaim, EvidenceError, Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
+        },
         refusal::EvidenceRefusal,
         rules::Rules,
     },
@@ -12,16 +14,26 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn take_evidence(&mut self, evidence: Evidence, place: u16) -> Change {
+    pub(super) fn take_evidence(&mut self, evidence: Evidence, place: u16, changes: &mut Vec<Change>) {
         let offender = evidence.offender();
         let place = (self.genesis.rules >= Rules::Two).then_some(place); // FOLD-V5
         match self.judge_at(evidence, place) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());
-                Change::EvidenceLogged(Box::new(verified))
+                let facts = self.has_conduct().then(|| self.conduct.convict(&verified, self.agreed.now()));
+                changes.push(Change::EvidenceLogged(Box::new(verified)));
+                changes.extend(facts.into_iter().flatten().map(Change::from));
             }
-            Err(why) => Change::EvidenceRefused { offender, why },
+            Err(why) => changes.push(Change::EvidenceRefused { offender, why }),
         }
+    }
+
+    /// Whether evidence that claims this would be logged, if it verifies.
+    ///
+    /// # Errors
+    /// [`EvidenceRefusal`] when it would prove nothing new (rules FOLD-V2, FOLD-V3).
+    pub fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+        if self.has_conduct() { self.conduct.admits(claim) } else { self.evidence.check(claim) }
     }
 
     /// Verifies evidence that would be logged. What is refused by its claim alone costs no signature.
@@ -38,7 +50,7 @@ impl State {
             return Err(not_verified(EvidenceError::NoStatement));
         }
         let claim = EvidenceClaim::of(&evidence, &self.committee).map_err(not_verified)?;
-        self.evidence.check(&claim)?; // FOLD-V2, FOLD-V3
+        self.admits(&claim)?;
         let is_known = match &claim.slot {
             Slot::Plan { target, .. } => self.has_target(target),
             Slot::Head { shard, .. } => self.has_shard(shard),
@@ -48,6 +60,14 @@ impl State {
         if !is_known {
             return Err(EvidenceRefusal::UnknownSubject(claim.slot)); // FOLD-V4
         }
-        VerifiedEvidence::verify_at(evidence, place, &self.committee).map_err(not_verified) // FOLD-V1, FOLD-V5
+        let verified = VerifiedEvidence::verify_at(evidence, place, &self.committee).map_err(not_verified)?; // FOLD-V5
+        let (evidence, committee) = (verified.evidence(), &self.committee);
+        if !self.has_conduct()
+            && !is_entitled(evidence, committee)
+            && false_signature(evidence, committee).is_none()
+        {
+            return Err(not_verified(EvidenceError::CertificatesVerify)); // FOLD-V1
+        }
+        Ok(verified)
     }
 }

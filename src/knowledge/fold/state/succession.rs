@@ -5,6 +5,7 @@ use crate::{
     knowledge::{
         change::Change,
         fold::{
+            conduct::is_standby,
             next_root::{check_ordered, judge_root},
             restore_error::RestoreError,
         },
@@ -19,6 +20,9 @@ impl State {
     pub(super) fn take_root(&mut self, envelope: &[u8]) -> Change {
         if self.next.is_some() {
             return Change::RootRefused(RootRefusal::AlreadyEnded);
+        }
+        if self.has_conduct() && is_standby(envelope) {
+            return self.take_standby(envelope);
         }
         let parties =
             Parties { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
@@ -89,6 +93,9 @@ impl State {
         self.agreed = self.agreed.succeeded(&self.committee, &committee); // FOLD-N1
         self.windows.forget_reports(); // FOLD-N2
         self.evidence = EvidenceLog::default(); // FOLD-N4
+        let ended =
+            Parties { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
+        self.conduct.succeed(ended, Parties { operators: &operators, committee: &committee, ..ended }); // COND-G5
         let owner = |operators: &Operators, key| Some(operators.by_key(key)?.owner.clone());
         let before = std::mem::replace(&mut self.operators, operators);
         let stays = |key| owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now));

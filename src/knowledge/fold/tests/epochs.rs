@@ -15,7 +15,7 @@ use crate::types::{Height, KeyId};
 
 impl Replicas {
     /// The next epoch, with the members of these numbers.
-    fn next_epoch(&self, members: &[u8], operators: Operators) -> Self {
+    pub(super) fn next_epoch(&self, members: &[u8], operators: Operators) -> Self {
         let keys: Vec<SecretKey> =
             members.iter().map(|number| SecretKey::from_seed(&[number + 1; 32])).collect();
         let before = self.state.committee();
@@ -101,7 +101,7 @@ fn whoever_leaves_has_signed_for_nothing_that_waits_but_the_stop_stands() {
 }
 
 /// A cluster that four owners founded, and a root that may follow.
-fn founded() -> (Replicas, Root) {
+pub(super) fn founded() -> (Replicas, Root) {
     founded_by(Rules::NEWEST)
 }
 
@@ -134,7 +134,7 @@ impl Replicas {
         self.end_by(next, &[&owner_keys()[..owners], &replica_keys()[..3]].concat())
     }
 
-    fn end_by(&mut self, next: &Root, signers: &[SecretKey]) -> Option<RootRefusal> {
+    pub(super) fn end_by(&mut self, next: &Root, signers: &[SecretKey]) -> Option<RootRefusal> {
         let envelope = seal(ROOT_TYPE, next.to_bytes(), signers);
         let applied = self.apply(ControlCommand::Root { envelope });
         match applied.changes.as_slice() {
@@ -142,6 +142,7 @@ impl Replicas {
                 assert_eq!(ended.root(), next);
                 None
             }
+            [Change::Conduct(_)] if next.standby => None,
             [Change::RootRefused(why)] => Some(why.clone()),
             other => panic!("a root ends the epoch or is refused: {other:?}"),
         }

@@ -43,6 +43,11 @@ impl Replicas {
 
     /// Evidence that replica 2 proposed on a certificate in which the signature at this place is false, if there is such a one.
     fn false_certificate(&self, false_at: usize) -> Evidence {
+        self.proposal(0, false_at)
+    }
+
+    /// A proposal for view 4, which r0 leads.
+    fn proposal(&self, by: usize, false_at: usize) -> Evidence {
         let (domain, block) = (self.state.committee().domain(1), Digest::of(b"block"));
         let vote = statement_bytes(StatementKind::Vote, &domain, &bytes_of(&(3_u64, 1_u64, block)));
         let signed = |(signer, key): (usize, &SecretKey)| {
@@ -53,8 +58,8 @@ impl Replicas {
         let certificates = bytes_of(&((3_u64, 1_u64, block, signatures), None::<u8>));
         let body = bytes_of(&(4_u64, Digest::of(b"proposal"), Digest::of(&certificates)));
         let bytes = statement_bytes(StatementKind::Proposal, &domain, &body);
-        let proposal = SignedStatement { signature: self.keys[2].sign(&bytes), bytes };
-        Evidence::InvalidCertificate { offender: place(2), proposal, certificates }
+        let proposal = SignedStatement { signature: self.keys[by].sign(&bytes), bytes };
+        Evidence::InvalidCertificate { offender: place(by), proposal, certificates }
     }
 
     /// Has evidence ordered; why it was refused, if it was.
@@ -65,7 +70,7 @@ impl Replicas {
 
     fn refusal(applied: &Applied) -> Option<EvidenceRefusal> {
         match applied.changes.as_slice() {
-            [Change::EvidenceLogged(_)] => None,
+            [Change::EvidenceLogged(_), ..] => None,
             [Change::EvidenceRefused { why, .. }] => Some(why.clone()),
             other => panic!("evidence is logged or refused: {other:?}"),
         }
@@ -162,4 +167,15 @@ fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and
     let applied = replicas.apply(ControlCommand::EvidenceAt { evidence: evidence.clone(), place: 1 });
     assert_eq!(applied.changes, [Change::Malformed], "to the programs of rules 1 it is not a command");
     assert_eq!(replicas.accuse(evidence), None);
+}
+
+/// FOLD-V1.
+#[test]
+fn a_proposal_out_of_turn_is_evidence_from_rules_2_on() {
+    for (rules, false_at, is_logged) in [(Rules::Two, 9, true), (Rules::One, 9, false), (Rules::One, 1, true)]
+    {
+        let mut replicas = Replicas::with(4, Genesis { rules, ..genesis() });
+        let evidence = replicas.proposal(2, false_at);
+        assert_eq!(replicas.accuse(evidence).is_none(), is_logged, "{rules}, {false_at}");
+    }
 }

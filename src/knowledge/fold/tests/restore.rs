@@ -220,7 +220,7 @@ fn the_form_of_a_state_has_its_own_version() {
     let form = (version, Digest::of(&bytes[FOUNDING_BYTES..]).to_string());
     assert_eq!(
         form,
-        (16, "80f256a7fbdc35b780331269aa951d9ce2345dbd5f6b6ba94f075a25d8f6478c".to_owned()),
+        (17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785".to_owned()),
         "raise the version, unless only the sample changed, then pin this"
     );
 }

@@ -35,6 +35,7 @@ fn described() -> Value {
     let all = [
         api::advice::describe,
         api::bundles::describe,
+        api::conduct::describe,
         api::offences::describe,
         api::heads::describe,
         api::operator_requests::describe,

@@ -1,0 +1,75 @@
+//! An adversary that also reports: it copies the first report that it hears on each window, so that nobody sees it lag.
+//!
+//! Invariant: it signs one report on a window.
+
+use quorate::{
+    consensus::{Command, Config, Message},
+    knowledge::{
+        command::{ControlCommand, SharedBody},
+        observation::ReportHeader,
+    },
+    types::{ReplicaIndex, WindowIndex},
+};
+
+use super::Adversary;
+use crate::letter::{Letter, Words};
+
+#[derive(Debug)]
+struct Reporting {
+    inner: Box<dyn Adversary>,
+    config: Config,
+    newest: Option<WindowIndex>,
+}
+
+/// The same adversary, with reports.
+#[must_use]
+pub fn reporting(inner: Box<dyn Adversary>, config: Config) -> Box<dyn Adversary> {
+    Box::new(Reporting { inner, config, newest: None })
+}
+
+impl Reporting {
+    fn copy(&mut self, heard: &Command) -> Option<Command> {
+        let ControlCommand::Report { report, summary } =
+            ControlCommand::decode(heard.head(), &SharedBody::of(heard.body())).ok()?
+        else {
+            return None;
+        };
+        let window = Some(report.header.window).filter(|window| Some(*window) > self.newest)?;
+        self.newest = Some(window);
+        let Config { committee, me, key, .. } = &self.config;
+        let report = ReportHeader { replica: *me, ..report.header }.sign(&committee.domain(0), key);
+        let encoded = ControlCommand::Report { report, summary }.encode();
+        Command::new(encoded.head, encoded.body).ok()
+    }
+}
+
+impl Adversary for Reporting {
+    fn receive(&mut self, now_ms: u64, letter: Letter) {
+        if let Words::Consensus(Message::Commands(commands)) = &letter.words {
+            for command in commands {
+                self.copy(command).inspect(|copy| self.inner.submit(now_ms, copy));
+            }
+        }
+        self.inner.receive(now_ms, letter);
+    }
+
+    fn submit(&mut self, now_ms: u64, command: &Command) {
+        self.inner.submit(now_ms, command);
+    }
+
+    fn connected(&mut self, now_ms: u64, peer: ReplicaIndex) {
+        self.inner.connected(now_ms, peer);
+    }
+
+    fn timer(&mut self, now_ms: u64) {
+        self.inner.timer(now_ms);
+    }
+
+    fn next_wake_ms(&self) -> Option<u64> {
+        self.inner.next_wake_ms()
+    }
+
+    fn letters(&mut self) -> Vec<Letter> {
+        self.inner.letters()
+    }
+}

@@ -1,0 +1,166 @@
+//! What the committee makes of each adversary, and of honest replicas in trouble: the table of `docs/conduct.md`.
+//!
+//! Each row is one run of four replicas in calm weather, with windows of 10 s and responses on. Invariant: the one in trouble is r1.
+
+use clap::ValueEnum as _;
+use quorate::{
+    knowledge::conduct::{Fact, Response, ThreatLevel, listed},
+    types::{Protocol, ReplicaIndex},
+};
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use crate::{
+    Outcome, Scenario, adversary::AdversaryKind, disk::Crash, liveness::quiet, requests::turn_responses_on,
+    run, scenario::Fault, telemetry::Telemetry,
+};
+
+/// How long trouble lasts; ten more windows follow.
+pub const TROUBLE_MS: u64 = 300_000;
+
+/// Who is in trouble, or makes it.
+pub const SUBJECT: ReplicaIndex = ReplicaIndex::new(1);
+
+/// The table's first lines.
+pub const HEADING: &str = "| r1 | seen, after seconds | followed | highest threat | in the end | honest ones noted |\n|---|---|---|---|---|---|";
+
+/// A run in which all keep the rules, and nothing fails.
+#[must_use]
+pub fn calm(replicas: usize, protocol: Protocol) -> Scenario {
+    let everybody: Vec<_> = (0..).map(ReplicaIndex::new).take(replicas).collect();
+    Scenario {
+        protocol,
+        adversaries_report: true,
+        errands: turn_responses_on(&everybody).into(),
+        telemetry: Some(Arc::new(Telemetry::of_seed(1, TROUBLE_MS, true))),
+        ..quiet(replicas, TROUBLE_MS)
+    }
+}
+
+/// One run.
+#[derive(Debug)]
+pub struct Row {
+    /// What r1 is.
+    pub name: String,
+    /// What came of it.
+    pub outcome: Outcome,
+    is_honest: bool,
+}
+
+/// Runs all rows by a protocol.
+pub fn rows(protocol: Protocol) -> impl Iterator<Item = Row> {
+    let (other, for_ms) = (ReplicaIndex::new(2), TROUBLE_MS);
+    let crash =
+        |away_ms| (60_000, Fault::Crash { replica: SUBJECT, after_outputs: 0, crash: Crash::Power, away_ms });
+    let cut = |from, to| (0, Fault::Cut { from, to, for_ms });
+    let troubles = [
+        ("honest", vec![]),
+        ("honest, away for 15 s", vec![crash(15_000)]),
+        ("honest, away for 2 min", vec![crash(120_000)]),
+        ("honest, 600 ms slower", vec![(0, Fault::Slow { replica: SUBJECT, by_ms: 600, for_ms })]),
+        ("honest, no link to r2", vec![cut(SUBJECT, other), cut(other, SUBJECT)]),
+    ];
+    let honest = troubles
+        .into_iter()
+        .map(move |(name, faults)| (name.to_owned(), Scenario { faults, ..calm(4, protocol) }));
+    let adversaries = AdversaryKind::ALL.into_iter().map(move |kind| {
+        let name =
+            kind.to_possible_value().map(|value| format!("`{}`", value.get_name())).unwrap_or_default();
+        let adversaries_report = kind != AdversaryKind::LyingReporter;
+        (name, Scenario { adversaries: vec![(SUBJECT, kind)], adversaries_report, ..calm(4, protocol) })
+    });
+    honest.chain(adversaries).map(|(name, scenario)| Row {
+        name,
+        is_honest: scenario.adversaries.is_empty(),
+        outcome: run(scenario),
+    })
+}
+
+impl Row {
+    /// The patterns, proofs and bad links of r1, each with the time at which all first knew of it.
+    #[must_use]
+    pub fn seen(&self) -> Vec<(String, u64)> {
+        let mut seen: Vec<(String, u64)> = Vec::new();
+        for entry in self.outcome.chronicle.entries.values() {
+            let proofs = entry.proven.iter().map(|(_, kind)| format!("**{}**", kind.as_str()));
+            let observed = entry.facts.iter().filter_map(|fact| {
+                if let Fact::PatternBegan { replica: SUBJECT, noted } = fact {
+                    return Some(noted.pattern.to_string());
+                }
+                matches!(fact, Fact::Link { peer: SUBJECT, heard: false, .. }).then(|| "unheard".to_owned())
+            });
+            for what in proofs.chain(observed) {
+                if seen.iter().all(|(known, _)| *known != what) {
+                    seen.push((what, entry.known_ms));
+                }
+            }
+        }
+        seen
+    }
+
+    /// The replicas other than an adversary that were noted.
+    #[must_use]
+    pub fn honest_noted(&self) -> BTreeSet<ReplicaIndex> {
+        let noted =
+            self.outcome.chronicle.facts().filter(|(_, fact)| matches!(fact, Fact::PatternBegan { .. }));
+        noted.filter_map(|(_, fact)| fact.replica()).filter(|it| self.is_honest || *it != SUBJECT).collect()
+    }
+
+    /// Milliseconds from the first evidence at one replica until all had logged it.
+    #[must_use]
+    pub fn evidence_took_ms(&self) -> Option<u64> {
+        let logged = self.outcome.chronicle.entries.values().find(|entry| !entry.proven.is_empty())?;
+        logged.known_ms.checked_sub(self.outcome.chronicle.witnessed_ms?)
+    }
+
+    /// The most milliseconds from a window's end until all knew of an adversary's pattern in it.
+    #[must_use]
+    pub fn patterns_took_ms(&self) -> Option<u64> {
+        let began = self
+            .outcome
+            .chronicle
+            .facts()
+            .filter(|(_, fact)| !self.is_honest && matches!(fact, Fact::PatternBegan { .. }));
+        began.filter_map(|(entry, _)| entry.known_ms.checked_sub(entry.window_end_ms?)).max()
+    }
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (mut followed, mut lasting) = (BTreeSet::<Response>::new(), BTreeSet::new());
+        let (mut last, mut threat) = (100, ThreatLevel::Low);
+        for (_, fact) in self.outcome.chronicle.facts() {
+            if let Fact::ResponseBegan { replica: SUBJECT, response, .. } = fact {
+                followed.insert(*response);
+                lasting.insert(*response);
+            } else if let Fact::ResponseEnded { replica: SUBJECT, response } = fact {
+                lasting.remove(response);
+            } else if let Fact::Standing { replica: SUBJECT, standing } = fact {
+                last = *standing;
+            } else if let Fact::Threat { change } = fact {
+                threat = threat.max(change.level);
+            }
+        }
+        let seen =
+            listed(self.seen().iter().map(|(what, at_ms)| format!("{what} {}", at_ms.div_ceil(1_000))));
+        let end =
+            listed([format!("standing {last}")].into_iter().chain(lasting.iter().map(ToString::to_string)));
+        let [seen, followed, noted] = [seen, listed(followed), listed(self.honest_noted())]
+            .map(|cell| if cell.is_empty() { "-".to_owned() } else { cell });
+        write!(f, "| {} | {seen} | {followed} | {threat} | {end} | {noted} |", self.name)
+    }
+}
+
+/// The table, and below it how soon all replicas knew.
+#[must_use]
+pub fn table(rows: &[Row]) -> String {
+    let lines: Vec<String> = rows.iter().map(Row::to_string).collect();
+    let [evidence, patterns] = [Row::evidence_took_ms, Row::patterns_took_ms].map(|took| {
+        let times = || rows.iter().filter_map(took);
+        format!("{} to {} ms", times().min().unwrap_or(0), times().max().unwrap_or(0))
+    });
+    format!(
+        "{HEADING}\n{}\n\nAll replicas had logged the first evidence {evidence} after one saw it, and knew an adversary's patterns \
+         {patterns} after their windows' ends.\n",
+        lines.join("\n")
+    )
+}

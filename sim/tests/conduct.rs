@@ -1,0 +1,79 @@
+//! What becomes of adversaries and of honest replicas in trouble, and that f + 1 accusers achieve what f cannot.
+
+use quorate::{
+    knowledge::conduct::Motion,
+    types::{Protocol, ReplicaIndex},
+};
+use quorate_sim::{
+    Scenario,
+    adversary::AdversaryKind,
+    conduct::{Row, SUBJECT, TROUBLE_MS, calm, rows, table},
+    requests::carry,
+    run,
+};
+use std::{env, fs};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/conduct.md");
+const MARK: &str = "<!-- written by `just references` -->\n";
+
+#[test]
+fn the_manual_says_what_follows_for_each_adversary() {
+    let rows: Vec<Row> = rows(Protocol::HotStuff2).collect();
+    for row in &rows {
+        assert_eq!(row.outcome.violation, None, "{}", row.name);
+        let hinders_the_next_leader = row.name == "`mutator`";
+        assert!(hinders_the_next_leader || row.honest_noted().iter().all(|noted| *noted == SUBJECT), "{row}");
+        assert!(row.evidence_took_ms() <= Some(5_000) && row.patterns_took_ms() <= Some(10_000), "{row}");
+    }
+    let seen = |name: &str| {
+        let row = rows.iter().find(|row| row.name == name).expect("it is a row");
+        row.seen().into_iter().map(|(what, _)| what).collect::<Vec<_>>()
+    };
+    assert_eq!(seen("honest"), [""; 0]);
+    assert_eq!(seen("honest, no link to r2"), ["unheard"], "a bad link is blamed on neither end");
+    for (name, what) in [
+        ("`silent`", "absent"),
+        ("`double-voter`", "**double_vote**"),
+        ("`vote-withholder`", "withholds_votes"),
+        ("`lying-reporter`", "outlying_reports"),
+        ("`forger`", "unsound_messages"),
+        ("`stale-proposer`", "**invalid_certificate**"),
+    ] {
+        assert!(seen(name).iter().any(|seen| seen == what), "{name}: {:?}", seen(name));
+    }
+    let page = fs::read_to_string(PAGE).expect("the manual has it");
+    let (before, _) = page.split_once(MARK).expect("the table is its last part");
+    let written = format!("{before}{MARK}{}", table(&rows));
+    if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
+        fs::write(PAGE, &written).expect("the tree is writable");
+    } else {
+        assert_eq!(page, written, "run `just references`");
+    }
+}
+
+/// The worst operators: they sign for a quarantine of r0, whatever its owner says.
+fn accused_by(accusers: u16) -> Scenario {
+    let everybody: Vec<_> = (0..7).map(ReplicaIndex::new).collect();
+    let adversaries = (1..=accusers).map(|place| (ReplicaIndex::new(2 * place), AdversaryKind::FalseAccuser));
+    let mut scenario = Scenario { adversaries: adversaries.collect(), ..calm(7, Protocol::HotStuff2) };
+    scenario.errands.extend(carry(
+        &Motion::Quarantine { replica: everybody[0] },
+        TROUBLE_MS - 10_000,
+        &everybody,
+    ));
+    scenario
+}
+
+#[test]
+fn f_accusers_achieve_nothing_and_one_more_has_an_honest_replica_quarantined() {
+    let outcome = run(accused_by(2));
+    assert_eq!(outcome.violation, None);
+    assert_eq!(
+        outcome.chronicle.facts().filter_map(|(_, fact)| fact.replica()).count(),
+        0,
+        "{:?}",
+        outcome.chronicle
+    );
+    let violation = run(accused_by(3)).violation.expect("the guarantees have ended").to_string();
+    assert!(violation.contains("a sound replica pays: response to r0: quarantine"), "{violation}");
+}

@@ -1,0 +1,109 @@
+//! What it costs the fold to verify evidence: of two statements, and of a proposal whose certificate has ever more signatures.
+
+use serde::Serialize;
+use std::fmt;
+
+use crate::{
+    knowledge::evidence::{VerifiedEvidence, false_signature},
+    process::clock::Stopwatch,
+    types::{
+        Committee, CommitteeSize, Digest, Epoch, Evidence, Height, ReplicaIndex, SecretKey, SignedStatement,
+        StatementKind, View, statement_bytes,
+    },
+};
+
+const REPEATS: u64 = 2_000;
+
+/// What was measured.
+#[derive(Debug, Serialize)]
+pub struct Figures {
+    two_statements_us: u64,
+    false_certificates: Vec<FalseCertificate>,
+}
+
+/// Its last signature is the false one.
+#[derive(Debug, Serialize)]
+struct FalseCertificate {
+    signatures: usize,
+    /// As the fold verifies it, which is told where to look.
+    fold_us: u64,
+    /// As `quorate evidence verify` does, which looks at all.
+    offline_us: u64,
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "two statements: {} us", self.two_statements_us)?;
+        self.false_certificates.iter().try_for_each(|FalseCertificate { signatures, fold_us, offline_us }| {
+            write!(
+                f,
+                "\na proposal on {signatures} signatures: {fold_us} us in the fold, {offline_us} us offline"
+            )
+        })
+    }
+}
+
+struct Members {
+    keys: Vec<SecretKey>,
+    committee: Committee,
+}
+
+impl Members {
+    fn new(replicas: u8) -> Self {
+        let keys: Vec<_> = (1..=replicas).map(|seed| SecretKey::from_seed(&[seed; 32])).collect();
+        let committee =
+            Committee::new(Digest::ZERO, Epoch::new(1), keys.iter().map(SecretKey::public).collect());
+        Self { keys, committee: committee.expect("the keys differ") }
+    }
+
+    fn sign(
+        &self,
+        signer: ReplicaIndex,
+        kind: StatementKind,
+        body: &impl borsh::BorshSerialize,
+    ) -> SignedStatement {
+        let body = borsh::to_vec(body).expect("writing to memory does not fail");
+        let bytes = statement_bytes(kind, &self.committee.consensus_domain(), &body);
+        SignedStatement { signature: self.keys[signer.as_usize()].sign(&bytes), bytes }
+    }
+
+    fn vote(&self, voter: ReplicaIndex, block: Digest) -> SignedStatement {
+        self.sign(voter, StatementKind::Vote, &(View::new(1), Height::new(1), block))
+    }
+
+    fn false_certificate(&self, size: CommitteeSize) -> FalseCertificate {
+        let block = |voter: ReplicaIndex| {
+            if voter.as_usize() < size.quorum() - 1 { Digest::ZERO } else { Digest::of(b"") }
+        };
+        let votes: Vec<_> =
+            size.places().take(size.quorum()).map(|it| (it, self.vote(it, block(it)).signature)).collect();
+        let certificates = borsh::to_vec(&((View::new(1), Height::new(1), Digest::ZERO, votes), None::<()>));
+        let (certificates, view) = (certificates.expect("writing to memory does not fail"), View::new(2));
+        let offender = size.leader(view);
+        let proposal =
+            self.sign(offender, StatementKind::Proposal, &(view, Digest::ZERO, Digest::of(&certificates)));
+        let evidence = Evidence::InvalidCertificate { offender, proposal, certificates };
+        let fold_us = self.time(&evidence, false_signature(&evidence, &self.committee));
+        FalseCertificate { signatures: size.quorum(), fold_us, offline_us: self.time(&evidence, None) }
+    }
+
+    fn time(&self, evidence: &Evidence, place: Option<u16>) -> u64 {
+        let clock = Stopwatch::start();
+        for _ in 0..REPEATS {
+            VerifiedEvidence::verify_at(evidence.clone(), place, &self.committee)
+                .expect("it proves an offence");
+        }
+        clock.elapsed().as_millis() * 1_000 / REPEATS
+    }
+}
+
+/// Verifies each piece many times.
+#[must_use]
+pub fn measure() -> Figures {
+    let (four, offender) = (Members::new(4), ReplicaIndex::new(0));
+    let [one, other] = [Digest::ZERO, Digest::of(b"")].map(|block| four.vote(offender, block));
+    let two_statements_us = four.time(&Evidence::contradiction(offender, one, other), None);
+    let false_certificates =
+        [4, 31].map(Members::new).map(|members| members.false_certificate(members.committee.size()));
+    Figures { two_statements_us, false_certificates: false_certificates.into() }
+}

@@ -1,0 +1,124 @@
+//! Conduct: the overview that replicas agree on, a case that f + 1 of them have signed, and what each has measured of a drill.
+//!
+//! Invariant: what a single replica says of its own links or of a drill is handed on under its name, never as agreed.
+
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
+
+use super::{Handed, OperatorClient, OperatorClientError, agreed, post, words};
+use crate::{
+    knowledge::{
+        conduct::{OpenMotion, Overview, VerifiedCase},
+        root::VerifiedRoot,
+    },
+    replica::status::StatusSnapshot,
+    types::{Envelope, KeyId, ReplicaIndex},
+};
+
+impl OperatorClient {
+    /// The same client with so much more time, from when it would have given up or from now.
+    #[must_use]
+    pub fn extended(&self, by: Duration) -> Self {
+        Self { deadline: self.deadline.max(Instant::now()) + by, ..self.clone() }
+    }
+
+    /// The overview of conduct once enough replicas say the same and it is what is waited for, with the status of each that has
+    /// answered. There is none under rules 1.
+    ///
+    /// # Errors
+    /// [`OperatorClientError::NoAgreement`].
+    pub async fn conduct(
+        &self,
+        root: &VerifiedRoot,
+        is_awaited: impl Fn(&Overview) -> bool,
+        mut progress: impl FnMut(&str, &Handed),
+    ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
+        let (needed, mut found) = (self.enough(root), None);
+        let mut answers = self.ask("/v1/status", 0);
+        while answers.next(&mut progress).await {
+            let said: Vec<StatusSnapshot> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
+            let overviews = said.iter().map(|said| said.conduct.as_ref());
+            let overviews: Vec<_> = overviews.filter(|overview| overview.is_none_or(&is_awaited)).collect();
+            let overview = agreed(&overviews, needed).map(|(overview, _)| overview.cloned());
+            let have_all_answered = answers.latest.len() == self.given();
+            let is_hopeless = said.len() + answers.open(said.len()) < needed;
+            found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, said));
+            if is_hopeless || found.is_some() && have_all_answered {
+                break;
+            }
+        }
+        found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+    }
+
+    /// The motions that wait for signatures, as enough replicas say that have taken this counter of an operator's key.
+    ///
+    /// # Errors
+    /// [`OperatorClientError::NoAgreement`].
+    pub async fn open_motions(
+        &self,
+        root: &VerifiedRoot,
+        (key, counter): (KeyId, u64),
+        mut progress: impl FnMut(&str, &Handed),
+    ) -> Result<Vec<OpenMotion>, OperatorClientError> {
+        let needed = self.enough(root);
+        let mut answers = self.ask("/v1/status", 0);
+        while answers.next(&mut progress).await {
+            let said = answers.read(|answer| {
+                let said: StatusSnapshot = serde_json::from_slice(&answer.body).ok()?;
+                (*said.counters.get(&key)? >= counter).then_some(said.conduct?.motions)
+            });
+            if let Some((motions, _)) = agreed(&said, needed) {
+                return Ok(motions.clone());
+            }
+        }
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+    }
+
+    /// A replica's case, once f + 1 replicas have signed the same.
+    ///
+    /// # Errors
+    /// [`OperatorClientError::NoAgreement`].
+    pub async fn case(
+        &self,
+        replica: ReplicaIndex,
+        root: &VerifiedRoot,
+        mut progress: impl FnMut(&str, &Handed),
+    ) -> Result<VerifiedCase, OperatorClientError> {
+        let needed = root.committee().size().one_honest();
+        let mut answers = self.ask(&format!("/v1/replicas/{replica}/case"), 0);
+        while answers.next(&mut progress).await {
+            let said = answers.read(|answer| Some(answer.body.to_vec()));
+            if let Some(case) = VerifiedCase::gather(said.iter().map(Vec::as_slice), root.committee()) {
+                return Ok(case);
+            }
+            if said.len() + answers.open(said.len()) < needed {
+                break;
+            }
+        }
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
+    }
+
+    /// Hands a standby root to all replicas.
+    ///
+    /// # Errors
+    /// [`OperatorClientError::Refused`] and [`OperatorClientError::Unanswered`] when none takes it.
+    pub async fn submit_standby(
+        &self,
+        root: &Envelope,
+        mut progress: impl FnMut(&str, &Handed),
+    ) -> Result<(), OperatorClientError> {
+        let mut handed = BTreeMap::new();
+        for (place, url) in self.replicas.iter().enumerate() {
+            let answer = post(&self.client, &self.edges[place], url, "roots", root.to_json()).await;
+            let said = answer.err().unwrap_or(Handed::Taken);
+            progress(url, &said);
+            handed.insert(place, said);
+        }
+        let any = |is_it: fn(&Handed) -> bool| handed.values().any(is_it);
+        match (any(|said| matches!(said, Handed::Taken)), any(|said| matches!(said, Handed::Refused(_)))) {
+            (true, _) => Ok(()),
+            (false, true) => Err(OperatorClientError::Refused(words(&handed, |_| true))),
+            (false, false) => Err(OperatorClientError::Unanswered(words(&handed, |_| true))),
+        }
+    }
+}

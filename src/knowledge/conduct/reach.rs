@@ -1,0 +1,120 @@
+//! Who reaches whom: a matrix, its bad links and its partitions.
+//!
+//! It blames nobody. Invariant: a replica that has not said whom it hears is judged only by what the others say.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+use crate::types::ReplicaIndex;
+
+/// For each replica in order, the peers that it does not hear, if it has said so lately.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(into = "Vec<Row>", from = "Vec<Row>")]
+pub struct Reach(pub Vec<Option<BTreeSet<ReplicaIndex>>>);
+
+/// A row in JSON, where signed documents have no null.
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "UnheardPeers"))]
+#[serde(rename_all = "snake_case")]
+enum Row {
+    Unknown,
+    #[serde(untagged)]
+    Unheard(BTreeSet<ReplicaIndex>),
+}
+
+impl From<Reach> for Vec<Row> {
+    fn from(reach: Reach) -> Self {
+        reach.0.into_iter().map(|row| row.map_or(Row::Unknown, Row::Unheard)).collect()
+    }
+}
+
+impl From<Vec<Row>> for Reach {
+    fn from(rows: Vec<Row>) -> Self {
+        let unheard = |row| match row {
+            Row::Unknown => None,
+            Row::Unheard(peers) => Some(peers),
+        };
+        Self(rows.into_iter().map(unheard).collect())
+    }
+}
+
+impl Reach {
+    /// All replicas, in order.
+    pub fn replicas(&self) -> impl Iterator<Item = ReplicaIndex> + Clone + use<> {
+        (0..=u16::MAX).map(ReplicaIndex::new).take(self.0.len())
+    }
+
+    /// Whether one hears the other; `None` where it has not said.
+    #[must_use]
+    pub fn hears(&self, observer: ReplicaIndex, peer: ReplicaIndex) -> Option<bool> {
+        self.0.get(observer.as_usize())?.as_ref().map(|unheard| !unheard.contains(&peer))
+    }
+
+    /// Whether messages pass both ways, as far as anybody says.
+    fn are_linked(&self, one: ReplicaIndex, other: ReplicaIndex) -> Option<bool> {
+        [self.hears(one, other), self.hears(other, one)]
+            .into_iter()
+            .flatten()
+            .reduce(|there, back| there && back)
+    }
+
+    /// The groups that reach each other, directly or through others, the largest first. More than one are a partition.
+    #[must_use]
+    pub fn groups(&self) -> Vec<BTreeSet<ReplicaIndex>> {
+        let mut groups: Vec<BTreeSet<ReplicaIndex>> = Vec::new();
+        for replica in self.replicas() {
+            let reaches =
+                |group: &mut BTreeSet<_>| group.iter().any(|it| self.are_linked(replica, *it) == Some(true));
+            let joined = groups.extract_if(.., reaches).flatten().chain([replica]).collect();
+            groups.push(joined);
+        }
+        groups.sort_by_key(|group| (std::cmp::Reverse(group.len()), group.first().copied()));
+        groups
+    }
+
+    /// The pairs inside a group between which messages do not pass, one way or both.
+    #[must_use]
+    pub fn bad_links(&self) -> Vec<(ReplicaIndex, ReplicaIndex)> {
+        let mut pairs = Vec::new();
+        for group in self.groups() {
+            let all = group.iter().flat_map(|one| group.range(one..).skip(1).map(|other| (*one, *other)));
+            pairs.extend(all.filter(|(one, other)| self.are_linked(*one, *other) == Some(false)));
+        }
+        pairs
+    }
+
+    /// What is wrong, a line each. Nothing while no replica has said anything.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<String> {
+        let groups = self.groups();
+        let sides = groups.iter().map(super::listed).collect::<Vec<_>>().join(" | ");
+        let is_split = groups.len() > 1 && self.0.iter().any(Option::is_some);
+        let links =
+            self.bad_links().into_iter().map(|(one, other)| format!("bad link between {one} and {other}"));
+        is_split.then(|| format!("partition: {sides}")).into_iter().chain(links).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reach;
+    use crate::types::ReplicaIndex;
+
+    #[test]
+    fn a_bad_link_is_a_pair_and_a_partition_has_sides() {
+        type Rows = [Option<&'static [u16]>; 4];
+        let cases: [(Rows, &[&str]); 6] = [
+            ([Some(&[]); 4], &[]),
+            ([None; 4], &[]),
+            ([Some(&[2]), Some(&[]), Some(&[]), Some(&[])], &["bad link between r0 and r2"]),
+            ([Some(&[3]), Some(&[3]), Some(&[3]), None], &["partition: r0, r1, r2 | r3"]),
+            ([Some(&[1, 3]), Some(&[0, 2]), Some(&[1, 3]), Some(&[0, 2])], &["partition: r0, r2 | r1, r3"]),
+            ([Some(&[]), Some(&[]), Some(&[]), None], &[]),
+        ];
+        for (rows, expected) in cases {
+            let row = |unheard: &[u16]| unheard.iter().copied().map(ReplicaIndex::new).collect();
+            assert_eq!(Reach(rows.map(|unheard| unheard.map(row)).to_vec()).troubles(), expected, "{rows:?}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! What the owners have decided about detection and responses.
+//!
+//! Invariant: no setting lets f replicas make a pattern, or a pattern make a quarantine.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use serde::{Deserialize, Serialize};
+use std::{fmt, ops::RangeInclusive};
+
+use crate::types::{CommitteeSize, Millis, Sensitivity, on_off, span_text};
+
+const MINUTE: Millis = Millis::from_secs(60);
+const HOUR: Millis = MINUTE.times(60);
+const DAY: Millis = HOUR.times(24);
+
+/// The settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ConductSettings {
+    /// Whether responses take effect. Otherwise they are only shown.
+    #[serde(with = "on_off")]
+    #[cfg_attr(test, schemars(with = "on_off::OnOff"))]
+    pub respond: bool,
+    /// How many witnesses a pattern needs; 0 stands for f + 1, the least.
+    pub witnesses: u16,
+    /// How readily patterns are noted.
+    pub sensitivity: Sensitivity,
+    /// How long the first quarantine lasts.
+    pub quarantine_ms: Millis,
+    /// How long evidence stays in the replicated state and in a replica's case.
+    pub retention_ms: Millis,
+    /// Whether standby roots may begin their epochs.
+    #[serde(with = "on_off")]
+    #[cfg_attr(test, schemars(with = "on_off::OnOff"))]
+    pub switch: bool,
+    /// How long after one such switch the next must wait.
+    pub switch_pause_ms: Millis,
+}
+
+impl Default for ConductSettings {
+    fn default() -> Self {
+        Self {
+            respond: false,
+            witnesses: 0,
+            sensitivity: Sensitivity::Normal,
+            quarantine_ms: HOUR,
+            retention_ms: DAY.times(90),
+            switch: true,
+            switch_pause_ms: HOUR,
+        }
+    }
+}
+
+impl ConductSettings {
+    /// The longest quarantine, however often a replica has offended.
+    pub const LONGEST_QUARANTINE: Millis = DAY.times(30);
+
+    /// How many witnesses a pattern needs in a committee of this size, which may have changed after the owners decided.
+    #[must_use]
+    pub fn witnesses_in(&self, size: CommitteeSize) -> usize {
+        usize::from(self.witnesses).min(size.replicas() - 1).max(size.one_honest())
+    }
+
+    /// Checks the bounds.
+    ///
+    /// # Errors
+    /// What is out of bounds, in words.
+    pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
+        let (least, most) = (size.one_honest(), size.replicas() - 1);
+        if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {
+            return Err(format!(
+                "a pattern needs {least} to {most} witnesses in this committee, so that one is honest"
+            ));
+        }
+        let spans: [(Millis, RangeInclusive<Millis>, &str); 3] = [
+            (self.quarantine_ms, MINUTE..=Self::LONGEST_QUARANTINE, "a quarantine lasts 1m to 30d"),
+            (self.retention_ms, HOUR..=DAY.times(3_650), "evidence is kept for 1h to 3650d"),
+            (self.switch_pause_ms, Millis::from_secs(10)..=DAY.times(365), "switches are 10s to 365d apart"),
+        ];
+        let broken = spans.into_iter().find(|(span, bounds, _)| !bounds.contains(span));
+        broken.map_or(Ok(()), |(.., why)| Err(why.to_owned()))
+    }
+}
+
+impl fmt::Display for ConductSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let on = |is_on| if is_on { "on" } else { "off" };
+        let witnesses = if self.witnesses == 0 { "f+1".to_owned() } else { self.witnesses.to_string() };
+        write!(
+            f,
+            "respond {}, witnesses {witnesses}, sensitivity {}, quarantine {}, retention {}, switch {}, switch pause {}",
+            on(self.respond),
+            <&str>::from(self.sensitivity),
+            span_text(self.quarantine_ms),
+            span_text(self.retention_ms),
+            on(self.switch),
+            span_text(self.switch_pause_ms),
+        )
+    }
+}

@@ -1,0 +1,76 @@
+//! Who has signed which motion, and whose signatures it still lacks (rule COND-M1).
+//!
+//! It carries nothing out. Invariant: no more signatures wait than there are operators.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    knowledge::{
+        conduct::{Motion, OpenMotion},
+        operator_request::VerifiedOperatorRequest,
+        root::Operators,
+    },
+    types::{KeyId, UnixMillis},
+};
+
+/// Each operator's motion, and until when its signature counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Motions(BTreeMap<KeyId, (Motion, UnixMillis)>);
+
+impl Motions {
+    /// Takes a signature; whether the motion is carried with it.
+    pub(super) fn sign(
+        &mut self,
+        motion: &Motion,
+        request: &VerifiedOperatorRequest,
+        operators: &Operators,
+    ) -> bool {
+        self.0.insert(request.operator().key.id(), (motion.clone(), request.request().expires_at));
+        let is_carried = self.tally(motion, operators).missing == 0;
+        if is_carried {
+            self.void(motion);
+        }
+        is_carried
+    }
+
+    pub(super) fn void(&mut self, motion: &Motion) {
+        self.0.retain(|_, (signed, _)| signed != motion);
+    }
+
+    pub(super) fn expire(&mut self, now: UnixMillis) {
+        self.0.retain(|_, (_, until)| now <= *until);
+    }
+
+    /// Those that wait, each once.
+    pub(super) fn open(&self, operators: &Operators) -> Vec<OpenMotion> {
+        let mut open: Vec<OpenMotion> = Vec::new();
+        for (motion, _) in self.0.values() {
+            if open.iter().all(|known| known.motion != *motion) {
+                open.push(self.tally(motion, operators));
+            }
+        }
+        open
+    }
+
+    fn tally(&self, motion: &Motion, operators: &Operators) -> OpenMotion {
+        let signers = self.0.iter().filter(|(_, (signed, _))| signed == motion);
+        let signed_for: BTreeSet<String> =
+            signers.filter_map(|(key, _)| Some(operators.by_key(*key)?.owner.clone())).collect();
+        let missing = match motion {
+            Motion::Settings { .. } | Motion::Lift { .. } | Motion::Quarantine { .. } => {
+                operators.owners_needed().saturating_sub(signed_for.len())
+            }
+            Motion::Drill { drill } => {
+                let owners: BTreeSet<_> =
+                    drill.replicas.iter().map(|replica| operators.owner_of(*replica)).collect();
+                owners
+                    .into_iter()
+                    .filter(|owner| owner.is_none_or(|owner| !signed_for.contains(owner)))
+                    .count()
+            }
+            Motion::EndDrill {} => 0,
+        };
+        OpenMotion { motion: motion.clone(), signed_for, missing }
+    }
+}

@@ -1,0 +1,94 @@
+//! Conduct as operators see it: the overview, and each replica's case.
+//!
+//! It changes nothing. Invariant: equal states give equal bytes, so that replicas can sign them alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+use strum::VariantArray as _;
+
+use super::Conduct;
+use crate::{
+    knowledge::{
+        conduct::{Case, Overview, Reach, ReplicaSummary},
+        evidence::VerifiedEvidence,
+        fold::offences::{EvidenceLog, Proven},
+        root::Operators,
+    },
+    types::{Committee, ConductCounter, ReplicaIndex},
+};
+
+impl Conduct {
+    /// All replicas at a glance.
+    #[must_use]
+    pub fn overview(&self, committee: &Committee, operators: &Operators) -> Overview {
+        Overview {
+            epoch: committee.epoch(),
+            protocol: committee.protocol(),
+            judged_ms: self.judged.unwrap_or_default(),
+            replicas: self.size.places().filter_map(|replica| self.summary(replica, operators)).collect(),
+            reach: self.reach(),
+            threat: self.threat.threat.clone(),
+            standby: self.standby().collect(),
+            settings: self.settings,
+            motions: self.motions.open(operators),
+            drill: self.drill.clone(),
+        }
+    }
+
+    /// The case of a replica; `None` for a stranger.
+    #[must_use]
+    pub fn case(
+        &self,
+        replica: ReplicaIndex,
+        committee: &Committee,
+        operators: &Operators,
+        log: &EvidenceLog,
+    ) -> Option<Case> {
+        let mut observed: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for (observer, testimony) in self.size.places().zip(&self.testimonies) {
+            for (_, counter, count) in testimony.totals.iter().filter(|(peer, ..)| *peer == replica) {
+                observed.entry(observer).or_default().insert(counter, count);
+            }
+        }
+        let merge = |counter: &ConductCounter| {
+            let mut counts: Vec<u64> =
+                observed.values().filter_map(|counts| counts.get(counter).copied()).collect();
+            counts.sort_unstable_by(|one, other| other.cmp(one));
+            Some((*counter, *counts.get(self.size.faults())?)) // COND-P2
+        };
+        let mut kinds = BTreeSet::new();
+        let proofs = log.iter().filter(|proven| proven.offender == replica && kinds.insert(proven.kind));
+        let document = |proven: Proven<'_>| {
+            String::from_utf8(
+                VerifiedEvidence::verify(proven.proof.evidence.clone(), committee).ok()?.to_json(),
+            )
+            .ok()
+        };
+        Some(Case {
+            v: 1,
+            cluster: committee.cluster(),
+            epoch: committee.epoch(),
+            judged_ms: self.judged.unwrap_or_default(),
+            keyid: committee.key(replica)?.id(),
+            summary: self.summary(replica, operators)?,
+            respond: self.settings.respond,
+            merged: ConductCounter::VARIANTS.iter().filter_map(merge).collect(),
+            observed,
+            reach: self.reach(),
+            proofs: proofs.filter_map(document).collect(),
+        })
+    }
+
+    /// COND-G6: whether the offender's case still lists this evidence.
+    pub(in crate::knowledge::fold) fn retains(&self, proven: &Proven<'_>) -> bool {
+        self.records.get(proven.offender.as_usize()).is_some_and(|record| record.lists(proven.proof.digest))
+    }
+
+    fn summary(&self, replica: ReplicaIndex, operators: &Operators) -> Option<ReplicaSummary> {
+        let owner = operators.owner_of(replica).unwrap_or_default();
+        Some(self.records.get(replica.as_usize())?.summary(replica, owner))
+    }
+
+    fn reach(&self) -> Reach {
+        Reach(self.testimonies.iter().map(|it| it.is_fresh().then(|| it.unheard().collect())).collect())
+    }
+}

@@ -1,0 +1,344 @@
+//! One replica's record: what offences and patterns have cost it, and its quarantines (rules COND-G1 to COND-G6, COND-R1 to COND-R5).
+//!
+//! It knows no other replica. Invariant: without an offence, the standing is at least 60, and only operators begin a quarantine.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    patterns::{Logged, Patterns},
+    testimony::ONE,
+};
+use crate::{
+    knowledge::{
+        conduct::{ConductSettings, Fact, Offence, Pattern, ReplicaSummary, Response},
+        evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, VerifiedEvidence},
+        refusal::EvidenceRefusal,
+    },
+    types::{Digest, Millis, ReplicaIndex, UnixMillis},
+};
+
+/// One point of standing. A window of ten seconds returns less than a ten-thousandth of a loss, so the parts are small.
+const POINT: u64 = 1_000_000_000;
+
+const WHOLE: u8 = 100;
+const OFFENCE_COST: u64 = 60 * POINT;
+const MOST_PATTERN_COST: u64 = 40 * POINT;
+
+/// From this cost of patterns on, a quarantine is proposed.
+const LASTING_PATTERN_COST: u64 = 20 * POINT;
+
+/// Below this standing a replica has less influence. Patterns alone end exactly here.
+const TRUSTED: u8 = 60;
+
+/// 24 hours divided by ln 2, in milliseconds: a loss that falls by its part of this in each window halves in a day.
+const RECOVERY_MS: u128 = 124_648_852;
+
+/// So many quarantines propose a removal.
+const MOST_QUARANTINES: u32 = 3;
+
+/// How many offences a case lists; older ones give way.
+const MAX_OFFENCES: usize = 32;
+
+/// How many proofs count against one replica in an epoch: hours of offending in every way without a pause.
+const MAX_COUNTED_PROOFS: usize = 1_024;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct ReplicaRecord {
+    /// In parts of [`POINT`].
+    lost_to_offences: u64,
+    lost_to_patterns: u64,
+    pub(super) logged: Logged,
+    pub(super) has_reported: bool,
+    pub(super) patterns: Patterns,
+    /// Oldest first.
+    offences: Vec<Offence>,
+    /// How many of them came before the newest lift.
+    lifted: u32,
+    /// How long further evidence belongs to the newest offence, and how many proofs of each kind that has.
+    offence_left: Millis,
+    proofs: BTreeMap<EvidenceKind, u32>,
+    /// Digests of the kinds and slots of all that was proven in this epoch.
+    counted: BTreeSet<Digest>,
+    quarantines: u32,
+    /// When the newest began, and how much of it is left.
+    quarantine: Option<(UnixMillis, Millis)>,
+    /// As last told.
+    pub(super) responses: BTreeSet<Response>,
+    lost_as_told: u8,
+}
+
+impl ReplicaRecord {
+    /// COND-G1.
+    pub(super) fn standing(&self) -> u8 {
+        let lost =
+            self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(POINT / 2) / POINT;
+        WHOLE.saturating_sub(u8::try_from(lost).unwrap_or(WHOLE))
+    }
+
+    pub(super) fn is_distrusted(&self) -> bool {
+        self.standing() < TRUSTED
+    }
+
+    pub(super) fn quarantined_since(&self) -> Option<UnixMillis> {
+        self.quarantine.map(|(since, _)| since)
+    }
+
+    pub(super) fn is_suspect(&self) -> bool {
+        self.quarantine.is_some() || !self.patterns.is_empty()
+    }
+
+    /// COND-T1.
+    pub(super) fn is_hostile(&self) -> bool {
+        self.quarantine.is_some() && !self.kinds().is_empty()
+            || self.patterns.keys().any(|pattern| !pattern.is_passive())
+    }
+
+    pub(super) fn has_anything_to_lift(&self) -> bool {
+        self.standing() < WHOLE || self.quarantines > 0 || !self.responses.is_empty()
+    }
+
+    /// COND-R3: whether no further evidence is taken, so that it could offend for free.
+    pub(super) fn is_full(&self) -> bool {
+        self.counted.len() >= MAX_COUNTED_PROOFS
+    }
+
+    /// What is proven and not lifted.
+    fn kinds(&self) -> BTreeSet<EvidenceKind> {
+        self.offences.iter().skip(self.lifted as usize).map(|offence| offence.kind).collect()
+    }
+
+    /// COND-G2.
+    pub(super) fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+        let has_enough = self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS);
+        match self.counted.contains(&name_of(claim)) {
+            true => Err(EvidenceRefusal::Duplicate),
+            false if has_enough || self.is_full() => Err(EvidenceRefusal::Enough),
+            false => Ok(()),
+        }
+    }
+
+    /// COND-G2.
+    pub(super) fn convict(
+        &mut self,
+        evidence: &VerifiedEvidence,
+        now: UnixMillis,
+        settings: &ConductSettings,
+    ) {
+        if self.offence_left == Millis::ZERO {
+            self.offence_left = Millis::new(settings.quarantine_ms.as_millis() / 4);
+            self.lost_to_offences =
+                self.lost_to_offences.saturating_add(OFFENCE_COST).min(u64::from(WHOLE) * POINT);
+            self.quarantine(now, settings);
+        }
+        *self.proofs.entry(evidence.kind()).or_default() += 1;
+        self.counted.insert(name_of(&evidence.claim()));
+        let (kind, epoch, digest) = (evidence.kind(), evidence.epoch(), evidence.digest());
+        self.offences.push(Offence { kind, epoch, about: evidence.slot().to_string(), digest, at_ms: now });
+        self.forget_offences(self.offences.len().saturating_sub(MAX_OFFENCES));
+    }
+
+    fn forget_offences(&mut self, oldest: usize) {
+        self.offences.drain(..oldest);
+        self.lifted = self.lifted.saturating_sub(u32::try_from(oldest).unwrap_or(u32::MAX));
+    }
+
+    /// COND-R3.
+    pub(super) fn quarantine(&mut self, now: UnixMillis, settings: &ConductSettings) {
+        let lasts = settings.quarantine_ms.times(2_u64.saturating_pow(self.quarantines));
+        let since = self.quarantined_since().unwrap_or(now);
+        self.quarantine = Some((since, lasts.min(ConductSettings::LONGEST_QUARANTINE)));
+        self.quarantines = self.quarantines.saturating_add(1);
+    }
+
+    fn serve(&mut self, span: Millis) {
+        let span = if self.is_full() { Millis::ZERO } else { span };
+        let left = self.quarantine.map(|(since, left)| (since, less(left, span)));
+        self.quarantine = left.filter(|(_, left)| *left > Millis::ZERO);
+    }
+
+    /// So much agreed time has passed since the last judgement (rules COND-G2, COND-G6, COND-R3).
+    pub(super) fn age(&mut self, elapsed: Millis, now: UnixMillis, settings: &ConductSettings) {
+        self.serve(elapsed);
+        self.offence_left = less(self.offence_left, elapsed);
+        if self.offence_left == Millis::ZERO {
+            self.proofs.clear();
+        }
+        // What was logged before the first agreed time is as old as that.
+        self.offences.iter_mut().filter(|it| it.at_ms == UnixMillis::ZERO).for_each(|it| it.at_ms = now);
+        self.forget_offences(self.offences.partition_point(|it| now.since(it.at_ms) > settings.retention_ms));
+    }
+
+    /// Whether its case lists this evidence.
+    pub(super) fn lists(&self, digest: Digest) -> bool {
+        self.offences.iter().any(|offence| offence.digest == digest)
+    }
+
+    /// COND-S3: one is enough for a pattern at every sensitivity.
+    pub(super) const fn count_false_statement(&mut self) {
+        self.logged.false_statements = self.logged.false_statements.saturating_add(4 * ONE);
+    }
+
+    /// COND-P4.
+    pub(super) fn attend(&mut self, has_reported: bool, is_outlying: bool) {
+        self.has_reported = has_reported;
+        self.logged = self.logged.faded();
+        self.logged.windows += ONE;
+        self.logged.unreported += ONE * u64::from(!has_reported);
+        self.logged.outlying += ONE * u64::from(is_outlying);
+    }
+
+    /// These are its patterns from now on.
+    pub(super) fn note(&mut self, replica: ReplicaIndex, found: Patterns) -> Vec<Fact> {
+        let before = std::mem::replace(&mut self.patterns, found);
+        if self.patterns.contains_key(&Pattern::Absent) {
+            self.logged.unreported = 0; // It does not lag once it is back.
+        }
+        let ended = before.keys().filter(|pattern| !self.patterns.contains_key(pattern));
+        let began = self.patterns.values().filter(|noted| !before.contains_key(&noted.pattern));
+        let ended = ended.map(|pattern| Fact::PatternEnded { replica, pattern: *pattern });
+        ended.chain(began.map(|noted| Fact::PatternBegan { replica, noted: noted.clone() })).collect()
+    }
+
+    /// COND-G3, COND-G4: what a window costs or returns.
+    pub(super) fn settle(&mut self, has_voted: bool, window: Millis) {
+        if !self.patterns.is_empty() {
+            self.lost_to_patterns = self.lost_to_patterns.saturating_add(POINT).min(MOST_PATTERN_COST);
+        } else if has_voted {
+            for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
+                let returned = (u128::from(*lost) * u128::from(window.as_millis())).div_ceil(RECOVERY_MS);
+                *lost = lost.saturating_sub(u64::try_from(returned).unwrap_or(u64::MAX));
+            }
+            self.serve(window); // COND-R3
+        }
+    }
+
+    /// COND-R1, COND-R5: the responses that do not depend on other replicas.
+    pub(super) fn proposals(&self) -> BTreeSet<Response> {
+        let is_noted = !self.patterns.is_empty();
+        let is_lasting =
+            is_noted && self.lost_to_patterns >= LASTING_PATTERN_COST && self.quarantine.is_none();
+        let is_hopeless = self.kinds().len() >= 2 || self.quarantines >= MOST_QUARANTINES;
+        let responses = [
+            (is_noted, Response::Noted),
+            (is_lasting, Response::QuarantineProposed),
+            (is_hopeless, Response::RemovalProposed),
+        ];
+        responses.into_iter().filter_map(|(holds, response)| holds.then_some(response)).collect()
+    }
+
+    /// These are the responses to it from now on; what is new of them and of its standing.
+    pub(super) fn respond(
+        &mut self,
+        replica: ReplicaIndex,
+        responses: BTreeSet<Response>,
+        is_on: bool,
+    ) -> Vec<Fact> {
+        let standing = self.standing();
+        let is_new = std::mem::replace(&mut self.lost_as_told, WHOLE - standing) != WHOLE - standing;
+        let before = std::mem::replace(&mut self.responses, responses);
+        let ended = before
+            .difference(&self.responses)
+            .map(|response| Fact::ResponseEnded { replica, response: *response });
+        let began = self.responses.difference(&before).map(|response| Fact::ResponseBegan {
+            replica,
+            response: *response,
+            in_force: is_on || !response.needs_consent(),
+            reasons: self.reasons(),
+        });
+        is_new.then_some(Fact::Standing { replica, standing }).into_iter().chain(ended).chain(began).collect()
+    }
+
+    /// What speaks against it, in words.
+    pub(super) fn reasons(&self) -> Vec<String> {
+        let proven = self.kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
+        let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(Pattern::to_string)).collect();
+        reasons.extend((self.quarantines > 1).then(|| format!("{} quarantines", self.quarantines)));
+        if reasons.is_empty() {
+            reasons.push(format!("a standing of {}", self.standing()));
+        }
+        reasons
+    }
+
+    /// COND-M2. What was proven stays in the case, and does not count again.
+    pub(super) fn lift(&mut self, replica: ReplicaIndex) -> Vec<Fact> {
+        let ended = self.note(replica, Patterns::new());
+        (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, Logged::default());
+        (self.quarantine, self.quarantines, self.offence_left) = (None, 0, Millis::ZERO);
+        self.proofs.clear();
+        self.lifted = u32::try_from(self.offences.len()).unwrap_or(u32::MAX);
+        ended
+    }
+
+    /// COND-G5: the same key in the next epoch, where witnesses may have other places.
+    pub(super) fn succeeded(&self) -> Self {
+        let mut next = Self { counted: BTreeSet::new(), has_reported: false, ..self.clone() };
+        next.patterns.values_mut().for_each(|noted| noted.witnesses.clear());
+        next
+    }
+
+    /// COND-G5: its owner's new key.
+    pub(super) fn inherited(&self) -> Self {
+        let Self { lost_to_offences, lost_to_patterns, .. } = *self;
+        Self { lost_to_offences, lost_to_patterns, ..Self::default() }
+    }
+
+    pub(super) fn summary(&self, replica: ReplicaIndex, owner: &str) -> ReplicaSummary {
+        ReplicaSummary {
+            replica,
+            owner: owner.to_owned(),
+            standing: self.standing(),
+            patterns: self.patterns.values().cloned().collect(),
+            offences: self.offences.clone(),
+            responses: self.responses.clone(),
+            quarantines: self.quarantines,
+            quarantine_left_ms: self.quarantine.map_or(Millis::ZERO, |(_, left)| left),
+        }
+    }
+}
+
+fn name_of(claim: &EvidenceClaim) -> Digest {
+    Digest::of_value(&(claim.kind, &claim.slot))
+}
+
+const fn less(span: Millis, by: Millis) -> Millis {
+    Millis::new(span.as_millis().saturating_sub(by.as_millis()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConductSettings, MAX_COUNTED_PROOFS, OFFENCE_COST, ReplicaRecord};
+    use crate::types::{Digest, Millis, UnixMillis};
+
+    /// COND-R3.
+    #[test]
+    fn who_has_used_up_its_proofs_stays_in_quarantine() {
+        for (proofs, stays) in [(MAX_COUNTED_PROOFS - 1, false), (MAX_COUNTED_PROOFS, true)] {
+            let counted = (0..proofs as u64).map(|number| Digest::of_value(&number)).collect();
+            let (mut record, settings) =
+                (ReplicaRecord { counted, ..ReplicaRecord::default() }, ConductSettings::default());
+            record.quarantine(UnixMillis::ZERO, &settings);
+            record.age(ConductSettings::LONGEST_QUARANTINE, UnixMillis::ZERO, &settings);
+            assert_eq!(record.quarantined_since().is_some(), stays);
+        }
+    }
+
+    /// COND-G4.
+    #[test]
+    fn half_of_a_loss_returns_in_a_day_of_good_votes_point_by_point() {
+        for (seconds, has_voted, expected) in
+            [(10, true, [70, 85]), (1, true, [70, 85]), (300, true, [70, 85]), (10, false, [40, 40])]
+        {
+            let mut record = ReplicaRecord { lost_to_offences: OFFENCE_COST, ..ReplicaRecord::default() };
+            let after_each_day = [(); 2].map(|()| {
+                for _ in 0..86_400 / seconds {
+                    let before = record.standing();
+                    record.settle(has_voted, Millis::from_secs(seconds));
+                    assert!(record.standing() - before <= 1);
+                }
+                record.standing()
+            });
+            assert_eq!(after_each_day, expected, "windows of {seconds} s");
+        }
+    }
+}

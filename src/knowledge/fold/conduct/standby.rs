@@ -1,0 +1,105 @@
+//! Roots that the owners have signed in advance, and that wait for a threat level (rules COND-T3, COND-T4).
+//!
+//! It ends no epoch. Invariant: each follows the one before, and the first follows the root in force.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::{
+    knowledge::{
+        conduct::Standby,
+        fold::parties::Parties,
+        refusal::RootRefusal,
+        root::{Root, RootError, VerifiedRoot},
+    },
+    types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis},
+};
+
+/// How many roots may wait: four times there and back.
+const MAX_STANDBY_ROOTS: usize = 8;
+
+/// Whether the envelope says that it holds a standby root. Nothing is verified.
+#[must_use]
+pub fn is_standby(envelope: &[u8]) -> bool {
+    let root = |envelope: Envelope| serde_json::from_slice::<Root>(envelope.unverified_body()).ok();
+    Envelope::from_json(envelope).ok().and_then(root).is_some_and(|root| root.standby)
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(super) struct StandbyRoots {
+    /// Each with its envelope.
+    waiting: Vec<(Standby, Vec<u8>)>,
+    /// When one last ended an epoch.
+    switched: Option<UnixMillis>,
+}
+
+impl StandbyRoots {
+    pub(super) fn iter(&self) -> impl Iterator<Item = Standby> {
+        self.waiting.iter().map(|(root, _)| *root)
+    }
+
+    /// `judge` says whether the new root could follow the one of these parties.
+    pub(super) fn check(
+        &self,
+        in_force: Parties<'_>,
+        judge: impl FnOnce(Parties<'_>) -> Result<VerifiedRoot, RootRefusal>,
+    ) -> Result<Standby, RootRefusal> {
+        if self.waiting.len() >= MAX_STANDBY_ROOTS {
+            return Err(RootRefusal::Standby("as many wait as may"));
+        }
+        let not_verified = |error: RootError| RootRefusal::NotVerified(error.to_string());
+        let last = self
+            .waiting
+            .last()
+            .map(|(_, last)| VerifiedRoot::pinned(last))
+            .transpose()
+            .map_err(not_verified)?;
+        let before = last.as_ref().map_or(in_force, |last| Parties {
+            operators: last.operators(),
+            committee: last.committee(),
+            ..in_force
+        });
+        let next = judge(before)?;
+        let (committee, keys) =
+            (next.committee(), |of: &Committee| Vec::from_iter(of.iter().map(|(_, key)| *key)));
+        if keys(committee) != keys(before.committee)
+            || next.root().recovery.is_some()
+            || next.root().rules != Some(in_force.genesis.rules.number())
+        {
+            return Err(RootRefusal::Standby(
+                "it must have the same replicas and rules as the root before it",
+            ));
+        }
+        if committee.protocol() == before.committee.protocol() {
+            return Err(RootRefusal::Standby("it must bring another protocol than the root before it"));
+        }
+        if committee.protocol() == Protocol::ChainedHotStuff {
+            return Err(RootRefusal::Standby("no threat level recommends its protocol"));
+        }
+        Ok(Standby { epoch: committee.epoch(), protocol: committee.protocol(), digest: committee.root() })
+    }
+
+    pub(super) fn keep(&mut self, root: Standby, envelope: &[u8]) {
+        self.waiting.push((root, envelope.to_vec()));
+    }
+
+    pub(super) fn due(&self, recommended: Protocol, now: UnixMillis, pause: Millis) -> Option<&[u8]> {
+        let (root, envelope) = self.waiting.first()?;
+        let has_paused = self.switched.is_none_or(|switched| now.since(switched) >= pause);
+        (root.protocol == recommended && has_paused).then_some(envelope)
+    }
+
+    pub(super) const fn switched(&mut self, now: UnixMillis) {
+        self.switched = Some(now);
+    }
+
+    pub(super) fn void(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// The root with this digest has begun the next epoch; whether it stood by.
+    pub(super) fn succeed(&mut self, begun: Digest) -> bool {
+        let is_first = self.waiting.first().is_some_and(|(root, _)| root.digest == begun);
+        self.waiting.drain(..if is_first { 1 } else { self.waiting.len() });
+        is_first
+    }
+}

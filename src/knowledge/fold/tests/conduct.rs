@@ -1,0 +1,442 @@
+//! Conduct: statements and patterns. The harness lets a committee pass through windows in which each observer counts what a test says.
+
+mod motions;
+mod responses;
+mod threat;
+
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+use super::{Applied, Replicas, operators::refused, place, summary};
+use crate::{
+    knowledge::{
+        change::{Change, ClosedWindow},
+        command::ControlCommand,
+        conduct::{
+            ConductSettings, ConductStatement, Fact, Motion, Overview, Pattern, ReplicaSummary, Response,
+        },
+        evidence::EvidenceKind,
+        genesis::Genesis,
+        observation::{Missed, ReportHeader},
+        operator_request::OperatorAction,
+        refusal::{OperatorRefusal, ReportRefusal},
+        rules::Rules,
+    },
+    types::{
+        ConductCounter, ConductCounts, Digest, Evidence, Sensitivity, SignedStatement, UnixMillis,
+        WindowIndex,
+    },
+};
+use ConductCounter::{
+    Messages, OtherEndorsements, ProposalsAwaited, ProposalsLate, ProposalsWithheld, RefusedMalformed,
+    VotesAwaited, VotesLate, VotesWithheld,
+};
+
+/// What is counted of one peer in one window.
+type Seen = &'static [(ConductCounter, u64)];
+
+const GOOD: Seen = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2)];
+const NOTHING: Seen = &[(VotesAwaited, 2), (VotesWithheld, 2), (ProposalsAwaited, 2), (ProposalsWithheld, 2)];
+const NO_VOTES: Seen = &[(Messages, 4), (VotesAwaited, 8), (VotesWithheld, 8)];
+const LATE_PROPOSALS: Seen = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2), (ProposalsLate, 2)];
+
+#[derive(Clone)]
+struct Watched {
+    replicas: Replicas,
+    totals: Vec<ConductCounts>,
+    window: u64,
+    /// What each replica reports of the queue; nothing at all where it is down.
+    values: Vec<Option<i64>>,
+    counter: u64,
+    facts: Vec<Fact>,
+    closed: Option<ClosedWindow>,
+}
+
+impl Watched {
+    fn new(n: u8) -> Self {
+        Self::of(Replicas::begun(n))
+    }
+
+    fn of(replicas: Replicas) -> Self {
+        let (n, window) =
+            (replicas.keys.len(), replicas.state.newest_closed().map_or(100, |it| it.index() + 1));
+        let (totals, values) = (vec![ConductCounts::default(); n], vec![Some(50); n]);
+        Self { replicas, totals, window, values, counter: 0, facts: Vec::new(), closed: None }
+    }
+
+    fn take(&mut self, applied: Applied) -> Applied {
+        for change in &applied.changes {
+            if let Change::Conduct(fact) = change {
+                self.facts.push(Fact::clone(fact));
+            }
+        }
+        self.closed = applied.newest_closed().cloned().or(self.closed.take());
+        applied
+    }
+
+    fn apply(&mut self, command: ControlCommand) -> Applied {
+        let applied = self.replicas.apply(command);
+        self.take(applied)
+    }
+
+    fn statement(
+        &self,
+        observer: usize,
+        window: u64,
+        totals: &impl borsh::BorshSerialize,
+    ) -> ConductStatement {
+        let Replicas { keys, state } = &self.replicas;
+        ConductStatement::sign(
+            place(observer),
+            WindowIndex::new(window),
+            totals,
+            state.committee(),
+            &keys[observer],
+        )
+    }
+
+    /// So many windows close, in each of which every observer counts this of each peer.
+    fn pass(&mut self, windows: usize, seen: impl Fn(usize, usize) -> Seen) {
+        let up: Vec<(usize, i64)> =
+            self.values.iter().enumerate().filter_map(|(at, value)| Some((at, (*value)?))).collect();
+        for _ in 0..windows {
+            let close = (self.window + 1) * 10;
+            for (observer, _) in up.iter().copied() {
+                for peer in (0..self.values.len()).filter(|peer| *peer != observer) {
+                    let seen = if self.values[peer].is_some() { seen(observer, peer) } else { NOTHING };
+                    self.totals[observer]
+                        .extend(seen.iter().map(|(counter, count)| (place(peer), *counter, *count)));
+                }
+                self.apply(ControlCommand::Conduct(self.statement(
+                    observer,
+                    self.window,
+                    &self.totals[observer],
+                )));
+            }
+            for (replica, value) in up.iter().copied() {
+                self.apply(self.replicas.report_command(
+                    replica,
+                    self.window,
+                    close + 2,
+                    &summary(&[("queue", value)]),
+                ));
+            }
+            for (replica, _) in
+                up.iter().filter(|_| up.len() < self.values.len()).copied().collect::<Vec<_>>()
+            {
+                self.apply(self.replicas.tick_command(replica, super::at(close + 5)));
+            }
+            self.window += 1;
+        }
+    }
+
+    fn calm(&mut self, windows: usize) {
+        self.pass(windows, |_, _| GOOD);
+    }
+
+    /// All count this of r2.
+    fn r2_does(&mut self, windows: usize, seen: Seen) {
+        self.pass(windows, |_, peer| if peer == 2 { seen } else { GOOD });
+    }
+
+    /// Evidence of two reports on this window.
+    fn double_report(&self, offender: usize, window: u64) -> Evidence {
+        let (replica, window) = (place(offender), WindowIndex::new(window));
+        let [one, other] = [Missed::Nothing, Missed::Anything].map(|missed| {
+            let header = ReportHeader {
+                replica,
+                window,
+                selection: None,
+                missed,
+                signed_at: UnixMillis::ZERO,
+                body: Digest::ZERO,
+            };
+            let bytes = header.statement(&self.replicas.state.committee().domain(0));
+            SignedStatement { signature: self.replicas.keys[offender].sign(&bytes), bytes }
+        });
+        Evidence::contradiction(replica, one, other)
+    }
+
+    fn offend(&mut self, offender: usize) -> Applied {
+        self.counter += 1;
+        self.apply(ControlCommand::Evidence(self.double_report(offender, self.counter)))
+    }
+
+    /// Ana acts for the owner of r0; Bea and Bob, 1 and 2, for that of r1.
+    fn sign(&mut self, operator: usize, motion: &Motion) -> Option<String> {
+        self.counter += 1;
+        let applied =
+            self.replicas.ask(operator, self.counter, OperatorAction::Conduct { motion: motion.clone() });
+        refused(&self.take(applied)).as_ref().map(OperatorRefusal::to_string)
+    }
+
+    fn carry(&mut self, motion: &Motion) {
+        assert_eq!([0, 1].map(|operator| self.sign(operator, motion)), [None, None]);
+    }
+
+    fn set(&mut self, change: impl FnOnce(&mut ConductSettings)) {
+        let mut settings = self.overview().settings;
+        change(&mut settings);
+        self.carry(&Motion::Settings { settings });
+    }
+
+    fn overview(&self) -> Overview {
+        let state = &self.replicas.state;
+        state.conduct().expect("these are rules 2").overview(state.committee(), state.operators())
+    }
+
+    fn of_replica(&self, replica: usize) -> ReplicaSummary {
+        self.overview().replicas.swap_remove(replica)
+    }
+
+    fn patterns(&self, replica: usize) -> Vec<Pattern> {
+        self.of_replica(replica).patterns.iter().map(|noted| noted.pattern).collect()
+    }
+
+    fn responses(&self, replica: usize) -> Vec<Response> {
+        self.of_replica(replica).responses.into_iter().collect()
+    }
+}
+
+fn report_refusal(applied: &Applied) -> Option<ReportRefusal> {
+    applied.changes.iter().find_map(|change| {
+        let Change::ReportRefused { why, .. } = change else { return None };
+        Some(*why)
+    })
+}
+
+/// COND-P1.
+#[test]
+fn each_pattern_is_noted_while_it_lasts_and_a_calm_committee_has_no_facts() {
+    let cases: [(Seen, Pattern); 7] = [
+        (NO_VOTES, Pattern::WithholdsVotes),
+        (&[(Messages, 10), (VotesAwaited, 8), (VotesLate, 8)], Pattern::LateVotes),
+        (&[(Messages, 8), (ProposalsAwaited, 2), (ProposalsWithheld, 2)], Pattern::WithholdsProposals),
+        (LATE_PROPOSALS, Pattern::LateProposals),
+        (&[(Messages, 100), (VotesAwaited, 8)], Pattern::Flooding),
+        (&[(Messages, 10), (RefusedMalformed, 1)], Pattern::UnsoundMessages),
+        (&[(Messages, 10), (OtherEndorsements, 1)], Pattern::OtherEndorsements),
+    ];
+    let mut calm = Watched::new(4);
+    calm.calm(5);
+    assert_eq!(calm.facts, []);
+    for (seen, pattern) in cases {
+        let mut watched = calm.clone();
+        watched.r2_does(4, seen);
+        assert_eq!((watched.patterns(2), watched.responses(2)), (vec![pattern], vec![Response::Noted]));
+        assert_eq!(watched.of_replica(2).patterns[0].witnesses, [0, 1, 3].map(place).into());
+        watched.calm(7);
+        assert_eq!((watched.patterns(2), watched.responses(2)), (vec![], vec![]), "{pattern}");
+        assert!(watched.facts.iter().all(|fact| fact.replica().is_none_or(|replica| replica == place(2))));
+    }
+}
+
+/// COND-P2.
+#[test]
+fn a_pattern_needs_its_witnesses_and_its_share() {
+    const THIRD: Seen = &[(Messages, 10), (VotesAwaited, 9), (VotesWithheld, 3)];
+    let cases = [
+        (2, 0, Sensitivity::Normal, NO_VOTES, None),
+        (3, 0, Sensitivity::Normal, NO_VOTES, Some(100)),
+        (3, 4, Sensitivity::Normal, NO_VOTES, None),
+        (4, 4, Sensitivity::Low, NO_VOTES, Some(100)),
+        (6, 0, Sensitivity::Normal, THIRD, None),
+        (6, 0, Sensitivity::High, THIRD, Some(34)),
+    ];
+    for (witnesses, needed, sensitivity, seen, expected) in cases {
+        let mut watched = Watched::new(7);
+        watched.set(|it| (it.respond, it.witnesses, it.sensitivity) = (true, needed, sensitivity));
+        watched.pass(3, |observer, peer| if peer == 6 && observer < witnesses { seen } else { GOOD });
+        let percent = watched.of_replica(6).patterns.first().map(|noted| noted.percent);
+        assert_eq!(percent, expected, "{witnesses} of {needed}, {sensitivity:?}");
+    }
+}
+
+/// COND-S5, COND-P3.
+#[test]
+fn a_bad_link_is_nobodys_pattern_and_who_is_there_for_few_is_selective() {
+    let unheard_by = |observers: &[usize]| {
+        let mut watched = Watched::new(4);
+        watched.pass(
+            4,
+            |observer, peer| if peer == 2 && observers.contains(&observer) { NOTHING } else { GOOD },
+        );
+        (watched.patterns(2), watched.overview().reach.troubles())
+    };
+    assert_eq!(unheard_by(&[0]), (vec![], vec!["bad link between r0 and r2".to_owned()]));
+    assert_eq!(unheard_by(&[0, 1]).0, [Pattern::Selective]);
+    let mut watched = Watched::new(4);
+    watched.values[2] = None;
+    watched.calm(6);
+    assert_eq!(watched.patterns(2), [Pattern::Absent]);
+    assert_eq!(watched.overview().reach.troubles(), ["partition: r0, r1, r3 | r2"]);
+    watched.values[2] = Some(50);
+    watched.calm(1);
+    assert_eq!(watched.patterns(2), [], "it is back at once");
+}
+
+/// COND-P6.
+#[test]
+fn a_link_that_both_ends_miss_excuses_their_slowness() {
+    for (deaf, expected) in [(&[(0, 2), (2, 0)][..], vec![]), (&[(2, 0)], vec![Pattern::WithholdsVotes])] {
+        let mut watched = Watched::new(4);
+        watched.pass(4, |observer, peer| {
+            if deaf.contains(&(observer, peer)) {
+                NOTHING
+            } else if peer == 2 {
+                NO_VOTES
+            } else {
+                GOOD
+            }
+        });
+        assert_eq!(watched.patterns(2), expected);
+    }
+}
+
+/// COND-P4, MERGE-13.
+#[test]
+fn reports_far_outside_the_merged_interval_are_a_pattern() {
+    for (value, expected) in
+        [(55, vec![]), (56, vec![Pattern::OutlyingReports]), (44, vec![Pattern::OutlyingReports])]
+    {
+        let mut watched = Watched::new(4);
+        watched.values[2] = Some(value);
+        watched.calm(4);
+        assert_eq!(watched.patterns(2), expected, "{value}");
+    }
+}
+
+/// COND-S2.
+#[test]
+fn what_anybody_could_submit_counts_against_nobody() {
+    let mut watched = Watched::new(4);
+    watched.calm(2);
+    let replayed = watched.statement(2, 101, &watched.totals[2]);
+    let older = watched.statement(2, 100, &ConductCounts::default());
+    let mut forged = watched.statement(3, 102, &"anything");
+    forged.signed.header.observer = place(2);
+    let mut stranger = forged.clone();
+    stranger.signed.header.observer = place(9);
+    let swollen =
+        ConductStatement { totals: vec![0; 100_000], ..watched.statement(2, 102, &watched.totals[2]) };
+    let early = watched.statement(2, 106, &watched.totals[2]);
+    let before = watched.replicas.state.root();
+    for (statement, why) in [
+        (replayed, ReportRefusal::Duplicate),
+        (older, ReportRefusal::Duplicate),
+        (early, ReportRefusal::OutsideOpenWindows),
+        (forged, ReportRefusal::BadSignature),
+        (stranger, ReportRefusal::BadSignature),
+        (swollen, ReportRefusal::BadBody),
+    ] {
+        assert_eq!(report_refusal(&watched.apply(ControlCommand::Conduct(statement))), Some(why));
+        assert_eq!(watched.replicas.state.root(), before);
+    }
+}
+
+/// COND-S3.
+#[test]
+fn a_false_statement_counts_against_its_signer_and_two_on_a_window_are_evidence() {
+    let mut calm = Watched::new(4);
+    calm.calm(2);
+    let with =
+        |peer| calm.totals[2].iter().chain([(place(peer), VotesWithheld, 1)]).collect::<ConductCounts>();
+    for statement in [
+        calm.statement(2, 102, &ConductCounts::default()),
+        calm.statement(2, 102, &vec![0_u8; 100_000]),
+        calm.statement(2, 102, &7_u8),
+        calm.statement(2, 102, &with(2)),
+        calm.statement(2, 102, &with(4)),
+    ] {
+        let mut watched = calm.clone();
+        assert_eq!(
+            report_refusal(&watched.apply(ControlCommand::Conduct(statement))),
+            Some(ReportRefusal::BadBody)
+        );
+        watched.window += 1;
+        watched.calm(1);
+        assert_eq!(watched.patterns(2), [Pattern::FalseStatements]);
+    }
+    let second = calm.statement(2, 101, &with(0));
+    calm.apply(ControlCommand::Conduct(second));
+    let summary = calm.of_replica(2);
+    assert_eq!((summary.standing, summary.offences[0].kind), (40, EvidenceKind::DoubleReport));
+    let state = &calm.replicas.state;
+    let restored = state.restored(&mut borsh::to_vec(state).expect("in memory").as_slice());
+    assert_eq!(
+        restored.map(|restored| restored.root()),
+        Ok(state.root()),
+        "its proof verifies, and all of it is in the bytes"
+    );
+}
+
+#[test]
+fn rules_1_know_nothing_of_it() {
+    let mut watched = Watched::of(Replicas::with(4, Genesis { rules: Rules::One, ..super::genesis() }));
+    let [one, other] = [1_u8, 2].map(|totals| watched.statement(2, 100, &totals));
+    let committee = watched.replicas.state.committee();
+    let evidence = Evidence::contradiction(
+        place(2),
+        one.signed.as_evidence(committee),
+        other.signed.as_evidence(committee),
+    );
+    assert_eq!(watched.apply(ControlCommand::Conduct(one)).changes, [Change::Malformed]);
+    assert!(matches!(
+        watched.apply(ControlCommand::Evidence(evidence)).changes[..],
+        [Change::EvidenceRefused { .. }]
+    ));
+    assert!(
+        watched.sign(0, &Motion::EndDrill {}).is_some_and(|why| why.contains("unknown variant `conduct`"))
+    );
+    assert!(matches!(watched.offend(2).changes[..], [Change::EvidenceLogged(_)]));
+}
+
+/// Accusers say this, in turn, of everybody else, while operators sign for every quarantine. Gives the honest replicas' summaries.
+fn accused(n: u8, accusers: usize, lies: &[Seen]) -> Vec<ReplicaSummary> {
+    let mut watched = Watched::new(n);
+    watched.set(|settings| (settings.respond, settings.sensitivity) = (true, Sensitivity::High));
+    watched.values[..accusers].fill(Some(5_000));
+    for lie in lies.iter().cycle().take(24) {
+        watched.pass(1, |observer, _| if observer < accusers { lie } else { GOOD });
+    }
+    for replica in accusers..usize::from(n) {
+        for operator in [0, 1] {
+            watched.sign(operator, &Motion::Quarantine { replica: place(replica) });
+        }
+    }
+    watched.overview().replicas.split_off(accusers)
+}
+
+const LIES: [Seen; 6] = [
+    NOTHING,
+    NO_VOTES,
+    LATE_PROPOSALS,
+    &[
+        (Messages, u64::MAX),
+        (VotesAwaited, u64::MAX),
+        (VotesWithheld, u64::MAX),
+        (RefusedMalformed, u64::MAX),
+    ],
+    &[(Messages, 1), (VotesLate, u64::MAX / 300), (OtherEndorsements, 9)],
+    GOOD,
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn whatever_f_accusers_say_honest_replicas_keep_everything(
+        n in prop::sample::select(&[4_u8, 5, 7][..]),
+        lies in prop::collection::vec(prop::sample::select(&LIES[..]), 1..5),
+    ) {
+        for summary in accused(n, usize::from(n == 7) + 1, &lies) {
+            prop_assert_eq!((summary.standing, summary.responses), (100, BTreeSet::new()));
+        }
+    }
+}
+
+#[test]
+fn one_accuser_more_and_operators_who_believe_them_quarantine_an_honest_replica() {
+    let honest = accused(4, 2, &[NO_VOTES]);
+    assert!(honest[0].responses.contains(&Response::Quarantine), "{honest:?}");
+}

@@ -1,0 +1,214 @@
+//! Standing and responses: what offences and patterns cost, what a quarantine does, and what goes on in the next epoch.
+
+use super::{NO_VOTES, Watched, place};
+use crate::{
+    knowledge::{
+        change::Change,
+        command::ControlCommand,
+        conduct::{CaseError, Fact, Response, VerifiedCase},
+        fixtures::operators,
+        refusal::EvidenceRefusal,
+        snapshot::Reading,
+    },
+    types::{
+        ConductCounter, Evidence, Millis, Quantity, SignedStatement, StatementKind, View, statement_bytes,
+    },
+};
+use Response::{LessInfluence, Noted, Quarantine, QuarantineProposed, RemovalProposed};
+
+impl Watched {
+    /// The merged interval of the queue in the newest window.
+    fn queue(&self) -> Option<[i64; 2]> {
+        let Reading::Fresh(interval) = self.closed.as_ref()?.readings[0] else { return None };
+        Some([interval.low, interval.high].map(|value| Quantity::to_i64(value).expect("a whole number")))
+    }
+
+    fn double_timeout(&self, offender: usize) -> Evidence {
+        let domain = self.replicas.state.committee().consensus_domain();
+        let [one, other] = [1, 2].map(|high| {
+            let body = borsh::to_vec(&(View::new(9), View::new(high))).expect("in memory");
+            let bytes = statement_bytes(StatementKind::Timeout, &domain, &body);
+            SignedStatement { signature: self.replicas.keys[offender].sign(&bytes), bytes }
+        });
+        Evidence::contradiction(place(offender), one, other)
+    }
+}
+
+/// COND-G2, COND-R3, COND-R6.
+#[test]
+fn an_offence_costs_60_once_and_its_responses_are_only_shown_until_the_owners_turn_them_on() {
+    let mut watched = Watched::new(4);
+    watched.calm(1);
+    for _ in 0..4 {
+        watched.offend(2);
+    }
+    assert!(matches!(
+        watched.offend(2).changes[..],
+        [Change::EvidenceRefused { why: EvidenceRefusal::Enough, .. }]
+    ));
+    assert_eq!((watched.of_replica(2).standing, watched.responses(2)), (40, vec![LessInfluence, Quarantine]));
+    let quarantines = |watched: &Watched| {
+        let facts =
+            watched.facts.iter().filter(|it| matches!(it, Fact::ResponseBegan { response: Quarantine, .. }));
+        facts.map(Fact::to_string).collect::<Vec<_>>()
+    };
+    let in_force = |watched: &Watched| {
+        watched.replicas.state.conduct().map(|conduct| conduct.in_force(Quarantine).len())
+    };
+    assert_eq!(
+        quarantines(&watched),
+        ["response to r2: quarantine (only shown: respond is off), for double_report (proven)"]
+    );
+    assert_eq!(in_force(&watched), Some(0));
+    watched.set(|settings| settings.respond = true);
+    assert_eq!(quarantines(&watched)[1], "response to r2: quarantine, for double_report (proven)");
+    assert_eq!(in_force(&watched), Some(1));
+}
+
+/// COND-R4.
+#[test]
+fn the_values_of_a_quarantined_replica_count_only_where_too_few_are_left() {
+    let mut watched = Watched::new(4);
+    watched.values = [10, 20, 900, 30].map(Some).into();
+    watched.offend(2);
+    watched.calm(1);
+    assert_eq!(watched.queue(), Some([20, 30]), "the quarantine is only shown");
+    watched.set(|settings| settings.respond = true);
+    watched.calm(1);
+    assert_eq!(watched.queue(), Some([10, 30]));
+    assert_eq!(
+        watched.closed.as_ref().map(|closed| closed.reporters.len()),
+        Some(4),
+        "its report has closed the window"
+    );
+    watched.values[3] = None;
+    watched.calm(1);
+    assert_eq!(watched.queue(), Some([10, 900]), "with two reports nothing could be said");
+}
+
+/// COND-R3, COND-R5.
+#[test]
+fn quarantines_double_good_votes_halve_them_and_the_third_proposes_a_removal() {
+    let mut watched = Watched::new(4);
+    watched.set(|settings| settings.quarantine_ms = Millis::from_secs(80));
+    watched.calm(1);
+    let mut serve = |seen| {
+        watched.offend(2);
+        let windows = (1..).find(|_| {
+            watched.r2_does(1, seen);
+            !watched.responses(2).contains(&Quarantine)
+        });
+        (windows, watched.responses(2).contains(&RemovalProposed))
+    };
+    assert_eq!(
+        [super::GOOD, super::GOOD, NO_VOTES].map(&mut serve),
+        [(Some(4), false), (Some(8), false), (Some(30), true)]
+    );
+    let again = ControlCommand::Evidence(watched.double_report(2, 3));
+    assert!(matches!(
+        watched.apply(again).changes[..],
+        [Change::EvidenceRefused { why: EvidenceRefusal::Duplicate, .. }]
+    ));
+}
+
+/// COND-R2, COND-R3, COND-R5.
+#[test]
+fn never_more_than_f_lose_weight_and_two_kinds_propose_a_removal() {
+    let mut watched = Watched::new(4);
+    watched.set(|settings| settings.quarantine_ms = Millis::from_secs(80));
+    watched.calm(1);
+    watched.offend(3);
+    watched.calm(1);
+    watched.offend(1);
+    assert_eq!([3, 1].map(|it| watched.responses(it).contains(&Quarantine)), [true, false]);
+    assert_eq!([3, 1].map(|it| watched.responses(it).contains(&LessInfluence)), [false, true]);
+    watched.calm(3);
+    assert_eq!(
+        [3, 1].map(|it| watched.responses(it).contains(&Quarantine)),
+        [false, true],
+        "its turn has come"
+    );
+    watched.apply(ControlCommand::Evidence(watched.double_timeout(1)));
+    assert_eq!([3, 1].map(|it| watched.responses(it).contains(&RemovalProposed)), [false, true]);
+}
+
+/// COND-G1, COND-G3, COND-R1.
+#[test]
+fn a_pattern_costs_a_point_a_window_and_never_influence_or_weight() {
+    let mut watched = Watched::new(4);
+    watched.set(|settings| settings.respond = true);
+    watched.r2_does(19, NO_VOTES);
+    assert_eq!((watched.of_replica(2).standing, watched.responses(2)), (81, vec![Noted]));
+    watched.r2_does(41, NO_VOTES);
+    assert_eq!((watched.of_replica(2).standing, watched.responses(2)), (60, vec![Noted, QuarantineProposed]));
+}
+
+/// COND-G5.
+#[test]
+fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
+    let mut first = Watched::new(4);
+    first.calm(1);
+    first.offend(1);
+    first.offend(2);
+    let late = first.double_report(2, 99);
+    // r1 moves, the owner of r2 brings a new key, and a new owner joins.
+    let owners = [1, 0, 4, 3, 2].map(|owner| format!("owner-{owner}"));
+    let mut second =
+        Watched::of(first.replicas.next_epoch(&[1, 0, 8, 3, 9], operators().with_replicas_of(owners)));
+    let held: Vec<_> = second
+        .overview()
+        .replicas
+        .iter()
+        .map(|it| (it.standing, it.offences.len(), it.quarantines))
+        .collect();
+    assert_eq!(held, [(40, 1, 1), (100, 0, 0), (100, 0, 0), (100, 0, 0), (40, 0, 0)]);
+    let before = second.replicas.state.root();
+    second.apply(ControlCommand::Evidence(late));
+    second.apply(ControlCommand::Conduct(first.statement(2, 200, &first.totals[2])));
+    assert_eq!(second.replicas.state.root(), before);
+}
+
+/// COND-G6.
+#[test]
+fn evidence_leaves_after_its_retention_and_does_not_count_again() {
+    let mut watched = Watched::new(4);
+    watched.set(|settings| settings.retention_ms = Millis::from_secs(3_600));
+    watched.calm(1);
+    let evidence = watched.double_report(2, 7);
+    watched.apply(ControlCommand::Evidence(evidence.clone()));
+    let kept = |watched: &Watched| {
+        (watched.replicas.state.evidence().iter().count(), watched.of_replica(2).offences.len())
+    };
+    watched.window += 358;
+    watched.calm(2);
+    assert_eq!(kept(&watched), (1, 1));
+    watched.calm(1);
+    watched.apply(ControlCommand::Evidence(evidence));
+    assert_eq!(kept(&watched), (0, 0));
+}
+
+#[test]
+fn a_case_needs_the_signatures_of_f_plus_one_over_the_same_bytes() {
+    let mut watched = Watched::new(4);
+    watched.pass(2, |observer, peer| if (observer, peer) == (0, 2) { NO_VOTES } else { super::GOOD });
+    watched.offend(2);
+    let (keys, state) = (&watched.replicas.keys, &watched.replicas.state);
+    let (committee, conduct) = (state.committee(), state.conduct().expect("these are rules 2"));
+    let case =
+        conduct.case(place(2), committee, state.operators(), state.evidence()).expect("it is a member");
+    assert_eq!(case.observed[&place(0)][&ConductCounter::VotesWithheld], 16);
+    assert_eq!(case.merged.get(&ConductCounter::VotesWithheld), None, "one observer moves no figure");
+    assert_eq!((case.merged[&ConductCounter::Messages], case.proofs.len()), (20, 1));
+    let mut lie = case.clone();
+    lie.summary.standing = 100;
+    let [own, same, other] =
+        [(&case, 0), (&case, 1), (&lie, 2)].map(|(case, signer)| case.sign(&keys[signer]).to_json());
+    assert!(matches!(VerifiedCase::verify(&own, committee), Err(CaseError::Envelope(_))));
+    assert_eq!(VerifiedCase::gather([&own[..], &own, &other, b"{}"], committee), None);
+    let gathered = VerifiedCase::gather([&other[..], &own, &same], committee).expect("two have signed it");
+    assert_eq!((gathered.case(), gathered.signers()), (&case, &[place(0), place(1)][..]));
+    assert_eq!(VerifiedCase::verify(&gathered.envelope().to_json(), committee), Ok(gathered.clone()));
+    let next = watched.replicas.next_epoch(&[0, 1, 2, 3], operators());
+    let elsewhere = VerifiedCase::verify(&gathered.envelope().to_json(), next.state.committee());
+    assert!(matches!(elsewhere, Err(CaseError::Elsewhere { .. })));
+}

@@ -1,0 +1,129 @@
+//! The threat level, and the roots that wait for it.
+
+use super::{GOOD, LATE_PROPOSALS, NO_VOTES, Replicas, Watched};
+use crate::{
+    knowledge::{
+        conduct::ThreatLevel::{Critical, High, Low, Medium},
+        fixtures::{owner_keys, seal},
+        fold::tests::epochs::founded,
+        refusal::RootRefusal,
+        root::{ROOT_TYPE, Root, VerifiedRoot},
+    },
+    types::{Digest, Protocol},
+};
+
+/// COND-T1, COND-T2.
+#[test]
+fn the_level_follows_the_suspects_soon_upwards_and_late_downwards() {
+    let mut watched = Watched::new(4);
+    let mut after = |windows, r2, r3| {
+        watched.pass(windows, |_, peer| [GOOD, GOOD, r2, r3][peer]);
+        watched.overview().threat.level
+    };
+    assert_eq!(after(2, NO_VOTES, GOOD), Low);
+    assert_eq!(after(1, NO_VOTES, GOOD), Medium);
+    assert_eq!(after(4, LATE_PROPOSALS, GOOD), High);
+    assert_eq!(after(6, LATE_PROPOSALS, NO_VOTES), Critical);
+    assert_eq!(after(30, GOOD, GOOD), Critical, "the patterns took some windows to fade");
+    assert_eq!(after(8, GOOD, GOOD), Low);
+    watched.offend(1);
+    let history = watched.overview().threat.history;
+    assert_eq!(history[0].to_string(), "threat level medium: r2 withholds_votes");
+    assert_eq!(
+        history.last().map(ToString::to_string).as_deref(),
+        Some("threat level high: r1 double_report (proven)")
+    );
+}
+
+/// A cluster, the root that takes it to PBFT, and the one that takes it back.
+fn with_roots() -> (Watched, Root, Root) {
+    let (replicas, next) = founded();
+    let there = Root { protocol: Protocol::Pbft, standby: true, ..next };
+    let back = Root {
+        protocol: Protocol::HotStuff2,
+        epoch: there.epoch.next(),
+        prev: Digest::of(&there.to_bytes()),
+        ..there.clone()
+    };
+    (Watched::of(replicas), there, back)
+}
+
+impl Watched {
+    fn hand_in(&mut self, root: &Root) -> Option<RootRefusal> {
+        self.replicas.end_by(root, &owner_keys())
+    }
+
+    fn next_protocol(&self) -> Option<Protocol> {
+        self.replicas.state.next_root().map(|next| next.committee().protocol())
+    }
+
+    fn begin(&self, next: &VerifiedRoot) -> Self {
+        let state = self.replicas.state.clone().succeeded(next.committee().clone(), next.operators().clone());
+        Self::of(Replicas { keys: self.replicas.keys.clone(), state })
+    }
+}
+
+/// COND-T3, COND-T4.
+#[test]
+fn standby_roots_switch_the_protocol_there_and_back_and_not_too_often() {
+    let (mut first, there, back) = with_roots();
+    assert!(
+        matches!(first.hand_in(&back), Some(RootRefusal::NotVerified(_))),
+        "it follows one that is not there"
+    );
+    assert_eq!([&there, &back].map(|root| first.hand_in(root)), [None, None]);
+    assert!(first.hand_in(&there).is_some(), "whoever has it cannot have it twice");
+    first.calm(5);
+    assert_eq!(first.next_protocol(), None);
+    first.values[2] = None;
+    first.calm(4);
+    assert_eq!(first.next_protocol(), Some(Protocol::Pbft));
+    let mut second = first.begin(first.replicas.state.next_root().expect("it has ended"));
+    second.calm(35);
+    assert_eq!(
+        (second.overview().threat.level, second.next_protocol()),
+        (Low, None),
+        "an hour has not passed"
+    );
+    second.window += 330;
+    second.calm(2);
+    assert_eq!(second.next_protocol(), Some(Protocol::HotStuff2));
+    let switches: Vec<_> =
+        second.overview().threat.history.iter().filter_map(|change| change.switch).collect();
+    assert_eq!(switches, [(there.epoch, Protocol::Pbft), (back.epoch, Protocol::HotStuff2)]);
+}
+
+/// COND-T3.
+#[test]
+fn a_standby_root_changes_only_what_a_level_recommends_and_another_root_voids_it() {
+    let (mut watched, there, back) = with_roots();
+    let fewer = Root { replicas: there.replicas[..3].to_vec(), ..there.clone() };
+    for root in [
+        fewer,
+        Root { protocol: Protocol::HotStuff2, ..there.clone() },
+        Root { protocol: Protocol::ChainedHotStuff, ..there.clone() },
+    ] {
+        assert!(matches!(watched.hand_in(&root), Some(RootRefusal::Standby(_))), "{root:?}");
+    }
+    assert!(matches!(watched.replicas.end_by(&there, &owner_keys()[..2]), Some(RootRefusal::NotVerified(_))));
+    assert_eq!([&there, &back].map(|root| watched.hand_in(root)), [None, None]);
+    let other = seal(ROOT_TYPE, Root { standby: false, ..there }.to_bytes(), &owner_keys());
+    let other =
+        VerifiedRoot::following(watched.replicas.state.before(), &other).expect("the owners have signed it");
+    assert_eq!(watched.begin(&other).overview().standby, []);
+}
+
+/// COND-T3, COND-T4.
+#[test]
+fn a_root_that_could_not_begin_does_not_stand_by_and_a_known_offender_gets_no_leader_that_stays() {
+    let (mut watched, there, _) = with_roots();
+    let soon = Root { not_after: super::super::at(2_000), ..there.clone() };
+    assert!(matches!(watched.hand_in(&soon), Some(RootRefusal::Expires(_))));
+    assert_eq!(watched.hand_in(&there), None);
+    watched.calm(1);
+    watched.offend(2);
+    watched.window += 360;
+    watched.values[2] = None;
+    watched.calm(40);
+    assert_eq!((watched.overview().threat.level, watched.next_protocol()), (Medium, None));
+}

@@ -1,0 +1,64 @@
+//! `GET /v1/replicas`: what the committee holds of its members, and `GET /v1/replicas/{replica}/case`: one member's case, signed.
+//!
+//! Either is this replica's word; f + 1 equal cases make a document. Invariant: only what follows from the log is served.
+
+use axum::{
+    Json, Router,
+    extract::{Path, State, rejection::PathRejection},
+    routing::get,
+};
+use std::sync::Arc;
+
+use super::{AgentApi, ApiError, Members};
+use crate::{
+    knowledge::{conduct::Overview, fold::Conduct},
+    types::{Envelope, ReplicaIndex},
+};
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route("/v1/replicas", get(overview)).route("/v1/replicas/{replica}/case", get(case))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::Description) {
+    document
+        .get(
+            "/v1/replicas",
+            "Standing, patterns and responses of all replicas, who hears whom, and the threat level",
+        )
+        .json::<Overview>(200, "As of the newest closed window")
+        .refuses(&[(404, "The cluster goes by rules 1")]);
+    document
+        .get("/v1/replicas/{replica}/case", "Everything that is observed and proven of one replica")
+        .part::<ReplicaIndex>("replica", "Its name, such as `r2`")
+        .json::<Envelope>(
+            200,
+            "The case with this replica's signature; `quorate replica show --out` gathers f+1",
+        )
+        .refuses(&[
+            (400, "The name is malformed"),
+            (404, "There is no such replica, or the cluster goes by rules 1"),
+        ]);
+}
+
+impl AgentApi {
+    pub(super) fn conduct(&self) -> Result<Arc<Conduct>, ApiError> {
+        let why = "this cluster goes by rules 1, which know no conduct: begin an epoch with rules 2, see docs/upgrade.md";
+        self.conduct.borrow().clone().ok_or_else(|| ApiError::NotFound(why.to_owned()))
+    }
+}
+
+async fn overview(State(api): State<AgentApi>) -> Result<Json<Overview>, ApiError> {
+    Ok(Json(api.conduct()?.overview(&api.members.committee, &api.members.operators)))
+}
+
+async fn case(
+    State(api): State<AgentApi>,
+    path: Result<Path<ReplicaIndex>, PathRejection>,
+) -> Result<Json<Envelope>, ApiError> {
+    let (Path(replica), Members { operators, committee, key }) = (path?, &*api.members);
+    let (conduct, log) = (api.conduct()?, Arc::clone(&api.evidence.borrow()));
+    let case = conduct.case(replica, committee, operators, &log);
+    case.map(|case| Json(case.sign(key)))
+        .ok_or_else(|| ApiError::NotFound(format!("there is no replica {replica}")))
+}

@@ -1,0 +1,134 @@
+//! The step that watches over the committee: it hands consensus the caution that conduct asks for, runs drills, and measures health.
+//!
+//! It judges nobody: the fold does. Invariant: a drill that began before this start, or while the replica was behind, causes no trouble here.
+
+use std::path::PathBuf;
+use tokio::sync::watch;
+
+use super::endorsements::Endorsements;
+use crate::{
+    consensus::{
+        Caution,
+        task::{ConsensusRequest, ConsensusStatus},
+        transport::LinksStatus,
+    },
+    cycle::{Cycle, Folded},
+    knowledge::{
+        change::Change,
+        conduct::{Fact, Trouble},
+        fold::{Conduct, State},
+        refusal::PlanRefusal,
+    },
+    process::clock::Stopwatch,
+    replica::{
+        drill::{DrillReport, LocalDrill},
+        pace::PaceLog,
+        vitals::{Measured, Vital, Vitals},
+    },
+    types::{CycleNumber, Millis, ReplicaIndex, UnixMillis},
+};
+
+pub(super) struct Oversight {
+    me: ReplicaIndex,
+    /// As consensus was told last.
+    caution: Caution,
+    pub(super) pace: PaceLog,
+    drill: Option<(LocalDrill, Stopwatch)>,
+    /// What the store and the door hear of a drill.
+    trouble: watch::Sender<Option<Trouble>>,
+    vitals: Vitals,
+    /// When vitals were measured last.
+    measured: UnixMillis,
+    /// Where the journal lies.
+    folder: PathBuf,
+}
+
+impl Oversight {
+    pub(super) fn new(
+        me: ReplicaIndex,
+        trouble: watch::Sender<Option<Trouble>>,
+        folder: PathBuf,
+        now: UnixMillis,
+    ) -> Self {
+        let (caution, pace, vitals) = (Caution::default(), PaceLog::default(), Vitals::default());
+        Self { me, caution, pace, drill: None, trouble, vitals, measured: now, folder }
+    }
+
+    /// Takes a block that was committed just now. `since_close` says how long ago the window of a cycle closed.
+    pub(super) fn folded(
+        &mut self,
+        folded: &Folded,
+        state: &State,
+        since_close: impl Fn(CycleNumber) -> Millis,
+        now: UnixMillis,
+    ) {
+        let parameters = state.genesis().parameters;
+        self.pace.committed(&folded.block, now);
+        for change in &folded.changes {
+            if let Change::WindowClosed(closed) = change {
+                self.pace.cycle_ran(now.since(closed.window.close(parameters.window)), now);
+            } else if let Change::PlanLogged(plan) = change {
+                self.pace.plan_logged(since_close(plan.document().seq), now);
+            } else if let Change::PlanRefused { why: PlanRefusal::Late, .. } = change {
+                self.pace.plan_lost(now);
+            } else if let Change::Conduct(fact) = change
+                && let Fact::DrillBegan { .. } = **fact
+                && let Some(record) = state.conduct().and_then(Conduct::drill)
+                && now.since(record.began_ms) <= parameters.window.times(2).plus(parameters.deadline)
+            {
+                self.drill =
+                    Some((LocalDrill::begin(self.me, record.clone(), &self.pace, now), Stopwatch::start()));
+            }
+        }
+    }
+
+    /// Tells consensus, the store and the door what has changed of caution and trouble.
+    pub(super) async fn steer(&mut self, cycle: &Cycle, links: &LinksStatus, consensus: &Endorsements) {
+        let (state, caution) = (cycle.state(), cycle.caution());
+        if caution != self.caution {
+            self.caution = caution.clone();
+            consensus.request(ConsensusRequest::Heed(caution)).await;
+        }
+        let Some((drill, stopwatch)) = &mut self.drill else { return };
+        let ordered = state.conduct().and_then(Conduct::drill);
+        drill.follow(
+            stopwatch.elapsed(),
+            ordered,
+            (links, state.now(), state.genesis().parameters.window),
+            &self.pace,
+        );
+        let trouble = drill.trouble();
+        if self.trouble.borrow().as_ref() != trouble {
+            tracing::warn!(?trouble, ended_for = ?drill.report().ended_for, "a drill begins or ends here");
+            self.trouble.send_replace(trouble.cloned());
+            consensus.request(ConsensusRequest::Hinder(drill.hindrance(state.committee().size()))).await;
+        }
+    }
+
+    pub(super) fn drill_report(&self) -> Option<DrillReport> {
+        self.drill.as_ref().map(|(drill, _)| drill.report().clone())
+    }
+
+    /// The vitals, once a window.
+    pub(super) fn measure(
+        &mut self,
+        state: &State,
+        consensus: &ConsensusStatus,
+        links: &LinksStatus,
+        now: UnixMillis,
+    ) -> Option<Vec<Vital>> {
+        let genesis = state.genesis();
+        if (self.measured..self.measured.plus(genesis.parameters.window)).contains(&now) {
+            return None;
+        }
+        let disk = rustix::fs::statvfs(&self.folder).ok();
+        let measured = Measured {
+            consensus,
+            links,
+            commit_time: self.pace.commit_time(std::mem::replace(&mut self.measured, now)),
+            disk_room: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+            clock_tolerance: genesis.parameters.clock_tolerance(genesis.rules),
+        };
+        Some(self.vitals.measure(&measured, now))
+    }
+}

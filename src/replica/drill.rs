@@ -1,0 +1,211 @@
+//! A drill at one replica: whether it causes trouble now, and what it has measured.
+//!
+//! The fold ends a drill, but cannot while the drill and a real failure together have taken the quorum. Invariant: a replica causes trouble
+//! only for the time that was ordered, by its own clock, and only while it hears all that are not drilled and sees the log go on. Once it has stopped, it does not begin again.
+
+use axum::{
+    Json, Router,
+    extract::Request,
+    http::{StatusCode, header},
+    middleware::{Next, from_fn},
+    response::IntoResponse as _,
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::sync::watch;
+
+use super::pace::{BEFORE_A_DRILL, Pace, PaceLog};
+use crate::{
+    consensus::{task::Hindrance, transport::LinksStatus},
+    knowledge::conduct::{DrillRecord, Trouble},
+    types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis},
+};
+
+/// A peer has failed when nothing came from it for two windows and this long: it sends its report in each.
+const SILENCE_BEYOND_WINDOWS: Millis = Millis::from_secs(3);
+
+/// What one replica has measured of a drill.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DrillReport {
+    /// SHA-256 of the request that began the drill.
+    pub request: Digest,
+    /// Whether the figures are final.
+    pub is_over: bool,
+    /// Why this replica ended its trouble early, by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_for: Option<String>,
+    /// The five minutes before, as far as this replica ran.
+    pub before: Pace,
+    /// The drill.
+    pub during: Pace,
+}
+
+/// A drill that this replica saw begin.
+#[derive(Debug)]
+pub(super) struct LocalDrill {
+    me: ReplicaIndex,
+    record: DrillRecord,
+    began: UnixMillis,
+    /// How many frames had come from each peer that is not drilled, and how long after the beginning the last of them did.
+    heard: BTreeMap<ReplicaIndex, (u64, Millis)>,
+    /// The same of agreed time.
+    agreed: (Option<UnixMillis>, Millis),
+    report: DrillReport,
+}
+
+impl LocalDrill {
+    pub(super) fn begin(me: ReplicaIndex, record: DrillRecord, pace: &PaceLog, now: UnixMillis) -> Self {
+        let (before, during) = (pace.of(now.minus(BEFORE_A_DRILL)..now), Pace::default());
+        let report = DrillReport { request: record.request, is_over: false, ended_for: None, before, during };
+        Self { me, record, began: now, heard: BTreeMap::new(), agreed: (None, Millis::ZERO), report }
+    }
+
+    /// Looks whether it goes on, so long after its beginning by a clock that nobody sets. `ordered` is the drill that runs by the log.
+    pub(super) fn follow(
+        &mut self,
+        elapsed: Millis,
+        ordered: Option<&DrillRecord>,
+        (links, agreed, window): (&LinksStatus, Option<UnixMillis>, Millis),
+        pace: &PaceLog,
+    ) {
+        if self.report.is_over {
+            return;
+        }
+        let DrillRecord { request, drill, .. } = &self.record;
+        if drill.replicas.contains(&self.me) {
+            for link in links.peers.iter().filter(|link| !drill.replicas.contains(&link.peer)) {
+                let (frames, last) = self.heard.entry(link.peer).or_insert((link.received_frames, elapsed));
+                if std::mem::replace(frames, link.received_frames) != link.received_frames {
+                    *last = elapsed;
+                }
+                let is_silent = elapsed > last.plus(window.times(2)).plus(SILENCE_BEYOND_WINDOWS);
+                if is_silent || link.sending_since.is_none() || link.receiving_since.is_none() {
+                    self.report.ended_for = Some(format!("it no longer heard {}", link.peer));
+                }
+            }
+            if agreed != self.agreed.0 {
+                self.agreed = (agreed, elapsed);
+            }
+            if elapsed > self.agreed.1.plus(window.times(3)).plus(SILENCE_BEYOND_WINDOWS) {
+                self.report.ended_for.get_or_insert_with(|| "it saw no window close any more".to_owned());
+            }
+        }
+        let is_ordered = ordered.is_some_and(|ordered| ordered.request == *request);
+        self.report.is_over = !is_ordered || elapsed >= drill.lasts_ms || self.report.ended_for.is_some();
+        self.report.during = pace.of(self.began..self.began.plus(elapsed.min(drill.lasts_ms)));
+    }
+
+    /// The trouble that this replica causes now.
+    pub(super) fn trouble(&self) -> Option<&Trouble> {
+        let drill = &self.record.drill;
+        (!self.report.is_over && drill.replicas.contains(&self.me)).then_some(&drill.trouble)
+    }
+
+    /// What that does to consensus.
+    pub(super) fn hindrance(&self, size: CommitteeSize) -> Hindrance {
+        let (none, span) = (Hindrance::default(), |span: &Millis| Duration::from_millis(span.as_millis()));
+        match self.trouble() {
+            Some(Trouble::StopLeader {}) => Hindrance { withholds_proposals: true, ..none },
+            Some(Trouble::DelayLinks { by_ms }) => Hindrance { link_delay: span(by_ms), ..none },
+            Some(Trouble::CutLinks { peers }) => {
+                let is_cut = |peer: &ReplicaIndex| peers.is_empty() || peers.contains(peer);
+                // Cut off from all, it would never learn that the drill has ended.
+                let is_deaf =
+                    size.places().any(|peer| !is_cut(&peer) && !self.record.drill.replicas.contains(&peer));
+                Hindrance {
+                    cut: size.places().filter(|peer| *peer != self.me && is_cut(peer)).collect(),
+                    is_deaf,
+                    ..none
+                }
+            }
+            Some(Trouble::SlowDisk { by_ms }) => Hindrance { sync_delay: span(by_ms), ..none },
+            Some(Trouble::StopPostgres {} | Trouble::StopRelay {}) | None => none,
+        }
+    }
+
+    pub(super) const fn report(&self) -> &DrillReport {
+        &self.report
+    }
+}
+
+/// The telemetry door, shut while a drill stops the relay: a relay keeps what is turned away, and sends it afterwards.
+pub(super) fn drilled(door: Router, trouble: watch::Receiver<Option<Trouble>>) -> Router {
+    door.route_layer(from_fn(move |request: Request, next: Next| {
+        let is_shut = matches!(*trouble.borrow(), Some(Trouble::StopRelay {}));
+        async move {
+            if !is_shut {
+                return next.run(request).await;
+            }
+            let why =
+                Json(serde_json::json!({"error": "a drill has stopped this replica's telemetry; try again"}));
+            (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], why).into_response()
+        }
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LocalDrill;
+    use crate::{
+        consensus::transport::{LinkStatus, LinksStatus},
+        knowledge::conduct::{Drill, DrillRecord, Trouble},
+        replica::pace::PaceLog,
+        types::{Digest, Millis, ReplicaIndex, UnixMillis},
+    };
+
+    /// For how many seconds the replica at this place causes trouble in a drill of r0 that is to last a minute.
+    fn seconds_of_trouble(
+        me: u16,
+        (ordered_for, moves_for): (u64, u64),
+        r2: impl Fn(u64) -> (bool, u64),
+    ) -> usize {
+        let drill = Drill {
+            replicas: [ReplicaIndex::new(0)].into(),
+            trouble: Trouble::StopLeader {},
+            lasts_ms: Millis::from_secs(60),
+        };
+        let record = DrillRecord { request: Digest::ZERO, drill, began_ms: UnixMillis::ZERO, end: None };
+        let pace = PaceLog::default();
+        let mut local = LocalDrill::begin(ReplicaIndex::new(me), record.clone(), &pace, UnixMillis::ZERO);
+        let troubled = (0..120).filter(|second| {
+            let (is_up, received_frames) = r2(*second);
+            let since = is_up.then_some(UnixMillis::ZERO);
+            let link = LinkStatus {
+                sending_since: since,
+                receiving_since: since,
+                received_frames,
+                ..LinkStatus::new(ReplicaIndex::new(2), "r:1")
+            };
+            let links = LinksStatus { peers: vec![link], ..LinksStatus::default() };
+            let ordered = (*second < ordered_for).then_some(&record);
+            local.follow(
+                Millis::from_secs(*second),
+                ordered,
+                (&links, Some(UnixMillis::new(moves_for.min(*second))), Millis::from_secs(10)),
+                &pace,
+            );
+            local.trouble().is_some()
+        });
+        troubled.count()
+    }
+
+    #[test]
+    fn trouble_ends_for_good_with_its_time_with_its_order_and_with_a_failure() {
+        let well = |second| (true, second);
+        assert_eq!(seconds_of_trouble(0, (u64::MAX, 5), well), 39, "nothing is committed any more");
+        assert_eq!(seconds_of_trouble(0, (u64::MAX, u64::MAX), well), 60, "though the log never ends it");
+        assert_eq!(seconds_of_trouble(1, (u64::MAX, u64::MAX), well), 0, "another replica only measures");
+        assert_eq!(seconds_of_trouble(0, (20, u64::MAX), well), 20);
+        assert_eq!(
+            seconds_of_trouble(0, (u64::MAX, u64::MAX), |second| (second != 7, second)),
+            7,
+            "a link was down"
+        );
+        assert_eq!(
+            seconds_of_trouble(0, (u64::MAX, u64::MAX), |second| (true, second.min(5))),
+            29,
+            "a peer hangs"
+        );
+    }
+}

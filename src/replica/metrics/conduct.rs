@@ -1,0 +1,98 @@
+//! The gauges of conduct, margin and health, as the status has them.
+//!
+//! Invariant: a gauge that alerts compare between replicas is there at 0 too, so that a median over all of them means something.
+
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, gauge::ConstGauge},
+};
+use std::fmt;
+use strum::VariantArray as _;
+
+use crate::{
+    knowledge::conduct::{Overview, Response},
+    replica::status::{StatusSnapshot, Vital},
+};
+
+/// A gauge's labels and its value.
+type Line = (Vec<(&'static str, String)>, i64);
+
+fn gauge(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    lines: impl IntoIterator<Item = Line>,
+) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    lines
+        .into_iter()
+        .try_for_each(|(labels, value)| ConstGauge::new(value).encode(family.encode_family(&labels)?))
+}
+
+fn single(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: i64) -> fmt::Result {
+    ConstGauge::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)
+}
+
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> fmt::Result {
+    if let Some(margin) = &status.margin {
+        single(
+            encoder,
+            "margin_failures",
+            "How many more replicas may stop before the quorum is lost",
+            margin.failures,
+        )?;
+        single(encoder, "margin_liars", "How many more replicas may lie", margin.liars)?;
+    }
+    let vitals = |value: fn(&Vital) -> Option<i64>| {
+        status.vitals.iter().filter_map(move |vital| {
+            let peer = vital.peer.map(|peer| peer.to_string()).unwrap_or_default();
+            Some((vec![("kind", <&str>::from(vital.kind).to_owned()), ("replica", peer)], value(vital)?))
+        })
+    };
+    let help = "Health in the last six windows: bytes for `disk_room`, otherwise microseconds";
+    gauge(encoder, "vital", help, vitals(|vital| Some(vital.now)))?;
+    gauge(
+        encoder,
+        "vital_usual",
+        "The same in the older half of up to two days",
+        vitals(|vital| vital.usual),
+    )?;
+    let help = "1 while a vital has slowed down, or will reach its limit within 14 days";
+    gauge(encoder, "vital_warning", help, vitals(|vital| Some(vital.warning.is_some().into())))?;
+    status.conduct.as_ref().map_or(Ok(()), |conduct| encode_agreed(encoder, conduct))
+}
+
+fn encode_agreed(encoder: &mut DescriptorEncoder<'_>, conduct: &Overview) -> fmt::Result {
+    let replicas =
+        || conduct.replicas.iter().map(|summary| (("replica", summary.replica.to_string()), summary));
+    let standings = replicas().map(|(replica, summary)| (vec![replica], summary.standing.into()));
+    gauge(encoder, "standing", "A replica's standing, from 0 to 100", standings)?;
+    let patterns = replicas().flat_map(|(replica, summary)| {
+        summary
+            .patterns
+            .iter()
+            .map(move |noted| (vec![replica.clone(), ("pattern", noted.pattern.to_string())], 1))
+    });
+    gauge(encoder, "pattern", "1 for each pattern that a replica shows", patterns)?;
+    let responses = replicas().flat_map(|(replica, summary)| {
+        Response::VARIANTS.iter().map(move |response| {
+            (
+                vec![replica.clone(), ("response", response.to_string())],
+                summary.responses.contains(response).into(),
+            )
+        })
+    });
+    gauge(encoder, "response", "1 while a response applies to a replica, in force or only shown", responses)?;
+    single(
+        encoder,
+        "responses_on",
+        "1 while the owners have turned responses on",
+        conduct.settings.respond.into(),
+    )?;
+    let links = conduct.reach.bad_links().into_iter();
+    let links = links.map(|(one, other)| (vec![("one", one.to_string()), ("other", other.to_string())], 1));
+    gauge(encoder, "bad_link", "1 for each pair of replicas between which messages do not pass", links)?;
+    single(encoder, "threat_level", "0 low, 1 medium, 2 high, 3 critical", conduct.threat.level as i64)?;
+    let runs = conduct.drill.as_ref().is_some_and(|drill| drill.end.is_none());
+    single(encoder, "drill", "1 while a drill runs", runs.into())
+}

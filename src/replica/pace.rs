@@ -1,0 +1,138 @@
+//! The pace of the last minutes, as this replica saw it: what a drill is measured against.
+//!
+//! It decides nothing. Invariant: it keeps a bounded number of seconds, and of times in each.
+
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
+
+use super::trend::median;
+use crate::{
+    consensus::{Block, Command},
+    knowledge::conduct::LONGEST_DRILL,
+    types::{Digest, Millis, UnixMillis},
+};
+
+/// How long before a drill the pace counts.
+pub(super) const BEFORE_A_DRILL: Millis = Millis::from_secs(300);
+
+/// How long a second is kept: the longest drill, the time before it, and as much again for its end to be told.
+const KEPT: Millis = LONGEST_DRILL.plus(BEFORE_A_DRILL.times(2));
+
+/// How many times of a kind are kept of one second, and how many own commands are timed at once.
+const MAX_TIMES: usize = 64;
+
+/// What a replica saw in a span of time. A time is absent where nothing of its kind happened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Pace {
+    /// How long the span is.
+    pub seconds: u64,
+    /// How many commands were committed.
+    pub commands: u64,
+    /// The 99th percentile from the submission of an own command to its commit.
+    pub commit_p99_ms: Option<Millis>,
+    /// The median from a window's end until its control cycle had run.
+    pub cycle_ms: Option<Millis>,
+    /// The median from a window's end until its plan was logged.
+    pub plan_ms: Option<Millis>,
+    /// How many plans were logged.
+    pub plans: u64,
+    /// How many were certified and came too late to be logged.
+    pub plans_lost: u64,
+}
+
+#[derive(Debug, Default)]
+struct Second {
+    commands: u64,
+    commits: Vec<Millis>,
+    cycles: Vec<Millis>,
+    plan_times: Vec<Millis>,
+    plans: u64,
+    plans_lost: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PaceLog {
+    seconds: BTreeMap<u64, Second>,
+    /// Own commands that wait for their commit, oldest first.
+    submitted: VecDeque<(Digest, UnixMillis)>,
+}
+
+impl PaceLog {
+    pub(super) fn submitted(&mut self, command: &Command, now: UnixMillis) {
+        // One that was ordered below a checkpoint never comes.
+        self.submitted.retain(|(_, at)| now.since(*at) < KEPT);
+        if self.submitted.len() < MAX_TIMES {
+            self.submitted.push_back((command.digest(), now));
+        }
+    }
+
+    pub(super) fn committed(&mut self, block: &Block, now: UnixMillis) {
+        let commands = block.payload().commands();
+        self.second(now).commands += commands.len() as u64;
+        for command in commands {
+            let place = self.submitted.iter().position(|(digest, _)| *digest == command.digest());
+            if let Some((_, at)) = place.and_then(|place| self.submitted.remove(place)) {
+                keep(&mut self.second(now).commits, now.since(at));
+            }
+        }
+    }
+
+    pub(super) fn cycle_ran(&mut self, since_close: Millis, now: UnixMillis) {
+        keep(&mut self.second(now).cycles, since_close);
+    }
+
+    pub(super) fn plan_logged(&mut self, since_close: Millis, now: UnixMillis) {
+        let second = self.second(now);
+        second.plans += 1;
+        keep(&mut second.plan_times, since_close);
+    }
+
+    pub(super) fn plan_lost(&mut self, now: UnixMillis) {
+        self.second(now).plans_lost += 1;
+    }
+
+    fn second(&mut self, now: UnixMillis) -> &mut Second {
+        let kept = second_of(now.minus(KEPT))..=second_of(now);
+        if !self.seconds.contains_key(kept.end()) {
+            self.seconds.retain(|second, _| kept.contains(second));
+        }
+        self.seconds.entry(*kept.end()).or_default()
+    }
+
+    /// The median time of the commits since then.
+    pub(super) fn commit_time(&self, since: UnixMillis) -> Option<Millis> {
+        median(self.seconds.range(second_of(since)..).flat_map(|(_, second)| &second.commits).copied())
+    }
+
+    /// The pace in the whole seconds of a span, as far as this replica ran then.
+    pub(super) fn of(&self, span: Range<UnixMillis>) -> Pace {
+        let first = self.seconds.keys().next().map_or(u64::MAX, |first| second_of(span.start).max(*first));
+        let end = second_of(span.end).max(first);
+        let seconds = || self.seconds.range(first..end).map(|(_, second)| second);
+        let mut commits: Vec<Millis> = seconds().flat_map(|second| &second.commits).copied().collect();
+        commits.sort_unstable();
+        Pace {
+            seconds: end - first,
+            commands: seconds().map(|second| second.commands).sum(),
+            commit_p99_ms: commits.get(commits.len() * 99 / 100).copied(),
+            cycle_ms: median(seconds().flat_map(|second| &second.cycles).copied()),
+            plan_ms: median(seconds().flat_map(|second| &second.plan_times).copied()),
+            plans: seconds().map(|second| second.plans).sum(),
+            plans_lost: seconds().map(|second| second.plans_lost).sum(),
+        }
+    }
+}
+
+const fn second_of(time: UnixMillis) -> u64 {
+    time.as_millis() / 1_000
+}
+
+fn keep(times: &mut Vec<Millis>, time: Millis) {
+    if times.len() < MAX_TIMES {
+        times.push(time);
+    }
+}

@@ -1,0 +1,122 @@
+//! A trend: what a measure is now, what it usually is, and when it will reach a limit.
+//!
+//! It knows no unit. Medians make it deaf to single spikes and to a journal's saw-tooth. Invariant: it keeps a fixed number of samples.
+
+use std::collections::VecDeque;
+
+use crate::types::{Millis, UnixMillis};
+
+/// So many of the newest samples say what the measure is now.
+const NEWEST: usize = 6;
+
+/// So many stand for the past. When they are all taken, every second one goes, and later ones come half as often.
+const PAST: usize = 128;
+
+/// How far the past reaches at most: the slope of longer ago says little of next week.
+const LONGEST_PAST: Millis = Millis::from_secs(2 * 86_400);
+
+/// So many samples of the past are needed for a slope: a replica's first minutes are not typical.
+const LEAST_FOR_A_SLOPE: usize = 60;
+
+type Sample = (UnixMillis, i64);
+
+#[derive(Debug, Default)]
+pub(super) struct Trend {
+    newest: VecDeque<i64>,
+    past: VecDeque<Sample>,
+    /// The least time between two samples of the past.
+    spacing: Millis,
+}
+
+impl Trend {
+    pub(super) fn add(&mut self, now: UnixMillis, value: i64) {
+        self.newest.push_back(value);
+        self.newest.drain(..self.newest.len().saturating_sub(NEWEST));
+        // A clock that was set back leaves samples in the future.
+        self.past.retain(|(at, _)| *at <= now && now.since(*at) <= LONGEST_PAST);
+        if self.past.back().is_none_or(|(last, _)| now.since(*last) >= self.spacing) {
+            self.past.push_back((now, value));
+        }
+        if self.past.len() > PAST {
+            self.past = self.past.iter().copied().step_by(2).collect();
+            self.spacing = Millis::new(now.since(self.past[0].0).as_millis() / self.past.len() as u64);
+        }
+    }
+
+    pub(super) fn now(&self) -> Option<i64> {
+        median(self.newest.iter().copied())
+    }
+
+    /// What it was in the older half of the past, once that lies before the newest samples.
+    pub(super) fn usual(&self) -> Option<i64> {
+        let older = self.past.iter().take(self.past.len() / 2);
+        median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * NEWEST)
+    }
+
+    /// When it reaches the limit if it goes on as it has, in both halves of the past; `None` if it does not move there by at least `least`.
+    pub(super) fn reaches(&self, limit: i64, least: i64) -> Option<UnixMillis> {
+        if self.past.len() < LEAST_FOR_A_SLOPE {
+            return None;
+        }
+        let third = self.past.len() / 3;
+        let middle_of = |part: usize| {
+            let samples = self.past.range(part * third..(part + 1) * third);
+            Some((self.past[part * third + third / 2].0, median(samples.map(|(_, value)| *value))?))
+        };
+        let [(began, first), (_, second), (ended, third)] = [middle_of(0)?, middle_of(1)?, middle_of(2)?];
+        let way = i128::from(limit) - i128::from(third);
+        let steps = [(first, second), (second, third)]
+            .map(|(from, to)| (i128::from(to) - i128::from(from)) * way.signum());
+        // A single step, such as a file that somebody copied, is not a slope.
+        let moved = Some(steps[0] + steps[1])
+            .filter(|_| steps.iter().all(|step| 2 * step >= i128::from(least.max(1))))?;
+        let takes = way.abs() * i128::from(ended.since(began).as_millis()) / moved;
+        Some(ended.plus(Millis::new(u64::try_from(takes).ok()?)))
+    }
+}
+
+/// Of two middle values the lower one.
+pub(super) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut values: Vec<T> = values.collect();
+    values.sort_unstable();
+    values.get(values.len().checked_sub(1)? / 2).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PAST, Trend};
+    use crate::types::UnixMillis;
+
+    const HOUR: i64 = 360;
+
+    /// A sample every ten seconds, for so many hours.
+    fn trend(hours: i64, value: impl Fn(i64) -> i64) -> Trend {
+        let mut trend = Trend::default();
+        (0..hours * HOUR)
+            .for_each(|step| trend.add(UnixMillis::new(step.unsigned_abs() * 10_000), value(step)));
+        assert!(trend.past.len() <= PAST);
+        trend
+    }
+
+    #[test]
+    fn a_limit_is_foreseen_from_a_slope_and_not_from_a_step_or_a_saw_tooth() {
+        let hour_of = |trend: Trend| trend.reaches(0, 100).map(|at| (at.as_millis() + 1_800_000) / 3_600_000);
+        assert_eq!(hour_of(trend(6, |step| 100 * HOUR - step)), Some(100));
+        assert_eq!(
+            hour_of(trend(72, |step| 100 * HOUR - step)),
+            Some(100),
+            "after the oldest samples have gone"
+        );
+        assert_eq!(hour_of(trend(6, |step| 100 * HOUR + step)), None);
+        assert_eq!(hour_of(trend(6, |step| if step < 3 * HOUR { 90_000 } else { 10_000 })), None);
+        assert_eq!(hour_of(trend(6, |step| 90_000 - step % 50)), None);
+    }
+
+    #[test]
+    fn what_is_usual_stays_while_the_newest_samples_change() {
+        let slower = trend(2, |step| if step < 2 * HOUR - 4 { 3 } else { 40 });
+        assert_eq!((slower.usual(), slower.now()), (Some(3), Some(40)));
+        let spike = trend(2, |step| if step < 2 * HOUR - 2 { 3 } else { 900 });
+        assert_eq!((spike.usual(), spike.now()), (Some(3), Some(3)));
+    }
+}

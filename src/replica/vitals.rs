@@ -1,0 +1,234 @@
+//! Vitals: the health of consensus, the network and replicas, measured once a window, each with its trend.
+//!
+//! They are this replica's own measurements since its epoch began here, and decide nothing. Invariant: a warning stands exactly while its
+//! reason does.
+
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, time::Duration};
+use strum::IntoStaticStr;
+
+use super::trend::Trend;
+use crate::{
+    consensus::{task::ConsensusStatus, transport::LinksStatus},
+    types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc},
+};
+
+/// A time has become slow when it is twice its usual value and so many microseconds above it: less is a busy machine's noise.
+const SLOWER_BY_US: i64 = 25_000;
+
+/// How long before a limit is reached operators hear of it: more than a week's holiday.
+const WARNS_AHEAD: Millis = Millis::from_secs(14 * 86_400);
+
+/// So many microseconds a clock must have moved before it drifts: pings measure it only to half a round trip.
+const DRIFTS_BY_US: i64 = 100_000;
+
+/// So many bytes a disk must have lost before it fills: more than a journal swings between checkpoints at rest.
+const FILLS_BY_BYTES: i64 = 64 * 1024 * 1024;
+
+/// What is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum VitalKind {
+    /// Microseconds from the submission of an own command to its commit.
+    CommitTime,
+    /// Microseconds that a ping of a peer takes.
+    RoundTrip,
+    /// Microseconds by which a peer's votes follow the own ones.
+    VoteDelay,
+    /// Microseconds that a flush of the journal takes.
+    FlushTime,
+    /// Microseconds by which this clock is ahead of the committee's median.
+    ClockOffset,
+    /// Bytes that are left on the journal's disk.
+    DiskRoom,
+}
+
+/// One measure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Vital {
+    /// What is measured.
+    pub kind: VitalKind,
+    /// Of which peer; absent where it is of this replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<ReplicaIndex>,
+    /// The median of the last six windows.
+    pub now: i64,
+    /// The median of the older half of up to two days; absent at first.
+    pub usual: Option<i64>,
+    /// What operators should know; absent while all is well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// What a window's measurement is made from.
+pub(super) struct Measured<'a> {
+    pub(super) consensus: &'a ConsensusStatus,
+    pub(super) links: &'a LinksStatus,
+    pub(super) commit_time: Option<Millis>,
+    pub(super) disk_room: Option<u64>,
+    pub(super) clock_tolerance: Millis,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Vitals {
+    trends: BTreeMap<(VitalKind, Option<ReplicaIndex>), Trend>,
+    /// As it was at the last measurement.
+    before: ConsensusStatus,
+}
+
+impl Vitals {
+    /// Takes a window's measurements, and says how things are.
+    pub(super) fn measure(&mut self, measured: &Measured<'_>, now: UnixMillis) -> Vec<Vital> {
+        let before = std::mem::replace(&mut self.before, measured.consensus.clone());
+        for (kind, peer, value) in samples(measured, &before) {
+            self.trends.entry((kind, peer)).or_default().add(now, value);
+        }
+        let vital = |((kind, peer), trend): (&(VitalKind, Option<ReplicaIndex>), &Trend)| {
+            let warning = warning(*kind, *peer, trend, measured.clock_tolerance, now);
+            Some(Vital { kind: *kind, peer: *peer, now: trend.now()?, usual: trend.usual(), warning })
+        };
+        self.trends.iter().filter_map(vital).collect()
+    }
+}
+
+fn samples(measured: &Measured<'_>, before: &ConsensusStatus) -> Vec<(VitalKind, Option<ReplicaIndex>, i64)> {
+    let Measured { consensus, links, commit_time, disk_room, .. } = measured;
+    let mean = |took: Duration, times: u64| i64::try_from(took.as_micros().checked_div(times.into())?).ok();
+    let flushes = mean(
+        consensus.sync_time.saturating_sub(before.sync_time),
+        consensus.syncs.saturating_sub(before.syncs),
+    );
+    let clocks = links.peers.iter().filter_map(|link| link.clock_ahead_ms);
+    let offset = super::trend::median(clocks.clone().chain([0])).filter(|_| clocks.count() > 0);
+    let mut samples = vec![
+        (
+            VitalKind::CommitTime,
+            None,
+            commit_time.and_then(|took| mean(Duration::from_millis(took.as_millis()), 1)),
+        ),
+        (VitalKind::FlushTime, None, flushes),
+        (VitalKind::ClockOffset, None, offset.map(|ahead| ahead.saturating_mul(-1_000))),
+        (VitalKind::DiskRoom, None, disk_room.and_then(|room| i64::try_from(room).ok())),
+    ];
+    for link in &links.peers {
+        let rise = |counter| {
+            consensus.observed.get(link.peer, counter).saturating_sub(before.observed.get(link.peer, counter))
+        };
+        let votes = rise(ConductCounter::VotesAwaited).saturating_sub(rise(ConductCounter::VotesWithheld));
+        samples.push((
+            VitalKind::VoteDelay,
+            Some(link.peer),
+            mean(Duration::from_millis(rise(ConductCounter::VoteDelayMs)), votes),
+        ));
+        samples.push((VitalKind::RoundTrip, Some(link.peer), link.round_trip.and_then(|took| mean(took, 1))));
+    }
+    samples.into_iter().filter_map(|(kind, peer, value)| Some((kind, peer, value?))).collect()
+}
+
+fn warning(
+    kind: VitalKind,
+    peer: Option<ReplicaIndex>,
+    trend: &Trend,
+    tolerance: Millis,
+    now: UnixMillis,
+) -> Option<String> {
+    let soon = |at: UnixMillis| (at.since(now) <= WARNS_AHEAD).then(|| on_day(at.max(now)));
+    let slower = |what: String| {
+        let (now, usual) = (trend.now()?, trend.usual()?);
+        let is_slower = now > usual.saturating_mul(2) && now > usual.saturating_add(SLOWER_BY_US);
+        is_slower.then(|| format!("{what} {} ms, usually {} ms", now / 1_000, usual / 1_000))
+    };
+    let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
+    match kind {
+        VitalKind::CommitTime => slower("consensus slows down: a commit takes".to_owned()),
+        VitalKind::RoundTrip => slower(format!("the link to {peer} slows down: a round trip takes")),
+        VitalKind::VoteDelay => slower(format!("{peer} slows down: its votes are behind by")),
+        VitalKind::FlushTime => slower("the journal's disk slows down: a flush takes".to_owned()),
+        VitalKind::ClockOffset => {
+            let limit = i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.now()?.signum();
+            let at = trend.reaches(limit, DRIFTS_BY_US).filter(|_| limit != 0)?;
+            Some(format!(
+                "the clock drifts: it is {} ms off, and reports will stop on {}",
+                trend.now()? / 1_000,
+                soon(at)?
+            ))
+        }
+        VitalKind::DiskRoom => {
+            Some(format!("the journal's disk will be full on {}", soon(trend.reaches(0, FILLS_BY_BYTES)?)?))
+        }
+    }
+}
+
+/// A day with its name, which people plan by.
+fn on_day(at: UnixMillis) -> String {
+    const FROM_1970: [&str; 7] =
+        ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
+    let name = FROM_1970[(at.as_millis() / 86_400_000 % 7) as usize];
+    format!("{name}, {}", Utc(at).rfc_3339().get(..10).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Measured, Vitals};
+    use crate::{
+        consensus::{
+            task::ConsensusStatus,
+            transport::{LinkStatus, LinksStatus},
+        },
+        types::{ConductCounter, Millis, ReplicaIndex, UnixMillis},
+    };
+
+    /// Friday, 2027-01-01.
+    const BEGIN: u64 = 1_798_761_600_000;
+
+    /// The warnings after six hours, if things go wrong or not.
+    fn warnings(goes_wrong: bool) -> Vec<String> {
+        let (mut vitals, mut consensus, mut shown) =
+            (Vitals::default(), ConsensusStatus::default(), Vec::new());
+        for window in 0..2_160_u32 {
+            let (worn, is_late) =
+                (if goes_wrong { window } else { window % 7 }, goes_wrong && window > 2_150);
+            consensus.syncs += 10;
+            consensus.sync_time += Duration::from_millis(if is_late { 900 } else { 20 });
+            let link = |place: u16| {
+                let peer = ReplicaIndex::new(place);
+                consensus.observed.add(peer, ConductCounter::VotesAwaited, 10);
+                consensus.observed.add(
+                    peer,
+                    ConductCounter::VoteDelayMs,
+                    if is_late && place == 2 { 1_200 } else { 30 },
+                );
+                let (round_trip, clock_ahead_ms) =
+                    (Some(Duration::from_millis(8)), Some(-i64::from(worn / 4)));
+                LinkStatus { round_trip, clock_ahead_ms, ..LinkStatus::new(peer, "r:1") }
+            };
+            let links = LinksStatus { peers: (1..4).map(link).collect(), ..LinksStatus::default() };
+            let measured = Measured {
+                consensus: &consensus,
+                links: &links,
+                commit_time: Some(Millis::new(20)),
+                disk_room: Some(38_000_000_000 - u64::from(worn) * 1_000_000),
+                clock_tolerance: Millis::from_secs(5),
+            };
+            shown = vitals.measure(&measured, UnixMillis::new(BEGIN + u64::from(window) * 10_000));
+        }
+        shown.into_iter().filter_map(|vital| vital.warning).collect()
+    }
+
+    #[test]
+    fn what_slows_down_drifts_or_fills_is_told_before_it_fails() {
+        assert_eq!(warnings(false), [""; 0]);
+        let expected = [
+            "r2 slows down: its votes are behind by 120 ms, usually 3 ms",
+            "the journal's disk slows down: a flush takes 90 ms, usually 2 ms",
+            "the clock drifts: it is 539 ms off, and reports will stop on Sunday, 2027-01-03",
+            "the journal's disk will be full on Tuesday, 2027-01-05",
+        ];
+        assert_eq!(warnings(true), expected);
+    }
+}
