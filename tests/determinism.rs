@@ -223,7 +223,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
 fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "5 plans; 3 holt, 8 novelty, 3 range; 6fcbe45af60e6a55face41b"),
-        (Rules::Two, "5 plans; 8 novelty, 28 outlier; 9103aa929aedb58f165e924"),
+        (Rules::Two, "5 plans; 8 novelty, 20 outlier; 9608e287f46a892aaed8f5f"),
     ];
     for (rules, expected) in pinned {
         assert_eq!(outcome(rules, latency(), Recording::of(LATENCY, 1), 1), expected, "{rules}");

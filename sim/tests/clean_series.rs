@@ -2,10 +2,10 @@
 //! simulator is built optimised: otherwise these millions of samples take minutes.
 
 use quorate::analyze::series::{
-    Detector, LevelShift, Limit, SOON,
+    Detector, LevelShift, Limit, Outlier, SOON, Sample,
     clean::{Clean, CleanSeries},
 };
-use quorate::types::Quantity;
+use quorate::types::{Quantity, Sensitivity, UnixMillis};
 
 const SEEDS: u64 = 8;
 const LENGTH: usize = 10_000;
@@ -34,9 +34,9 @@ fn detectors() -> [(&'static str, Detector); 4] {
 }
 
 /// What lasts is one alarm.
-fn alarms(mut detector: Detector, kind: CleanSeries, seed: u64) -> usize {
+fn alarms(mut detector: Detector, samples: impl Iterator<Item = Sample>) -> usize {
     let mut was_found = false;
-    let begins = Clean::new(kind, seed).take(LENGTH).filter(|sample| {
+    let begins = samples.filter(|sample| {
         let is_found = detector.look(*sample).finding.is_some();
         !std::mem::replace(&mut was_found, is_found) && is_found
     });
@@ -47,8 +47,9 @@ fn alarms(mut detector: Detector, kind: CleanSeries, seed: u64) -> usize {
 fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
     for (name, detector) in detectors() {
         for kind in CleanSeries::ALL {
-            let alarms: Vec<usize> =
-                (100..100 + SEEDS).map(|seed| alarms(detector.clone(), kind, seed)).collect();
+            let alarms: Vec<usize> = (100..100 + SEEDS)
+                .map(|seed| alarms(detector.clone(), Clean::new(kind, seed).take(LENGTH)))
+                .collect();
             let sum: usize = alarms.iter().sum();
             let known = LOUD.iter().find(|(loud, on, _)| (*loud, *on) == (name, kind));
             let most = known.map_or(3, |(_, _, most)| *most);
@@ -58,4 +59,20 @@ fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
             );
         }
     }
+}
+
+/// The alarms of eight days, one of each seed, with a sample every ten seconds.
+#[test]
+fn outlier_gives_as_many_false_alarms_a_day_as_the_docs_say() {
+    const SAMPLES_A_DAY: u64 = 8640;
+    let of_day = |sensitivity, kind, seed| {
+        let samples = Clean::new(kind, seed).zip(0..SAMPLES_A_DAY);
+        let samples = samples.map(|(sample, index)| Sample { at: UnixMillis::new(10_000 * index), ..sample });
+        alarms(Detector::Outlier(Box::new(Outlier::new(sensitivity))), samples)
+    };
+    let found = [Sensitivity::Low, Sensitivity::Normal, Sensitivity::High].map(|sensitivity| {
+        [CleanSeries::Noisy, CleanSeries::Daily, CleanSeries::HeavyTailed]
+            .map(|kind| (100..100 + SEEDS).map(|seed| of_day(sensitivity, kind, seed)).sum::<usize>())
+    });
+    assert_eq!(found, [[0, 0, 5], [0, 0, 13], [14, 3, 17]]);
 }

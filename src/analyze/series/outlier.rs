@@ -14,6 +14,9 @@
 //! - **OUTLIER-6** A finding lasts until the value is back within half the distance at which it began. Otherwise an incident near the bound
 //!   would be many findings, and its values between them would be learned.
 //! - **OUTLIER-7** In a count of rare events, which rests at zero and has been away from it by whole numbers, one event is a usual distance.
+//! - **OUTLIER-8** A value that comes less than [`BRIEF`] after the one before begins a finding only if it is [`ALONE`] times as far away as
+//!   the bound; a nearer one waits for the next to be found, too. The more often a series is sampled, the more lone spikes it has in a day,
+//!   and the less each says. For OUTLIER-4 to OUTLIER-6 a value that waits counts as found: it may be the first of an incident.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -22,7 +25,7 @@ use super::{
     explanation::{Explanation, Seen},
     sample::{MOST, Sample, Verdict, bar, count, is_count, is_number},
 };
-use crate::types::{Sensitivity, UnixMillis};
+use crate::types::{Millis, Sensitivity, UnixMillis};
 
 /// How much the level follows.
 const LEVEL: f64 = 0.01;
@@ -48,6 +51,10 @@ const LASTS: u32 = 300;
 const OFTEN: usize = 5;
 /// What is left of a finding's distance from sample to sample.
 const FADES: f64 = 0.9998;
+/// From this span between samples on, one stands for long enough to be an incident, and waiting for the next would cost too much time.
+const BRIEF: Millis = Millis::from_secs(300);
+/// The distance at which one brief value needs no second, in bounds.
+const ALONE: f64 = 3.0;
 
 /// The detector with its running state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -65,6 +72,8 @@ pub struct Outlier {
     largest: [f64; OFTEN],
     /// How many were found in a row, and how far away the farthest is.
     row: (u32, f64),
+    /// The time of the sample before.
+    before: UnixMillis,
 }
 
 /// What came in one hour of one day.
@@ -95,6 +104,7 @@ impl Outlier {
             hours: [const { VecDeque::new() }; HOURS],
             largest: [0.0; OFTEN],
             row: (0, 0.0),
+            before: UnixMillis::ZERO,
         }
     }
 
@@ -110,6 +120,7 @@ impl Outlier {
     /// Looks at the next sample.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let value = sample.value.to_f64();
+        let span = sample.at.since(std::mem::replace(&mut self.before, sample.at));
         self.largest.iter_mut().for_each(|distance| *distance *= FADES);
         // OUTLIER-1.
         if self.samples < WARM_UP {
@@ -128,6 +139,9 @@ impl Outlier {
         let strength =
             (distance / least).min(came.map_or(f64::INFINITY, |came| (value - came).abs() / usual));
         let predicted = came.filter(|came| (value - came).abs() < distance).unwrap_or(level);
+        // OUTLIER-8.
+        let is_alone = self.row.0 == 0 && span < BRIEF;
+        let told = if is_alone { strength.min(distance / (ALONE * begins)) } else { strength };
         if strength < 1.0 {
             self.end_row();
             self.learn(sample.at, value);
@@ -141,14 +155,12 @@ impl Outlier {
                 self.learn(sample.at, value);
             }
         }
-        Verdict::new(
-            strength,
-            Explanation { seen: Seen::Surprise { value, predicted, usual }, since: sample.at },
-        )
+        Verdict::new(told, Explanation { seen: Seen::Surprise { value, predicted, usual }, since: sample.at })
     }
 
     pub(super) fn is_sound(&self) -> bool {
-        let Self { sensitivity: _, level, samples, distances, middle, usual, hours, largest, row } = self;
+        let Self { sensitivity: _, level, samples, distances, middle, usual, hours, largest, row, before: _ } =
+            self;
         let is_day = |day: &Day| day.low.is_finite() && day.high.is_finite();
         is_number(*level)
             && *samples < MOST

@@ -148,9 +148,33 @@ fn an_outlier_that_wavers_around_the_bound_is_one_finding() {
         _ => [101.0, 100.0, 99.0],
     };
     let samples = (0..1020).map(|index| at(index, value(index)[(index % 3) as usize]));
-    // All within a day, so that no time of day is known.
+    // All within a day, so that no time of day is known. So the first value waits for the second (OUTLIER-8).
     let samples = samples.map(|sample| Sample { at: UnixMillis::new(0), ..sample });
-    assert_eq!(found("outlier", samples), (1000..1020).collect::<Vec<_>>());
+    assert_eq!(found("outlier", samples), (1001..1020).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_brief_outlier_is_found_with_its_second_value_unless_it_is_far_away() {
+    // The usual distance is 1, so the bound is 2.
+    let table: [(&str, u64, &[f64], &[usize]); 8] = [
+        ("one value", 10, &[105.0], &[]),
+        ("one value that is far away", 10, &[107.0], &[1000]),
+        ("the same below the level", 10, &[93.0], &[1000]),
+        ("values in a row", 10, &[105.0, 105.0, 105.0], &[1001, 1002]),
+        ("a usual value between two", 10, &[105.0, 100.0, 105.0], &[]),
+        ("a second value within the bound", 10, &[105.0, 101.5], &[1001]),
+        ("one value that is just brief", 299, &[105.0], &[]),
+        ("one value of five minutes", 300, &[105.0], &[1000]),
+    ];
+    for (what, seconds, values, expected) in table {
+        let usual = |count| [101.0, 100.0, 99.0].into_iter().cycle().take(count);
+        let values = usual(1000).chain(values.iter().copied()).chain(usual(10));
+        let samples = values.zip(0..).map(|(value, index)| Sample {
+            at: UnixMillis::new(1000 * seconds * index),
+            value: number(value),
+        });
+        assert_eq!(found("outlier", samples), expected, "{what}");
+    }
 }
 
 #[test]
@@ -364,5 +388,5 @@ const GOLDEN: [&str; 9] = [
     "limit 3f4acd088ae9edaf45903e1",
     "stall 505d97e904a1c17145afb70",
     "incidents 1e3e5296290384d2b07d1f4",
-    "outlier b67e1155aacba6cc5dcc14e",
+    "outlier 507d39c87dfe83a1fe8be67",
 ];
