@@ -3,10 +3,30 @@
 use serde::Serialize;
 use std::fmt;
 
+use super::Failure;
 use crate::{
-    knowledge::conduct::{Motion, OpenMotion, listed},
+    knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, listed},
     types::Digest,
 };
+
+/// The motion just signed, while it lacks signatures; `None` when it is carried.
+///
+/// # Errors
+/// [`Failure`] with code 4 for a lift that waits no more, though the replica's record is not clean (rule COND-M2).
+pub(super) fn still_open(
+    motion: &Motion,
+    open: Vec<OpenMotion>,
+    replicas: &[ReplicaSummary],
+) -> Result<Option<OpenMotion>, Failure> {
+    let open = open.into_iter().find(|open| open.motion == *motion);
+    if let (None, Motion::Lift { replica }) = (&open, motion)
+        && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
+    {
+        return Err(Failure::refused(anyhow::anyhow!("new evidence against {replica} has voided the lift"))
+            .next(format!("look at it: `quorate replica show {replica}`")));
+    }
+    Ok(open)
+}
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "motion")]
@@ -43,5 +63,38 @@ impl fmt::Display for Seconded {
                 listed(signed_for)
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::still_open;
+    use crate::{
+        cli::ExitCode,
+        knowledge::conduct::{Motion, OpenMotion, ReplicaSummary},
+        types::{Millis, ReplicaIndex},
+    };
+
+    #[test]
+    fn a_lift_that_evidence_has_voided_is_not_called_carried() {
+        let replica = ReplicaIndex::new(0);
+        let lift = Motion::Lift { replica };
+        let waiting = OpenMotion { motion: lift.clone(), signed_for: ["acme".into()].into(), missing: 2 };
+        let after = |open, quarantines| {
+            let summary = ReplicaSummary {
+                replica,
+                owner: "acme".into(),
+                standing: 40,
+                patterns: vec![],
+                offences: vec![],
+                responses: [].into(),
+                quarantines,
+                quarantine_left_ms: Millis::ZERO,
+            };
+            still_open(&lift, open, &[summary]).map_err(|failure| failure.code())
+        };
+        assert_eq!(after(vec![waiting.clone()], 1), Ok(Some(waiting)));
+        assert_eq!(after(vec![], 0), Ok(None));
+        assert_eq!(after(vec![], 1), Err(ExitCode::Refused));
     }
 }

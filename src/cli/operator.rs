@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 use super::{
     ClientFlags, ExitCode, Failure,
     cluster::{DEV_REPLICAS, read_root, target},
+    motion::still_open,
     output::Output,
     words::word,
 };
@@ -287,15 +288,15 @@ impl Session {
     /// Signs a motion and waits until that is committed. Gives the request's digest, and the motion if it still lacks signatures.
     ///
     /// # Errors
-    /// As [`Self::commit`].
+    /// As [`Self::commit`], and code 4 for a lift that new evidence has overtaken.
     pub(super) async fn second(&self, motion: Motion) -> Result<(Digest, Option<OpenMotion>), Failure> {
         let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
         let Replicas { client, root, .. } = &self.replicas;
-        let open = client
-            .open_motions(root, (self.key.public().id(), signed.counter), progress(self.output))
+        let overview = client
+            .conduct_after(root, (self.key.public().id(), signed.counter), progress(self.output))
             .await
             .map_err(failure)?;
-        Ok((committed.outcome.digest, open.into_iter().find(|open| open.motion == motion)))
+        Ok((committed.outcome.digest, still_open(&motion, overview.motions, &overview.replicas)?))
     }
 
     /// The plans that wait for approvals, as f+1 replicas say.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Handed, OperatorClient, OperatorClientError, agreed, post, words};
 use crate::{
     knowledge::{
-        conduct::{OpenMotion, Overview, VerifiedCase},
+        conduct::{Overview, VerifiedCase},
         root::VerifiedRoot,
     },
     replica::status::StatusSnapshot,
@@ -50,25 +50,25 @@ impl OperatorClient {
         found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
     }
 
-    /// The motions that wait for signatures, as enough replicas say that have taken this counter of an operator's key.
+    /// The overview, as enough replicas say that have taken this counter of an operator's key.
     ///
     /// # Errors
     /// [`OperatorClientError::NoAgreement`].
-    pub async fn open_motions(
+    pub async fn conduct_after(
         &self,
         root: &VerifiedRoot,
         (key, counter): (KeyId, u64),
         mut progress: impl FnMut(&str, &Handed),
-    ) -> Result<Vec<OpenMotion>, OperatorClientError> {
+    ) -> Result<Overview, OperatorClientError> {
         let needed = self.enough(root);
         let mut answers = self.ask("/v1/status", 0);
         while answers.next(&mut progress).await {
             let said = answers.read(|answer| {
                 let said: StatusSnapshot = serde_json::from_slice(&answer.body).ok()?;
-                (*said.counters.get(&key)? >= counter).then_some(said.conduct?.motions)
+                (*said.counters.get(&key)? >= counter).then_some(said.conduct?)
             });
-            if let Some((motions, _)) = agreed(&said, needed) {
-                return Ok(motions.clone());
+            if let Some((overview, _)) = agreed(&said, needed) {
+                return Ok(overview.clone());
             }
         }
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
