@@ -12,7 +12,7 @@ use quorate::{
     bench::{Durations, Quantiles},
     config::{Completion, POLICY_EXAMPLE, PolicyFile},
     consensus::{
-        Command,
+        Caution, Command,
         local::{Behaviour, Conditions, LocalCommittee, Traffic},
     },
     knowledge::rules::Rules,
@@ -33,6 +33,16 @@ const fn commands(replicas: u16) -> u16 {
     if replicas <= 7 { 200 } else { 400 / replicas }
 }
 
+/// What the honest replicas do about the faulty ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Response {
+    None,
+    /// As at the threat level high.
+    HalfTimer,
+    /// That, and a quarter of it for them.
+    LessInfluence,
+}
+
 fn command(number: u16) -> Result<Command, Box<dyn Error>> {
     Ok(Command::new(number.to_le_bytes().to_vec(), vec![0; 510])?)
 }
@@ -41,7 +51,7 @@ fn command(number: u16) -> Result<Command, Box<dyn Error>> {
 fn agree(
     protocol: Protocol,
     replicas: u16,
-    behaviour: Behaviour,
+    (behaviour, response): (Behaviour, Response),
     network: Conditions,
     count: u16,
 ) -> Result<(Quantiles, Traffic), Box<dyn Error>> {
@@ -51,6 +61,10 @@ fn agree(
     let others = if behaviour == Behaviour::Honest { 0 } else { size.faults() };
     let faulty: Vec<_> = committee.committee().replicas().skip(1).step_by(2).take(others).collect();
     faulty.iter().for_each(|replica| committee.behave(*replica, behaviour));
+    committee.heed(&Caution {
+        halves_timer: response != Response::None,
+        distrusted: faulty.iter().copied().filter(|_| response == Response::LessInfluence).collect(),
+    });
     let honest: Vec<_> =
         committee.committee().replicas().filter(|replica| !faulty.contains(replica)).collect();
     // What follows the first failures counts, not these.
@@ -76,7 +90,7 @@ fn agree(
 fn compare() -> Result<(), Box<dyn Error>> {
     let near = Conditions { delay: Millis::new(1), ..WIDE };
     for protocol in Protocol::ALL {
-        let (silent, _) = agree(protocol, 4, Behaviour::Silent, near, 1_000)?;
+        let (silent, _) = agree(protocol, 4, (Behaviour::Silent, Response::None), near, 1_000)?;
         println!("{} on one machine, one of four silent: p99 {} ms", protocol.name(), silent.p99_us / 1_000);
     }
     println!("\n| protocol | n | messages | KB | p50 | p99 | p50, f silent | p99 | p50, f late | p99 |");
@@ -85,15 +99,48 @@ fn compare() -> Result<(), Box<dyn Error>> {
         let count = commands(replicas);
         for protocol in Protocol::ALL {
             let (calm, Traffic { messages, bytes }) =
-                agree(protocol, replicas, Behaviour::Honest, WIDE, count)?;
-            let (silent, _) = agree(protocol, replicas, Behaviour::Silent, WIDE, count)?;
+                agree(protocol, replicas, (Behaviour::Honest, Response::None), WIDE, count)?;
+            let (silent, _) = agree(protocol, replicas, (Behaviour::Silent, Response::None), WIDE, count)?;
             // What comes of it is here just before the first timer of a view ends.
-            let (late, _) = agree(protocol, replicas, Behaviour::Late(Millis::new(700)), WIDE, count)?;
+            let (late, _) =
+                agree(protocol, replicas, (Behaviour::Late(Millis::new(700)), Response::None), WIDE, count)?;
             let times =
                 [calm, silent, late].map(|of| format!("{} ms | {} ms", of.p50_us / 1_000, of.p99_us / 1_000));
             let (name, kilobytes) = (protocol.name(), bytes / 1_000);
             println!("| {name} | {replicas} | {messages} | {kilobytes} | {} |", times.join(" | "));
         }
+    }
+    println!();
+    Ok(())
+}
+
+/// What each threat level's recommendation is worth. Late replicas know the timer, and choose the delay that is worst for the median.
+#[expect(clippy::print_stdout, reason = "a benchmark tells its figures")]
+fn under_attack() -> Result<(), Box<dyn Error>> {
+    let late = |delays: &[u64]| delays.iter().map(|ms| Behaviour::Late(Millis::new(*ms))).collect();
+    println!(
+        "| f replicas are | timer | n = 4: `hotstuff-2` | `pbft` | n = 7: `hotstuff-2` | `pbft` |\n|---|---|---|---|---|---|"
+    );
+    for (name, behaviours, response) in [
+        ("honest | usual", vec![Behaviour::Honest], Response::None),
+        ("honest | half", vec![Behaviour::Honest], Response::HalfTimer),
+        ("silent | usual", vec![Behaviour::Silent], Response::None),
+        ("late | usual", late(&[600, 700, 800]), Response::None),
+        ("late | half", late(&[200, 250, 300, 350]), Response::HalfTimer),
+        ("late offenders | half, and less influence", late(&[25, 50, 100, 350]), Response::LessInfluence),
+    ] {
+        let mut times = Vec::new();
+        for (replicas, protocol) in
+            [4, 7].into_iter().flat_map(|n| [(n, Protocol::HotStuff2), (n, Protocol::Pbft)])
+        {
+            let mut worst = (0, 0);
+            for behaviour in &behaviours {
+                let (taken, _) = agree(protocol, replicas, (*behaviour, response), WIDE, commands(replicas))?;
+                worst = worst.max((taken.p50_us / 1_000, taken.p99_us / 1_000));
+            }
+            times.push(format!("{} / {}", worst.0, worst.1));
+        }
+        println!("| {name} | {} |", times.join(" | "));
     }
     println!();
     Ok(())
@@ -159,6 +206,7 @@ fn processor_time() -> Result<(), Box<dyn Error>> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
+    under_attack()?;
     compare()?;
     processor_time()
 }
