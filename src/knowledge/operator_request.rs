@@ -90,7 +90,7 @@ pub enum OperatorAction {
         /// The bound key.
         keyid: KeyId,
     },
-    /// For all these targets or for none, one key is bound and another is not; the rules since 2 know this.
+    /// For all these targets or for none, one key is bound and another is not; needs rules 2.
     ChangeAgents {
         /// At least one, sorted by name.
         targets: BTreeSet<TargetId>,
@@ -107,13 +107,13 @@ pub enum OperatorAction {
         in_force: Digest,
         /// The policies wanted.
         policies: PolicyList,
-        /// The targets that are to be others, too; the rules since 2 know this.
+        /// The targets that are to be others, too; needs rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         targets: Option<TargetChange>,
-        /// The sources that are to have other owners; the rules since 2 know this.
+        /// The sources that are to have other owners; needs rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sources: Option<Box<SourceChange>>,
-        /// The times that are to be others; the rules since 2 know this.
+        /// The times that are to be others; needs rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         times: Option<Box<TimesChange>>,
     },
@@ -133,7 +133,7 @@ pub enum OperatorAction {
         /// SHA-256 of the plan's body.
         plan: Digest,
     },
-    /// Something is to be done about replicas, once operators of enough owners want the same; the rules since 2 know this.
+    /// Something is to be done about replicas, once operators of enough owners want the same; needs rules 2.
     Conduct {
         /// What.
         motion: Motion,
