@@ -570,7 +570,7 @@ impl<D: Disk> Task<D> {
                 Leaving::Event(event) => self.backlog.push(event),
             }
         }
-        while let Some(frame) = self.held.pop_due() {
+        while let Some(frame) = self.held.pop_due(Instant::now()) {
             self.hand_to_links(frame);
         }
         Ok(())

@@ -65,8 +65,8 @@ impl Held {
         self.frames.front().map(|(until, _)| *until)
     }
 
-    pub(super) fn pop_due(&mut self) -> Option<Addressed> {
-        let (_, frame) = self.frames.pop_front_if(|(until, _)| *until <= Instant::now())?;
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<Addressed> {
+        let (_, frame) = self.frames.pop_front_if(|(until, _)| *until <= now)?;
         self.bytes -= frame.1.len();
         Some(frame)
     }
