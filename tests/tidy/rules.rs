@@ -53,6 +53,7 @@ pub(crate) const IO: &[&str] = &[
     "src/cli/",
     "src/client/",
     "src/config/",
+    "src/consensus/journal/direct.rs",
     "src/consensus/journal/files.rs",
     "src/consensus/journal/tests/files.rs",
     "src/consensus/task.rs",

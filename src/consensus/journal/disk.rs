@@ -4,6 +4,9 @@
 //! `files`, and the simulator's, which loses and tears what was not synced. Invariant: nothing counts as
 //! durable that the rules of [`Disk`] do not promise.
 
+/// Bytes whose address and place in the file are equal modulo this can go to the disk without a copy: the largest sector of common disks.
+pub(super) const ALIGNMENT: usize = 4096;
+
 /// Append-only files in one flat folder.
 ///
 /// What survives a crash:

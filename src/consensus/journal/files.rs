@@ -9,12 +9,15 @@ use rustix::{
 };
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, Write as _},
+    io,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
-use super::disk::{Disk, DiskError};
+use super::{
+    direct::Appender,
+    disk::{Disk, DiskError},
+};
 
 /// The file whose lock says that the folder is in use. It stays when the process ends; its lock does not.
 pub const LOCK_FILE: &str = "lock";
@@ -27,7 +30,7 @@ pub struct FileDisk {
     /// Held for its lock, which the system gives back however the process ends.
     _lock: File,
     /// The file that was appended to last, kept open.
-    appending: Option<(String, File)>,
+    appending: Option<(String, Appender)>,
 }
 
 /// Why a folder cannot be used.
@@ -93,13 +96,18 @@ impl FileDisk {
         Ok(())
     }
 
-    fn appendable(&mut self, name: &str) -> Result<&mut File, DiskError> {
-        let kept = self.appending.take().filter(|(kept, _)| kept == name);
-        let file = match kept {
-            Some((_, file)) => file,
-            None => OpenOptions::new().append(true).open(self.path.join(name)).map_err(failed(name))?,
+    fn appendable(&mut self, name: &str) -> Result<&mut Appender, DiskError> {
+        let appending = match self.appending.take().filter(|(kept, _)| kept == name) {
+            Some(kept) => kept,
+            None => self.open_with(&mut OpenOptions::new(), name)?,
         };
-        Ok(&mut self.appending.insert((name.to_owned(), file)).1)
+        Ok(&mut self.appending.insert(appending).1)
+    }
+
+    fn open_with(&self, options: &mut OpenOptions, name: &str) -> Result<(String, Appender), DiskError> {
+        let path = self.path.join(name);
+        let file = options.append(true).open(&path).map_err(failed(name))?;
+        Ok((name.to_owned(), Appender::new(file, &path)))
     }
 }
 
@@ -118,20 +126,18 @@ impl Disk for FileDisk {
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         if let Some((_, finished)) = &self.appending {
             // It is seldom read again, and its pages serve the next one. Advice that is not taken loses nothing.
-            let _ = fadvise(finished, 0, None, Advice::DontNeed);
+            let _ = fadvise(finished.file(), 0, None, Advice::DontNeed);
         }
-        let mut options = OpenOptions::new();
-        let file = options.append(true).create_new(true).mode(0o600).open(self.path.join(name));
-        self.appending = Some((name.to_owned(), file.map_err(failed(name))?));
+        self.appending = Some(self.open_with(OpenOptions::new().create_new(true).mode(0o600), name)?);
         Ok(())
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-        self.appendable(name)?.write_all(bytes).map_err(failed(name))
+        self.appendable(name)?.append(bytes).map(drop).map_err(failed(name))
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let file = self.appendable(name)?;
+        let file = self.appendable(name)?.file();
         fdatasync(file).map_err(|error| failed(name)(error.into()))
     }
 
@@ -151,7 +157,7 @@ impl Disk for FileDisk {
     }
 
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError> {
-        let file = self.appendable(name)?;
+        let file = self.appendable(name)?.file();
         let length = file.metadata().map_err(failed(name))?.len();
         if bytes > length {
             let error = format!("cannot be cut to {bytes} bytes, it has {length}");

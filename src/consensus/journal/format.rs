@@ -199,14 +199,12 @@ impl RecordHead {
         (head.payload_bytes as usize <= MAX_ENTRY_BYTES).then_some(head)
     }
 
-    /// Makes a whole record of a payload that has room for the head before it; gives its seal.
-    pub(super) fn encode_around(&self, bytes: &mut Vec<u8>, salt: &Salt) -> Seal {
+    /// Writes the head into the room before a payload; gives the seal that must follow.
+    pub(super) fn encode_before(&self, bytes: &mut [u8], salt: &Salt) -> Seal {
         let (covered, check) = bytes[..RECORD_HEAD_BYTES].split_at_mut(RECORD_HEAD_BYTES - 8);
         borsh::to_writer(&mut *covered, &(RECORD_MAGIC, self)).expect("a head has a fixed size");
         check.copy_from_slice(&head_check(salt, covered));
-        let seal = seal(salt, self.sealing, bytes);
-        bytes.extend_from_slice(&seal);
-        seal
+        seal(salt, self.sealing, bytes)
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    disk::{Disk, DiskError},
+    disk::{ALIGNMENT, Disk, DiskError},
     format::{
         Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, RECORD_HEAD_BYTES, Record, RecordHead, SEAL_BYTES,
         SEGMENT_BYTES, SEGMENT_HEADER_BYTES, Salt, Seal, Sealing, SegmentHeader,
@@ -171,10 +171,13 @@ impl<D: Disk> Journal<D> {
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<EntryLocation, JournalError> {
         self.check()?;
-        let mut bytes = std::mem::take(&mut self.buffer);
-        bytes.resize(RECORD_HEAD_BYTES, 0);
-        write(&mut bytes);
-        let payload = &bytes[RECORD_HEAD_BYTES..];
+        let mut buffer = std::mem::take(&mut self.buffer);
+        // A buffer that must grow, or a new segment, spoils the alignment: that costs this record a copy.
+        let place = usize::try_from(self.offset).expect("a segment fits into memory");
+        let start = place.wrapping_sub(buffer.as_ptr().addr()) % ALIGNMENT;
+        buffer.resize(start + RECORD_HEAD_BYTES, 0);
+        write(&mut buffer);
+        let payload = &buffer[start + RECORD_HEAD_BYTES..];
         let too_large = JournalError::TooLarge { bytes: payload.len() };
         let payload_bytes = match u32::try_from(payload.len()) {
             Ok(bytes) if payload.len() <= MAX_ENTRY_BYTES => bytes,
@@ -195,13 +198,13 @@ impl<D: Disk> Journal<D> {
             durable: self.durable,
             previous: self.seal,
         };
-        let seal = head.encode_around(&mut bytes, &self.salt);
-        self.disk.append(&self.file, &bytes).map_err(|error| self.fail(error))?;
-        self.offset += bytes.len() as u64;
+        let seal = head.encode_before(&mut buffer[start..], &self.salt);
+        buffer.extend_from_slice(&seal);
+        self.disk.append(&self.file, &buffer[start..]).map_err(|error| self.fail(error))?;
+        self.offset += record_bytes;
         self.sequence = head.sequence;
         self.seal = seal;
-        bytes.clear();
-        self.buffer = bytes;
+        self.buffer = buffer;
         Ok(location)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! It keeps typed, opaque entries in the order of their appending and gives them back at the next start. It
 //! knows no vote and no block: [`crate::consensus`] decides what an entry means and when it must be synced.
-//! It reads no clock, and only `files` touches the world: everything else works over the trait [`Disk`].
+//! It reads no clock, and only `files` and `direct` touch the world: everything else works over the trait [`Disk`].
 //! Invariant: what [`Journal::open`] hands out is exactly what was appended, in order, without a gap, and
 //! reaches at least as far as the last sync that was reported as done; or it refuses and says why.
 //!
@@ -41,6 +41,8 @@
 //! last segment that was cut short anywhere. A replica learns of it from its peers and its Postgres, which prove more
 //! than the journal holds.
 
+#[cfg(feature = "service")]
+mod direct;
 mod disk;
 #[cfg(feature = "service")]
 mod files;

@@ -40,6 +40,23 @@ fn a_journal_in_files_is_there_after_its_owner_was_killed() {
 }
 
 #[test]
+fn large_entries_between_small_ones_are_read_back_at_once_and_after_a_restart() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let opened = || open(FileDisk::open(folder.path()).expect("the lock is free"), config(1 << 20));
+    let (mut journal, ..) = opened().expect("a new journal");
+    let lengths = [400_000, 70, 300_001, 262_144, 3, 200_000, 150_000];
+    let entries: Vec<_> =
+        (1..).zip(lengths).map(|(kind, length)| (kind, (kind..251).cycle().take(length).collect())).collect();
+    for (kind, bytes) in &entries {
+        let location = journal.append(*kind, Vec::as_slice(bytes)).expect("the disk works");
+        assert!(journal.read(location) == Ok((*kind, bytes.clone())), "entry {kind}");
+    }
+    drop(journal);
+    let (_, found, recovery) = opened().expect("the journal is sound");
+    assert!(found == entries && recovery.torn.is_none());
+}
+
+#[test]
 fn a_folder_is_not_opened_twice() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let first = FileDisk::open(folder.path()).expect("nobody has it open");
