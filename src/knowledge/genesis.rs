@@ -276,7 +276,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     for target in targets {
         let refused = |why| GenesisError::Target { target: target.id.clone(), why };
         if target.kind == TargetKind::Removed && rules < Rules::Two {
-            return Err(refused("only the rules since 2 let a target be removed"));
+            return Err(refused("this cluster has rules 1, where a target cannot be removed"));
         }
         if rules < Rules::Two && (!target.labels.is_empty() || target.mode == Mode::Shadow) {
             return Err(refused("this cluster has rules 1, where targets have no labels and no `mode`"));
