@@ -1,19 +1,18 @@
 //! Commands, and how they lie in memory.
 //!
-//! Small commands that arrive in one batch share *pages*. That spares each its allocations, and keeps the digests that are looked at
-//! together next to each other. Invariant: after [`compact`], a list of commands keeps at most twice its own memory alive.
+//! The commands of a batch stay in the bytes in which it arrived, their *page*. That spares each its copy and its allocations, and keeps
+//! the digests that are looked at together next to each other. Invariant: after [`compact`], a list of commands is at least half of
+//! each page that it keeps alive.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
+use bytes::Bytes;
 use std::{fmt, ops::Range, sync::Arc};
 
 use super::limits::{MAX_COMMAND_BYTES, MAX_GOSSIP_COMMANDS};
 use crate::types::{Digest, Hasher};
 
-/// A page ends with the command that brings it to this size: small enough to be hashed while it is in the processor's cache.
-const PAGE_BYTES: usize = 16 * 1024;
-
-/// Up to this length a head or a body gets its memory before its bytes have come.
-const BELIEVED_BYTES: usize = 4096;
+/// The bytes of a length, in borsh.
+const LENGTH_BYTES: usize = 4;
 
 /// A command: two byte strings without meaning here. Equal bodies are carried once per block.
 #[derive(Clone)]
@@ -32,7 +31,7 @@ struct Parts {
 }
 
 struct Page {
-    bytes: Box<[u8]>,
+    bytes: Bytes,
     rows: Box<[Row]>,
 }
 
@@ -45,6 +44,23 @@ struct Row {
 struct Digests {
     body: Digest,
     command: Digest,
+}
+
+impl Page {
+    /// The commands whose heads and bodies lie at these places.
+    fn commands(
+        bytes: Bytes,
+        places: Vec<(Range<usize>, Range<usize>)>,
+    ) -> Result<Vec<Command>, CommandError> {
+        places.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
+        let rows = places.into_iter().map(|(head, body)| Row {
+            digests: Digests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
+            head,
+            body,
+        });
+        let page = Arc::new(Self { rows: rows.collect(), bytes });
+        Ok((0..page.rows.len()).map(|row| Command(Stored::InPage(Arc::clone(&page), row))).collect())
+    }
 }
 
 impl Digests {
@@ -77,6 +93,21 @@ impl Command {
         check_size(head.len() + body.len())?;
         let body_digest = Digest::of(&body);
         Ok(Self::with_body_digest(head, body, body_digest))
+    }
+
+    /// Commands of these heads and bodies, in one piece of memory: for many small ones that is much cheaper than [`Self::new`].
+    ///
+    /// # Errors
+    /// [`CommandError::TooLarge`].
+    pub fn many(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
+        let parts = || parts.iter().map(|(head, body)| (head.as_ref(), body.as_ref()));
+        let mut bytes = Vec::with_capacity(parts().map(|(head, body)| head.len() + body.len()).sum());
+        let mut append = |part: &[u8]| {
+            bytes.extend_from_slice(part);
+            bytes.len() - part.len()..bytes.len()
+        };
+        let rows: Vec<_> = parts().map(|(head, body)| (append(head), append(body))).collect();
+        Page::commands(bytes.into(), rows)
     }
 
     pub(super) fn with_body_digest(head: Arc<[u8]>, body: Arc<[u8]>, body_digest: Digest) -> Self {
@@ -129,7 +160,8 @@ impl Command {
 
 impl PartialEq for Command {
     fn eq(&self, other: &Self) -> bool {
-        self.digest() == other.digest()
+        // Most that are compared are clones, whose memory need not be read.
+        std::ptr::eq(self.digests(), other.digests()) || self.digest() == other.digest()
     }
 }
 
@@ -161,37 +193,20 @@ pub(super) fn digest_of_all(commands: &[Command]) -> Digest {
     Digest::of(digests.as_flattened())
 }
 
-/// Reads a list of commands into pages.
-pub(super) fn read_batch<R: io::Read>(reader: &mut R) -> io::Result<Vec<Command>> {
-    let count = u32::deserialize_reader(reader)? as usize;
-    if count > MAX_GOSSIP_COMMANDS {
-        return Err(invalid(format!("a list of {count} items, where {MAX_GOSSIP_COMMANDS} are allowed")));
+/// The commands of a batch, from the whole of its bytes as borsh writes them; `None` for anything else.
+#[must_use]
+pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
+    let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
+    let part_at = |at: usize| Some(at + LENGTH_BYTES..(at + LENGTH_BYTES).checked_add(number_at(at)?)?);
+    let count = number_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
+    let (mut places, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
+    for _ in 0..count {
+        let head = part_at(end)?;
+        let body = part_at(head.end)?;
+        end = body.end;
+        places.push((head, body));
     }
-    let (mut commands, mut bytes, mut rows) = (Vec::new(), Vec::new(), Vec::new());
-    for left in (0..count).rev() {
-        let (head, body) = (read_part(reader, &mut bytes)?, read_part(reader, &mut bytes)?);
-        check_size(head.len() + body.len()).map_err(invalid)?;
-        let digests = Digests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()]));
-        rows.push(Row { head, body, digests });
-        if left == 0 || weight(bytes.len(), rows.len()) >= PAGE_BYTES {
-            let page = Arc::new(Page { bytes: bytes.as_slice().into(), rows: rows.drain(..).collect() });
-            commands.extend((0..page.rows.len()).map(|row| Command(Stored::InPage(Arc::clone(&page), row))));
-            bytes.clear();
-        }
-    }
-    Ok(commands)
-}
-
-/// Appends a head or a body; says where it lies.
-fn read_part<R: io::Read>(reader: &mut R, bytes: &mut Vec<u8>) -> io::Result<Range<usize>> {
-    let length = u32::deserialize_reader(reader)? as usize;
-    check_size(length).map_err(invalid)?;
-    let part = bytes.len()..bytes.len() + length;
-    for from in part.clone().step_by(BELIEVED_BYTES) {
-        bytes.resize(part.end.min(from + BELIEVED_BYTES), 0);
-        reader.read_exact(&mut bytes[from..])?;
-    }
-    Ok(part)
+    (end == bytes.len()).then(|| Page::commands(bytes, places))?.ok()
 }
 
 /// Copies commands out of the pages of which they are less than half. Otherwise a peer could have a page kept for each byte.
@@ -216,7 +231,7 @@ pub(super) fn compact(commands: &mut [Command]) {
 }
 
 /// The memory of so many commands in a page.
-const fn weight(bytes: usize, commands: usize) -> usize {
+pub(super) const fn weight(bytes: usize, commands: usize) -> usize {
     bytes + commands * size_of::<Row>()
 }
 
@@ -230,7 +245,10 @@ pub(super) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>
 
 #[cfg(test)]
 mod tests {
-    use super::{Command, Stored, compact, read_batch};
+    use bytes::Bytes;
+    use proptest::prelude::{any, prop, proptest};
+
+    use super::{Command, MAX_COMMAND_BYTES, Stored, compact, read_batch};
 
     #[test]
     fn a_batch_reads_back_whole_and_a_few_of_its_commands_keep_no_page_alive() {
@@ -239,11 +257,10 @@ mod tests {
             .zip(sizes)
             .map(|(number, size)| Command::new([number], vec![number; size]).unwrap())
             .collect();
-        let bytes = borsh::to_vec(&sent).unwrap();
-        assert!(read_batch(&mut &bytes[..bytes.len() - 1]).is_err());
-        let mut read = read_batch(&mut bytes.as_slice()).unwrap();
-        assert_eq!((&read, borsh::to_vec(&read).unwrap()), (&sent, bytes));
-        for (kept, in_pages) in [(30, 30), (9, 6), (3, 0)] {
+        let bytes = Bytes::from(borsh::to_vec(&sent).unwrap());
+        let mut read = read_batch(bytes.clone()).unwrap();
+        assert_eq!((&read, borsh::to_vec(&read).unwrap()), (&sent, bytes.to_vec()));
+        for (kept, in_pages) in [(30, 30), (18, 18), (12, 0)] {
             read.truncate(kept);
             compact(&mut read);
             assert_eq!(read, sent[..kept]);
@@ -251,6 +268,34 @@ mod tests {
                 read.iter().filter(|command| matches!(command.0, Stored::InPage(..))).count(),
                 in_pages
             );
+        }
+    }
+
+    #[test]
+    fn many_commands_are_those_that_are_made_one_by_one() {
+        let parts = [(vec![], vec![1]), (vec![2, 3], vec![]), (vec![4], vec![0; MAX_COMMAND_BYTES])];
+        let each = parts.clone().map(|(head, body)| Command::new(head, body));
+        for count in 0..=parts.len() {
+            let expected: Result<Vec<_>, _> = each[..count].iter().cloned().collect();
+            let bytes = |commands: Vec<Command>| (borsh::to_vec(&commands).unwrap(), commands);
+            assert!(Command::many(&parts[..count]).map(bytes) == expected.map(bytes), "{count}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_batch_is_read_as_borsh_reads_it(
+            parts in prop::collection::vec((0..3_usize, 0..9_usize), 0..4),
+            changes in prop::collection::vec((any::<prop::sample::Index>(), 0..12_u8), 0..2),
+            length in -2..=2_isize,
+        ) {
+            let parts = parts.into_iter().map(|(head, body)| (vec![1_u8; head], vec![0_u8; body]));
+            let mut bytes = borsh::to_vec(&Vec::from_iter(parts)).unwrap();
+            for (place, byte) in changes {
+                *place.get_mut(&mut bytes) = byte;
+            }
+            bytes.resize(bytes.len().saturating_add_signed(length), 0);
+            assert_eq!(borsh::from_slice::<Vec<Command>>(&bytes).ok(), read_batch(bytes.into()));
         }
     }
 }

@@ -32,10 +32,12 @@ impl Default for HashKey {
     }
 }
 
+/// Entries are appended and the table has only their places, so that what is written at random fits the processor's cache.
 #[derive(Clone)]
 pub(super) struct DigestMap<V> {
     key: HashKey,
-    entries: HashTable<(Digest, V)>,
+    places: HashTable<u32>,
+    entries: Vec<(Digest, V)>,
 }
 
 impl<V: fmt::Debug> fmt::Debug for DigestMap<V> {
@@ -46,46 +48,37 @@ impl<V: fmt::Debug> fmt::Debug for DigestMap<V> {
 
 impl<V> DigestMap<V> {
     pub(super) fn new(key: HashKey, capacity: usize) -> Self {
-        Self { key, entries: HashTable::with_capacity(capacity) }
+        Self { key, places: HashTable::with_capacity(capacity), entries: Vec::with_capacity(capacity) }
     }
 
     pub(super) const fn key(&self) -> HashKey {
         self.key
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    pub(super) fn contains(&self, digest: &Digest) -> bool {
-        self.entries.find(self.key.hash(digest), |(known, _)| known == digest).is_some()
+    pub(super) fn get(&self, digest: &Digest) -> Option<&V> {
+        let entry = |place: &u32| &self.entries[*place as usize];
+        self.places
+            .find(self.key.hash(digest), |place| entry(place).0 == *digest)
+            .map(|place| &entry(place).1)
     }
 
     /// Adds an entry unless its digest has one.
     pub(super) fn insert(&mut self, digest: Digest, value: V) {
-        let key = self.key;
+        let Self { key, places, entries } = self;
+        let at = |place: &u32| &entries[*place as usize].0;
         let entry =
-            self.entries.entry(key.hash(&digest), |(known, _)| *known == digest, |(it, _)| key.hash(it));
-        if let Entry::Vacant(place) = entry {
-            place.insert((digest, value));
+            places.entry(key.hash(&digest), |place| *at(place) == digest, |place| key.hash(at(place)));
+        if let Entry::Vacant(vacant) = entry {
+            vacant.insert(u32::try_from(entries.len()).expect("every table has a bound far below"));
+            entries.push((digest, value));
         }
-    }
-
-    pub(super) fn remove(&mut self, digest: &Digest) -> Option<V> {
-        let entry = self.entries.find_entry(self.key.hash(digest), |(known, _)| known == digest).ok()?;
-        let ((_, value), _) = entry.remove();
-        Some(value)
     }
 
     /// Removes all entries and keeps room for as many.
     pub(super) fn clear(&mut self) {
-        let (key, used) = (self.key, self.len());
+        self.entries.shrink_to(2 * self.entries.len());
+        self.places = HashTable::with_capacity(self.entries.len());
         self.entries.clear();
-        self.entries.shrink_to(used, |(digest, _)| key.hash(digest));
     }
 }
 
@@ -95,15 +88,12 @@ mod tests {
     use crate::types::Digest;
 
     #[test]
-    fn what_goes_in_is_there_until_it_is_taken_out() {
+    fn what_goes_in_is_there_until_the_table_is_cleared() {
         let digests = || (0..20_000_u32).map(|number| Digest::of_value(&number));
         let mut map = DigestMap::new(HashKey::default(), 0);
         digests().chain(digests()).enumerate().for_each(|(place, digest)| map.insert(digest, place));
-        assert_eq!(map.len(), 20_000);
-        for (place, digest) in digests().enumerate() {
-            assert_eq!((map.contains(&digest), map.remove(&digest)), (true, Some(place)));
-            assert!(!map.contains(&digest) && map.remove(&digest).is_none());
-        }
-        assert!(map.is_empty());
+        assert!(digests().enumerate().all(|(place, digest)| map.get(&digest) == Some(&place)));
+        map.clear();
+        assert!(digests().all(|digest| map.get(&digest).is_none()));
     }
 }

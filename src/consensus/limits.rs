@@ -34,7 +34,7 @@ pub const MAX_URGENT_COMMANDS: usize = 256;
 /// The most bytes of urgent commands that wait from one submitter.
 pub const MAX_URGENT_BYTES: usize = 1024 * 1024;
 
-/// How many committed commands are remembered at least, so that a late copy is not ordered again: a third of a second at
+/// How many committed commands are remembered at least, so that a late copy is not ordered again: half a second at
 /// the highest load, while copies arrive within milliseconds. A copy later than that is ordered twice,
 /// which the fold refuses as a duplicate.
 pub const REMEMBERED_COMMANDS: usize = 100_000;

@@ -12,7 +12,7 @@ use super::{
         proposal_statement, timeout_statement,
     },
     checkpoint::{CheckpointVote, StableCheckpoint},
-    command::{Command, read_batch},
+    command::Command,
     pbft::PbftMessage,
     snapshot::ProvenChunk,
     vote::Vote,
@@ -31,7 +31,7 @@ pub enum Message {
     /// The newest certificates, for a peer that is behind.
     Certificates(Certificates),
     /// Commands that wait to be ordered.
-    Commands(#[borsh(deserialize_with = "read_batch")] Vec<Command>),
+    Commands(#[borsh(deserialize_with = "batch")] Vec<Command>),
     /// Asks for blocks below a certified one.
     BlockRequest(BlockRequest),
     /// Answers with a certified chain.
@@ -201,6 +201,10 @@ pub struct Chunks {
 
 fn sent_chunks<R: io::Read>(reader: &mut R) -> io::Result<Vec<ProvenChunk>> {
     bounded_list(reader, MAX_SENT_CHUNKS)
+}
+
+fn batch<R: io::Read>(reader: &mut R) -> io::Result<Vec<Command>> {
+    bounded_list(reader, MAX_GOSSIP_COMMANDS)
 }
 
 fn committed_commands<R: io::Read>(reader: &mut R) -> io::Result<Vec<Digest>> {

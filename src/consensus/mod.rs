@@ -192,7 +192,7 @@ pub use certificate::{
 };
 pub use checkpoint::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint};
 pub use closing::{CLOSED, Closing};
-pub use command::{Command, CommandError};
+pub use command::{Command, CommandError, read_batch};
 pub use core::{Core, Recovery};
 pub use heirs::{EpochEnd, Heirs};
 pub use history::{History, HistoryError, Kept, PeerAnswer, Recovered};

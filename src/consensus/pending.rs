@@ -10,14 +10,14 @@ use std::{
 
 use super::{
     block::Payload,
-    command::Command,
+    command::{Command, compact},
     digest_map::{DigestMap, HashKey},
     limits::{
         MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
         MAX_ORDINARY_COMMANDS, MAX_PENDING_BYTES, MAX_PENDING_COMMANDS, MAX_URGENT_BYTES,
         MAX_URGENT_COMMANDS,
     },
-    remembered::Remembered,
+    remembered::{Remembered, Ticket},
 };
 use crate::types::{Digest, ReplicaIndex};
 
@@ -58,6 +58,17 @@ pub(super) enum Admission {
     Full,
 }
 
+/// What became of a batch.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Admissions {
+    /// How many of its commands wait now and did not before.
+    pub(super) new: usize,
+    /// Those that are committed already.
+    pub(super) committed: Vec<Digest>,
+    /// Whether some found no room.
+    pub(super) is_full: bool,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Waiting {
     commands: usize,
@@ -66,134 +77,210 @@ struct Waiting {
 
 #[derive(Clone, Debug, Default)]
 struct Queue {
-    commands: VecDeque<Command>,
-    shares: BTreeMap<Share, Waiting>,
+    /// In the order of their tickets.
+    entries: VecDeque<Entry>,
+    /// By [`Share`].
+    shares: [Waiting; 3],
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    ticket: Ticket,
+    share: Share,
+    bytes: usize,
+    command: Command,
+}
+
+/// Where a command waits.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    submitter: ReplicaIndex,
+    index: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
-    commands: DigestMap<(ReplicaIndex, Share)>,
     queues: BTreeMap<ReplicaIndex, Queue>,
     /// Whose turn is first in the next block, so that no submitter is served last for ever.
     turn: usize,
     /// The same for the next gossip.
     gossip_turn: usize,
-    committed: Remembered,
+    /// A command with a ticket that is in no queue is committed.
+    remembered: Remembered,
     /// Which peers say of a waiting command that it is committed.
-    said_committed: BTreeMap<Digest, BTreeSet<ReplicaIndex>>,
+    said_committed: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
 }
 
 impl Pending {
     pub(super) fn new(key: HashKey) -> Self {
         Self {
-            commands: DigestMap::new(key, 0),
             queues: BTreeMap::new(),
             turn: 0,
             gossip_turn: 0,
-            committed: Remembered::new(key),
+            remembered: Remembered::new(key),
             said_committed: BTreeMap::new(),
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.commands.is_empty()
+        self.len() == 0
     }
 
     pub(super) fn len(&self) -> usize {
-        self.commands.len()
+        self.queues.values().map(|queue| queue.entries.len()).sum()
     }
 
     /// How many wait of the submitter with the most.
     pub(super) fn most_of_one(&self) -> usize {
-        self.queues.values().map(|queue| queue.commands.len()).max().unwrap_or(0)
+        self.queues.values().map(|queue| queue.entries.len()).max().unwrap_or(0)
     }
 
     /// Whether a command of this submitter waits.
     pub(super) fn has_one_of(&self, submitter: ReplicaIndex) -> bool {
-        self.queues.get(&submitter).is_some_and(|queue| !queue.commands.is_empty())
+        self.queues.get(&submitter).is_some_and(|queue| !queue.entries.is_empty())
     }
 
     /// Each submitter's oldest waiting command.
     pub(super) fn oldest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Digest)> {
         self.queues
             .iter()
-            .filter_map(|(submitter, queue)| Some((*submitter, queue.commands.front()?.digest())))
+            .filter_map(|(submitter, queue)| Some((*submitter, queue.entries.front()?.command.digest())))
     }
 
     pub(super) fn insert(&mut self, submitter: ReplicaIndex, share: Share, command: Command) -> Admission {
-        let digest = command.digest();
-        if self.commands.contains(&digest) || self.committed.contains(&digest) {
-            return Admission::Known;
+        match self.remembered.ticket(&command.digest()) {
+            Some(_) => Admission::Known,
+            None => self.push(submitter, share, command),
         }
+    }
+
+    fn push(&mut self, submitter: ReplicaIndex, share: Share, command: Command) -> Admission {
+        let (digest, bytes) = (command.digest(), command.size_bytes());
         let queue = self.queues.entry(submitter).or_default();
-        let (waiting, most) = (queue.shares.entry(share).or_default(), share.most());
-        let bytes = waiting.bytes + command.size_bytes();
-        if waiting.commands >= most.commands || bytes > most.bytes {
+        let (waiting, most) = (&mut queue.shares[share as usize], share.most());
+        if waiting.commands >= most.commands || waiting.bytes + bytes > most.bytes {
             return Admission::Full;
         }
-        *waiting = Waiting { commands: waiting.commands + 1, bytes };
-        queue.commands.push_back(command);
-        self.commands.insert(digest, (submitter, share));
+        *waiting = Waiting { commands: waiting.commands + 1, bytes: waiting.bytes + bytes };
+        queue.entries.push_back(Entry { ticket: self.remembered.insert(digest), share, bytes, command });
         Admission::Waits
     }
 
-    pub(super) fn waits(&self, command: &Command) -> bool {
-        self.commands.contains(&command.digest())
+    /// Takes commands of a submitter's own share until one finds no room.
+    pub(super) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> Admissions {
+        let (count, mut admissions) = (commands.len(), Admissions::default());
+        // No clone here: its atomic count would make each command wait for the table's writes of the one before.
+        for command in commands {
+            if let Some(ticket) = self.remembered.ticket(&command.digest()) {
+                admissions.committed.extend(self.place_of(ticket).is_none().then(|| command.digest()));
+            } else if !admissions.is_full {
+                admissions.is_full = self.push(submitter, Share::Own, command) == Admission::Full;
+                admissions.new += usize::from(!admissions.is_full);
+            }
+        }
+        if (1..count).contains(&admissions.new) {
+            let mut new = self.newest(submitter, admissions.new);
+            compact(&mut new);
+            let entries = self.queues.entry(submitter).or_default().entries.iter_mut();
+            entries.rev().zip(new.into_iter().rev()).for_each(|(entry, command)| entry.command = command);
+        }
+        admissions
     }
 
-    /// Whether a command is remembered as committed.
-    pub(super) fn is_committed(&self, digest: &Digest) -> bool {
-        self.committed.contains(digest)
+    /// The last so many of a submitter's waiting commands, oldest first.
+    pub(super) fn newest(&self, submitter: ReplicaIndex, count: usize) -> Vec<Command> {
+        let Some(Queue { entries, .. }) = self.queues.get(&submitter) else { return Vec::new() };
+        entries.range(entries.len().saturating_sub(count)..).map(|entry| entry.command.clone()).collect()
+    }
+
+    /// Those of a block's commands that do not wait yet do so now, as its proposer's.
+    pub(super) fn insert_block(&mut self, proposer: ReplicaIndex, payload: &Payload) {
+        let absent = self.places(payload).filter(|(_, place)| place.is_none());
+        for command in Vec::from_iter(absent.map(|(command, _)| command.clone())) {
+            self.insert(proposer, Share::Own, command);
+        }
+    }
+
+    fn place_of(&self, ticket: Ticket) -> Option<Place> {
+        self.queues.iter().find_map(|(submitter, queue)| {
+            let index = queue.entries.binary_search_by_key(&ticket, |entry| entry.ticket).ok()?;
+            Some(Place { submitter: *submitter, index })
+        })
+    }
+
+    /// Where a command waits. Blocks mostly have them in the order of their queues, so looking at the likely place spares the table.
+    fn find(&self, command: &Command, likely: Option<Place>) -> Option<Place> {
+        let is_there = |place: &Place| {
+            self.queues[&place.submitter].entries.get(place.index).is_some_and(|it| it.command == *command)
+        };
+        likely.filter(is_there).or_else(|| self.place_of(self.remembered.ticket(&command.digest())?))
+    }
+
+    fn places<'a>(&'a self, payload: &'a Payload) -> impl Iterator<Item = (&'a Command, Option<Place>)> {
+        let mut before: Option<Place> = None;
+        payload.commands().iter().map(move |command| {
+            before = self.find(command, before.map(|place| Place { index: place.index + 1, ..place }));
+            (command, before)
+        })
     }
 
     /// A peer says that a command is committed. One that waits does so no longer once `enough` peers say it.
     pub(super) fn said_committed(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
-        if !self.commands.contains(&digest) {
-            return;
-        }
-        let said = self.said_committed.entry(digest).or_default();
+        let Some(ticket) = self.remembered.ticket(&digest) else { return };
+        let Some(place) = self.place_of(ticket) else { return };
+        let said = self.said_committed.entry(ticket).or_default();
         said.insert(by);
         if said.len() >= enough {
-            self.commit(digest);
+            self.remove(place);
+            self.count_committed(0, 1);
         }
     }
 
     /// A block is committed: none of its commands waits any more.
     pub(super) fn commit_block(&mut self, payload: &Payload) {
-        payload.commands().iter().for_each(|command| self.commit(command.digest()));
-        self.committed.end_block();
+        let mut place = None;
+        for command in payload.commands() {
+            // The next of the queue has moved up to the place of the one before.
+            place = self.find(command, place);
+            match place {
+                Some(place) => self.remove(place),
+                None => drop(self.remembered.insert(command.digest())),
+            }
+        }
+        self.count_committed(1, payload.commands().len());
     }
 
-    /// Forgets a committed command and remembers that it was committed.
-    fn commit(&mut self, digest: Digest) {
-        self.said_committed.remove(&digest);
-        if let Some((submitter, share)) = self.commands.remove(&digest)
-            && let Some(queue) = self.queues.get_mut(&submitter)
-            // The oldest are committed first but for orphaned blocks, so this looks at the front.
-            && let Some(place) = queue.commands.iter().position(|waiting| waiting.digest() == digest)
-            && let Some(command) = queue.commands.remove(place)
-        {
-            let waiting = queue.shares.entry(share).or_default();
-            waiting.commands -= 1;
-            waiting.bytes -= command.size_bytes();
-        }
-        self.committed.insert(digest);
+    fn remove(&mut self, Place { submitter, index }: Place) {
+        let Some(Queue { entries, shares }) = self.queues.get_mut(&submitter) else { return };
+        let Some(entry) = (if index == 0 { entries.pop_front() } else { entries.remove(index) }) else {
+            return;
+        };
+        let waiting = &mut shares[entry.share as usize];
+        *waiting = Waiting { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
+        self.said_committed.remove(&entry.ticket);
+    }
+
+    fn count_committed(&mut self, blocks: u64, commands: usize) {
+        let waiting = self.queues.values().flat_map(|queue| &queue.entries);
+        self.remembered.count(blocks, commands, waiting.map(|entry| (entry.command.digest(), entry.ticket)));
     }
 
     /// The next block's commands, of at most so many bytes: submitters in turn, each one's oldest first, without those in
     /// earlier blocks and those that are larger than such a block.
     pub(super) fn next_payload(&mut self, earlier: &[&Payload], room: usize) -> Payload {
         let first = next_turn(&mut self.turn);
-        let table = || DigestMap::new(self.commands.key(), self.len().min(2 * MAX_BLOCK_COMMANDS));
-        let (mut ordered, mut bodies) = (table(), table());
-        earlier.iter().flat_map(|payload| payload.commands()).for_each(|it| ordered.insert(it.digest(), ()));
+        let places = earlier.iter().flat_map(|payload| self.places(payload)).filter_map(|(_, place)| place);
+        let mut ordered: Vec<_> =
+            places.map(|place| self.queues[&place.submitter].entries[place.index].ticket).collect();
+        ordered.sort();
+        let mut bodies = DigestMap::new(self.remembered.key(), self.len().min(MAX_BLOCK_COMMANDS));
         let mut bytes = 0;
-        let chosen = self.in_turns(None, first, MAX_BLOCK_COMMANDS, |command| {
-            if ordered.contains(&command.digest()) {
+        let chosen = self.in_turns(None, first, MAX_BLOCK_COMMANDS, |Entry { ticket, command, .. }| {
+            if ordered.binary_search(ticket).is_ok() {
                 return Choice::Pass;
             }
             // Equal bodies are carried once per block, so they count once.
-            let body = if bodies.contains(&command.body_digest()) { 0 } else { command.body().len() };
+            let body = if bodies.get(&command.body_digest()).is_some() { 0 } else { command.body().len() };
             let with_this = bytes + command.head().len() + body;
             if with_this > room {
                 // One that is larger than the whole block waits for another, and keeps nothing else of its submitter waiting.
@@ -203,35 +290,34 @@ impl Pending {
             bytes = with_this;
             Choice::Take
         });
-        Payload::new(chosen.into_iter().cloned().collect())
+        Payload::new(chosen)
     }
 
     /// The oldest waiting commands of one submitter, or of all in turn, as gossip for a peer that may not have them.
     pub(super) fn oldest(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
         let first = next_turn(&mut self.gossip_turn);
         let mut bytes = 0;
-        let chosen = self.in_turns(submitter, first, MAX_GOSSIP_COMMANDS, |command| {
-            let with_this = bytes + command.size_bytes();
+        self.in_turns(submitter, first, MAX_GOSSIP_COMMANDS, |entry| {
+            let with_this = bytes + entry.bytes;
             if bytes > 0 && with_this > MAX_GOSSIP_BYTES {
                 return Choice::NoRoom;
             }
             bytes = with_this;
             Choice::Take
-        });
-        chosen.into_iter().cloned().collect()
+        })
     }
 
     /// Chooses from one submitter or from all, each one's oldest first. It is the turn of whoever has had the fewest bytes, so no one keeps
     /// the others out. A submitter whose next command finds no room is done. Each one's commands stay together, as in its batches.
-    fn in_turns<'a>(
-        &'a self,
+    fn in_turns(
+        &self,
         submitter: Option<ReplicaIndex>,
         first: usize,
         most: usize,
-        mut choose: impl FnMut(&'a Command) -> Choice,
-    ) -> Vec<&'a Command> {
+        mut choose: impl FnMut(&Entry) -> Choice,
+    ) -> Vec<Command> {
         let queues = self.queues.iter().filter(|(whose, _)| submitter.is_none_or(|only| only == **whose));
-        let mut rows: Vec<_> = queues.map(|(_, queue)| (queue.commands.iter(), Vec::new())).collect();
+        let mut rows: Vec<_> = queues.map(|(_, queue)| (queue.entries.iter(), Vec::new())).collect();
         let first = first % rows.len().max(1);
         rows.rotate_left(first);
         let mut turns: BinaryHeap<_> = (0..rows.len()).map(|row| Reverse((0, row))).collect();
@@ -241,11 +327,11 @@ impl Pending {
         {
             let (waiting, chosen) = &mut rows[row];
             let next =
-                waiting.map(|command| (choose(command), command)).find(|(choice, _)| *choice != Choice::Pass);
-            if let Some((Choice::Take, command)) = next {
-                chosen.push(command);
+                waiting.map(|entry| (choose(entry), entry)).find(|(choice, _)| *choice != Choice::Pass);
+            if let Some((Choice::Take, entry)) = next {
+                chosen.push(entry.command.clone());
                 count += 1;
-                turns.push(Reverse((bytes + command.size_bytes().max(LEAST_TURN_BYTES), row)));
+                turns.push(Reverse((bytes + entry.bytes.max(LEAST_TURN_BYTES), row)));
             }
         }
         rows.into_iter().flat_map(|(_, chosen)| chosen).collect()
@@ -271,7 +357,7 @@ fn next_turn(turn: &mut usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{Admission, HashKey, Pending, Share};
+    use super::{Admission, Admissions, HashKey, Pending, Share};
     use crate::{
         consensus::{
             block::Payload,
@@ -279,6 +365,7 @@ mod tests {
             limits::{
                 LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS,
                 MAX_ORDINARY_BYTES, MAX_ORDINARY_COMMANDS, MAX_PENDING_COMMANDS, MAX_URGENT_COMMANDS,
+                REMEMBERED_BLOCKS,
             },
         },
         types::ReplicaIndex,
@@ -317,7 +404,7 @@ mod tests {
         let first = command("first", 0);
         assert_eq!(pending.insert(ME, Share::Ordinary, first.clone()), Admission::Waits);
         let others = flood(&mut pending, Share::Ordinary, 0);
-        pending.commit(first.digest());
+        pending.commit_block(&Payload::new(vec![first]));
         assert_eq!(pending.insert(ME, Share::Ordinary, command("one more", 0)), Admission::Waits);
         assert_eq!(pending.insert(ME, Share::Ordinary, command("too many", 0)), Admission::Full);
         assert_eq!(pending.len(), others + 1);
@@ -415,6 +502,49 @@ mod tests {
         assert_eq!(pending.insert(ReplicaIndex::new(1), Share::Own, first), Admission::Known);
         pending.said_committed(command("unknown", 10).digest(), ME, 2);
         assert!(pending.said_committed.is_empty());
+    }
+
+    #[test]
+    fn blocks_in_any_order_take_out_their_commands_and_no_others() {
+        let mut pending = Pending::new(HashKey::default());
+        (0..2).for_each(|submitter| submit(&mut pending, submitter, 6, 1));
+        let all = pending.oldest(None);
+        let block = |places: &[usize]| Payload::new(places.iter().map(|place| all[*place].clone()).collect());
+        let (first, second) = (block(&[2, 3, 1, 6, 7, 7]), block(&[11, 5]));
+        pending.insert_block(ME, &first);
+        assert_eq!(pending.len(), 12, "they wait already");
+        assert_eq!(pending.next_payload(&[&second, &first], MAX_BLOCK_BYTES), block(&[0, 4, 8, 9, 10]));
+        pending.commit_block(&first);
+        pending.insert_block(ME, &first);
+        assert_eq!(pending.oldest(Some(ME)), block(&[0, 4, 5]).commands());
+        assert_eq!(pending.len(), 7);
+    }
+
+    #[test]
+    fn a_command_that_waited_for_generations_is_known_before_its_commit_and_after() {
+        let mut pending = Pending::new(HashKey::default());
+        let [old, unseen, new] = ["old", "unseen", "new"].map(|name| command(name, 1));
+        assert_eq!(pending.insert(ME, Share::Own, old.clone()), Admission::Waits);
+        (0..3 * REMEMBERED_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
+        assert_eq!(pending.insert_batch(ME, vec![old.clone()]), Admissions::default());
+        pending.commit_block(&Payload::new(vec![unseen.clone(), old.clone()]));
+        (0..REMEMBERED_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
+        let committed = vec![old.digest(), unseen.digest()];
+        let admissions = pending.insert_batch(ME, vec![new.clone(), old, new.clone(), unseen]);
+        assert_eq!(admissions, Admissions { new: 1, committed, is_full: false });
+        assert_eq!(pending.oldest(None), [new]);
+    }
+
+    #[test]
+    fn what_is_taken_of_a_batch_does_not_keep_the_rest_in_memory() {
+        let mut pending = Pending::new(HashKey::default());
+        submit(&mut pending, 0, MAX_PENDING_COMMANDS - 1, 0);
+        let batch =
+            Command::many(&[("taken", vec![1]), ("refused", vec![2; 100_000])]).expect("small enough");
+        let admissions = pending.insert_batch(ME, batch.clone());
+        assert_eq!((admissions.new, admissions.is_full), (1, true));
+        let kept = pending.newest(ME, 1).remove(0);
+        assert!(kept == batch[0] && !std::ptr::eq(kept.body(), batch[0].body()));
     }
 
     #[test]

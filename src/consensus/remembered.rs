@@ -1,7 +1,7 @@
-//! Which commands were committed lately, so that a copy that arrives late is not ordered again.
+//! Which commands wait or were committed lately, so that a further copy is not ordered again.
 //!
-//! They are forgotten by generations, which costs nothing for each command. Invariant: a command is remembered for one generation at
-//! least and two at most.
+//! A command is written down once, when it comes, and forgotten with its generation: its commit costs nothing here. Invariant: a command
+//! is remembered while it waits, and after its commit for one generation at least and two at most.
 
 use super::{
     digest_map::{DigestMap, HashKey},
@@ -9,43 +9,55 @@ use super::{
 };
 use crate::types::Digest;
 
-/// A generation ends after [`REMEMBERED_BLOCKS`] or [`REMEMBERED_COMMANDS`], whichever comes first.
+/// The number that a command got when it came. Numbers rise.
+pub(super) type Ticket = u64;
+
+/// A generation ends after [`REMEMBERED_BLOCKS`] or [`REMEMBERED_COMMANDS`] committed ones, whichever comes first.
 #[derive(Clone, Debug)]
 pub(super) struct Remembered {
-    young: DigestMap<()>,
-    old: DigestMap<()>,
-    /// How many blocks the young generation has.
+    young: DigestMap<Ticket>,
+    old: DigestMap<Ticket>,
+    next: Ticket,
+    /// What was committed in the young generation.
     blocks: u64,
+    commands: usize,
 }
 
 impl Remembered {
     pub(super) fn new(key: HashKey) -> Self {
-        Self { young: DigestMap::new(key, 0), old: DigestMap::new(key, 0), blocks: 0 }
+        Self { young: DigestMap::new(key, 0), old: DigestMap::new(key, 0), next: 0, blocks: 0, commands: 0 }
     }
 
-    pub(super) fn contains(&self, digest: &Digest) -> bool {
-        self.young.contains(digest) || self.old.contains(digest)
+    pub(super) const fn key(&self) -> HashKey {
+        self.young.key()
     }
 
-    pub(super) fn insert(&mut self, digest: Digest) {
-        self.young.insert(digest, ());
-        if self.young.len() == REMEMBERED_COMMANDS {
-            self.age();
+    pub(super) fn ticket(&self, digest: &Digest) -> Option<Ticket> {
+        self.young.get(digest).or_else(|| self.old.get(digest)).copied()
+    }
+
+    /// Remembers a command that does not wait yet.
+    pub(super) fn insert(&mut self, digest: Digest) -> Ticket {
+        self.next += 1;
+        self.young.insert(digest, self.next);
+        self.next
+    }
+
+    /// Counts what was committed. If that ends a generation, those that still wait begin the next.
+    pub(super) fn count(
+        &mut self,
+        blocks: u64,
+        commands: usize,
+        waiting: impl Iterator<Item = (Digest, Ticket)>,
+    ) {
+        self.blocks += blocks;
+        self.commands += commands;
+        if self.blocks >= REMEMBERED_BLOCKS || self.commands >= REMEMBERED_COMMANDS {
+            std::mem::swap(&mut self.young, &mut self.old);
+            self.young.clear();
+            waiting.for_each(|(digest, ticket)| self.young.insert(digest, ticket));
+            (self.blocks, self.commands) = (0, 0);
         }
-    }
-
-    /// A block's commands are all inserted.
-    pub(super) fn end_block(&mut self) {
-        self.blocks += 1;
-        if self.blocks == REMEMBERED_BLOCKS {
-            self.age();
-        }
-    }
-
-    fn age(&mut self) {
-        std::mem::swap(&mut self.young, &mut self.old);
-        self.young.clear();
-        self.blocks = 0;
     }
 }
 
@@ -55,23 +67,28 @@ mod tests {
     use crate::types::Digest;
 
     #[test]
-    fn commands_are_remembered_for_so_many_blocks() {
+    fn commands_are_remembered_for_so_many_blocks_and_while_they_wait() {
         let mut remembered = Remembered::new(HashKey::default());
+        let waits = (Digest::ZERO, remembered.insert(Digest::ZERO));
         for block in 0..3 * REMEMBERED_BLOCKS {
             remembered.insert(Digest::of_value(&block));
-            remembered.end_block();
-            let has = |block: u64| remembered.contains(&Digest::of_value(&block));
+            remembered.count(1, 1, [waits].into_iter());
+            let has = |block: u64| remembered.ticket(&Digest::of_value(&block)).is_some();
             assert!(has((block + 1).saturating_sub(REMEMBERED_BLOCKS)));
             assert!(!(block + 1).checked_sub(2 * REMEMBERED_BLOCKS).is_some_and(has));
+            assert_eq!(remembered.ticket(&waits.0), Some(waits.1));
         }
     }
 
     #[test]
-    fn no_block_is_too_large_to_be_remembered_in_part() {
+    fn so_many_commands_end_a_generation_sooner() {
         let mut remembered = Remembered::new(HashKey::default());
         let digest = |number: usize| Digest::of_value(&(number as u64));
-        (0..2 * REMEMBERED_COMMANDS).for_each(|number| remembered.insert(digest(number)));
-        assert!(!remembered.contains(&digest(REMEMBERED_COMMANDS - 1)));
-        assert!(remembered.contains(&digest(REMEMBERED_COMMANDS)));
+        for number in 0..2 * REMEMBERED_COMMANDS {
+            remembered.insert(digest(number));
+            remembered.count(0, 1, std::iter::empty());
+        }
+        assert_eq!(remembered.ticket(&digest(REMEMBERED_COMMANDS - 1)), None);
+        assert!(remembered.ticket(&digest(REMEMBERED_COMMANDS)).is_some());
     }
 }

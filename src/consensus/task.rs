@@ -27,10 +27,11 @@ use super::{
     ArchiveError, Command, Core, History, Input, Message, Output, PeerAnswer, Record, Rejected, Restated,
     Share, Snapshot, StableCheckpoint,
     batches::{BatchMessage, BatchOutput, Batches, LEAST_NAMED_BYTES},
+    command::read_batch,
     journal::{Disk, JournalError},
     limits::MAX_GOSSIP_COMMANDS,
     overflow::Overflow,
-    transport::{Class, Inbox, LinkSender},
+    transport::{BUFFER_BYTES, Class, Inbound, Inbox, LinkSender},
 };
 use crate::{
     certify::{Endorsement, MAX_SUBJECT_NAME_BYTES},
@@ -70,6 +71,20 @@ fn passes(frame: &[u8]) -> bool {
     frame.first() == Some(&ENDORSEMENT)
 }
 
+/// How the bytes of a [`Frame::Consensus`] with [`Message::Commands`] begin.
+const BATCH: [u8; 2] = [0, 4];
+
+/// The commands of a frame that is a sound batch, without a copy of their bytes.
+fn batch_in(frame: &Bytes) -> Option<Vec<Command>> {
+    let commands = frame.strip_prefix(&BATCH)?;
+    // A smaller frame shares the memory of its connection, which a command must not keep alive.
+    read_batch(if frame.len() > BUFFER_BYTES {
+        frame.slice_ref(commands)
+    } else {
+        Bytes::copy_from_slice(commands)
+    })
+}
+
 /// Runs consensus until all its requesters are gone or the journal fails.
 ///
 /// # Errors
@@ -82,7 +97,8 @@ pub async fn run(
 ) -> Result<(), JournalError> {
     let Ends { mut requests, events, status } = ends;
     inbox.let_pass(passes);
-    let mut task = Task::new(opened, links);
+    inbox.read_batches(batch_in);
+    let mut task = Task::new(opened, links, events.clone());
     task.carry_out()?;
     let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
     housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -90,7 +106,7 @@ pub async fn run(
         let timer = task.next_timer();
         tokio::select! {
             inbound = inbox.recv(), if !task.is_behind() => match inbound {
-                Some(inbound) => task.receive(inbound.from, &inbound.frame),
+                Some(inbound) => task.receive(inbound),
                 None => return Ok(()),
             },
             request = requests.recv() => match request {
@@ -113,7 +129,7 @@ pub async fn run(
             let request = requests.try_recv().ok();
             let is_idle = inbound.is_none() && request.is_none();
             if let Some(inbound) = inbound {
-                task.receive(inbound.from, &inbound.frame);
+                task.receive(inbound);
                 task.slow_down(&mut inbox);
             }
             if let Some(request) = request {
@@ -129,7 +145,6 @@ pub async fn run(
             task.deliver();
         }
         task.carry_out()?;
-        task.hand_over(&events);
     }
 }
 
@@ -139,6 +154,7 @@ struct Task<D> {
     batches: Batches,
     peers: Vec<ReplicaIndex>,
     links: LinkSender,
+    events: mpsc::Sender<Event>,
     /// Among so many replicas one is honest.
     one_honest: usize,
     began: Instant,
@@ -170,7 +186,7 @@ enum Leaving {
 }
 
 impl<D: Disk> Task<D> {
-    fn new(mut opened: Opened<D>, links: LinkSender) -> Self {
+    fn new(mut opened: Opened<D>, links: LinkSender, events: mpsc::Sender<Event>) -> Self {
         if !opened.keeps_formats_1 {
             opened.history.use_checksums();
         }
@@ -183,6 +199,7 @@ impl<D: Disk> Task<D> {
             ),
             peers: opened.peers,
             links,
+            events,
             one_honest: opened.one_honest,
             began: Instant::now(),
             backlog: Backlog::default(),
@@ -217,11 +234,12 @@ impl<D: Disk> Task<D> {
         self.backlog.is_full()
     }
 
-    fn receive(&mut self, from: ReplicaIndex, bytes: &[u8]) {
+    fn receive(&mut self, Inbound { from, frame: bytes, batch }: Inbound) {
         if self.hindrance.is_deaf && self.hindrance.cut.contains(&from) {
             return;
         }
-        match borsh::from_slice(bytes) {
+        let batch = batch.map(|commands| Frame::Consensus(Message::Commands(commands)));
+        match batch.map_or_else(|| borsh::from_slice(&bytes), Ok) {
             Ok(Frame::Consensus(message)) => self.batches.receive(self.now(), from, message),
             Ok(Frame::Batch(message)) => self.batches.handle(self.now(), from, message),
             Ok(Frame::Endorsement(endorsement)) => {
@@ -324,6 +342,7 @@ impl<D: Disk> Task<D> {
                     self.leaving.push(Leaving::Answer(answer, result));
                 }
             }
+            ConsensusRequest::SubmitAll(commands) => self.submit_own(commands),
             ConsensusRequest::Endorse { notes, then, submit, durable } => {
                 // What the core put out before comes first, as it happened first.
                 self.collect()?;
@@ -338,9 +357,7 @@ impl<D: Disk> Task<D> {
                 });
                 self.leaving.extend(frames);
                 self.leaving.extend(durable.map(Leaving::Durable));
-                for command in submit {
-                    self.submit_own(command);
-                }
+                self.submit_own(submit);
             }
             ConsensusRequest::Remind { to, endorsements } => {
                 let frames = endorsements.into_iter().map(|endorsement| Leaving::Frame {
@@ -392,10 +409,16 @@ impl<D: Disk> Task<D> {
         result
     }
 
-    fn submit_own(&mut self, command: Command) {
-        if let Err(error) = self.submit(Share::Own, command.clone()) {
-            tracing::warn!(%error, "an own command waits outside");
-            self.overflow.keep(command);
+    fn submit_own(&mut self, commands: Vec<Command>) {
+        self.is_unsealed |= !commands.is_empty();
+        if self.core.handle(self.now(), Input::QueueAll(commands.clone())).is_ok() {
+            return;
+        }
+        for command in commands {
+            if let Err(error) = self.submit(Share::Own, command.clone()) {
+                tracing::warn!(%error, "an own command waits outside");
+                self.overflow.keep(command);
+            }
         }
     }
 
@@ -407,6 +430,10 @@ impl<D: Disk> Task<D> {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Persist(record) => {
+                    if !self.must_sync {
+                        // What came before it need not wait for the disk.
+                        self.release();
+                    }
                     self.append(&record)?;
                     self.must_sync = true;
                 }
@@ -561,6 +588,12 @@ impl<D: Disk> Task<D> {
             self.status.sync_time += began.elapsed();
             self.status.signed = self.core.signed_view();
         }
+        self.release();
+        Ok(())
+    }
+
+    /// Lets everything leave, in order.
+    fn release(&mut self) {
         for leaving in std::mem::take(&mut self.leaving) {
             match leaving {
                 Leaving::Frame { to, frame, class } => self.transmit(to, &frame, class),
@@ -573,7 +606,7 @@ impl<D: Disk> Task<D> {
         while let Some(frame) = self.held.pop_due(Instant::now()) {
             self.hand_to_links(frame);
         }
-        Ok(())
+        self.hand_over();
     }
 
     fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &Frame, class: Class) {
@@ -606,9 +639,9 @@ impl<D: Disk> Task<D> {
     }
 
     /// Gives the application what it has room for, without waiting: consensus goes on while it is slow.
-    fn hand_over(&mut self, events: &mpsc::Sender<Event>) {
+    fn hand_over(&mut self) {
         while !self.backlog.is_empty()
-            && let Ok(place) = events.try_reserve()
+            && let Ok(place) = self.events.try_reserve()
             && let Some(event) = self.backlog.pop()
         {
             place.send(event);

@@ -1,15 +1,15 @@
 //! The client: keeps a number of commands under way and takes the time of each.
 //!
-//! It lives in a replica's process and hands commands over as the control task does. Invariant: a command's
+//! It lives in a replica's process and hands over as many commands as it has, up to a batch at once. Invariant: a command's
 //! time runs from before it is handed over to its commit being seen here.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::VecDeque, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::protocol::Load;
 use crate::{
     bench::{Quantiles, quantiles::Durations, random::Random},
-    consensus::{Command, CommandError, Payload, Share, task::ConsensusRequest},
+    consensus::{Command, Payload, limits::BATCH_BYTES, task::ConsensusRequest},
 };
 
 /// A command's head is its number.
@@ -20,7 +20,8 @@ pub(super) struct Client {
     requests: mpsc::Sender<ConsensusRequest>,
     random: Random,
     next: u64,
-    under_way: BTreeMap<u64, Instant>,
+    /// By number.
+    under_way: VecDeque<(u64, Instant)>,
     measured: Durations,
     began: Instant,
     measuring: bool,
@@ -44,7 +45,7 @@ impl Client {
             requests,
             random: Random::new(0),
             next: 0,
-            under_way: BTreeMap::new(),
+            under_way: VecDeque::new(),
             measured: Durations::default(),
             began: Instant::now(),
             measuring: false,
@@ -53,19 +54,25 @@ impl Client {
 
     /// Hands commands over until enough are under way.
     pub(super) async fn refill(&mut self) -> Result<(), TaskEnded> {
+        let most = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.under_way.len() < self.load.outstanding {
-            let command = self.command().expect("the load's commands are far below the limit");
-            self.under_way.insert(self.next, Instant::now());
-            self.next += 1;
-            let request = ConsensusRequest::Submit { share: Share::Own, command, answer: None };
-            self.requests.send(request).await.map_err(|_| TaskEnded)?;
+            let commands = self.commands(most.min(self.load.outstanding - self.under_way.len()));
+            let (numbers, now) = (self.next..self.next + commands.len() as u64, Instant::now());
+            self.next = numbers.end;
+            self.under_way.extend(numbers.map(|number| (number, now)));
+            self.requests.send(ConsensusRequest::SubmitAll(commands)).await.map_err(|_| TaskEnded)?;
         }
         Ok(())
     }
 
-    fn command(&mut self) -> Result<Command, CommandError> {
-        let body = self.random.bytes(self.load.command_bytes.saturating_sub(HEAD_BYTES));
-        Command::new(self.next.to_le_bytes(), body)
+    /// The next so many.
+    fn commands(&mut self, count: usize) -> Vec<Command> {
+        let size = self.load.command_bytes.saturating_sub(HEAD_BYTES);
+        let bodies = self.random.bytes(count * size);
+        let parts = (self.next..)
+            .zip(0..count)
+            .map(|(number, at)| (number.to_le_bytes(), &bodies[at * size..][..size]));
+        Command::many(&Vec::from_iter(parts)).expect("the load's commands are far below the limit")
     }
 
     /// Sees a committed block.
@@ -73,13 +80,23 @@ impl Client {
         let now = Instant::now();
         for command in payload.commands() {
             let number = command.head().try_into().map(u64::from_le_bytes);
-            let handed_over = number.ok().and_then(|number| self.under_way.remove(&number));
+            let handed_over = number.ok().and_then(|number| self.take(number));
             if let Some(handed_over) = handed_over
                 && self.measuring
             {
                 self.measured.add(now - handed_over);
             }
         }
+    }
+
+    /// When a command was handed over, which is no longer under way. Mostly it is the oldest.
+    fn take(&mut self, number: u64) -> Option<Instant> {
+        let oldest = self.under_way.pop_front_if(|(oldest, _)| *oldest == number);
+        let taken = oldest.or_else(|| {
+            let place = self.under_way.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+            self.under_way.remove(place)
+        });
+        taken.map(|(_, handed_over)| handed_over)
     }
 
     /// When [`Self::turn`] is due.

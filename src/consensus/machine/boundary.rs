@@ -111,6 +111,8 @@ pub enum Input {
     SubmitFor(Share, Command),
     /// The same, and more may follow: the replica acts on them all with the next other input.
     Queue(Share, Command),
+    /// As [`Self::Queue`], for many of the replica's own commands. If one finds no room, those before it are taken.
+    QueueAll(Vec<Command>),
     /// No more commands follow for the moment (rule CONS-D5).
     Seal,
     /// A link to a peer came up: what it may have missed is sent again.

@@ -8,10 +8,10 @@ use super::{Agreement, Machine, Output, Rejected};
 use crate::{
     consensus::{
         block::{Block, Payload},
-        command::{Command, compact},
+        command::Command,
         limits::{BATCH_BYTES, MAX_GOSSIP_COMMANDS},
         message::Message,
-        pending::{Admission, Share},
+        pending::{Admission, Admissions, Share},
         rate_limiter::Answer,
         record::Record,
     },
@@ -33,6 +33,12 @@ where
         }
     }
 
+    pub(super) fn handle_submissions(&mut self, commands: Vec<Command>) -> Result<(), Rejected> {
+        let Admissions { new, is_full, .. } = self.pending.insert_batch(self.me, commands);
+        self.pending.newest(self.me, new).into_iter().for_each(|command| self.spread(command));
+        if is_full { Err(Rejected::PendingFull) } else { Ok(()) }
+    }
+
     /// Sends a command to all, in one batch with those that were put out just before it and have not left (rule CONS-D5).
     fn spread(&mut self, command: Command) {
         let bytes = command.size_bytes();
@@ -52,20 +58,11 @@ where
         &mut self,
         now: Millis,
         from: ReplicaIndex,
-        mut commands: Vec<Command>,
+        commands: Vec<Command>,
     ) -> Result<(), Rejected> {
-        let committed = commands.extract_if(.., |command| self.pending.is_committed(&command.digest()));
-        let committed = committed.map(|command| command.digest()).collect();
+        let Admissions { committed, is_full, .. } = self.pending.insert_batch(from, commands);
         self.tell_committed(now, from, committed);
-        commands.retain(|command| !self.pending.waits(command));
-        compact(&mut commands);
-        for command in commands {
-            match self.pending.insert(from, Share::Own, command) {
-                Admission::Waits | Admission::Known => {}
-                Admission::Full => return Err(Rejected::PendingFull),
-            }
-        }
-        Ok(())
+        if is_full { Err(Rejected::PendingFull) } else { Ok(()) }
     }
 
     /// Tells a peer which of its commands are committed (rule CONS-D1).
@@ -112,10 +109,6 @@ impl<P> Machine<P> {
 
     /// A block's commands wait like any others: whether it is committed or not, all shall know them.
     pub(in crate::consensus) fn wait_for_commands_of(&mut self, block: &Block) {
-        for command in block.payload().commands() {
-            if !self.pending.waits(command) {
-                self.pending.insert(block.proposer(), Share::Own, command.clone());
-            }
-        }
+        self.pending.insert_block(block.proposer(), block.payload());
     }
 }

@@ -273,6 +273,7 @@ where
             Input::Submit(command) => self.handle_submission(Share::Own, command),
             Input::SubmitFor(share, command) => self.handle_submission(share, command),
             Input::Queue(share, command) => return self.handle_submission(share, command),
+            Input::QueueAll(commands) => return self.handle_submissions(commands),
             Input::Seal => Ok(()),
             Input::PeerConnected(peer) => {
                 self.redeliver_to(peer);

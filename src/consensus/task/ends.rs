@@ -33,6 +33,8 @@ pub enum ConsensusRequest {
         /// Where to say that it waits now, or why not.
         answer: Option<oneshot::Sender<Result<(), Rejected>>>,
     },
+    /// Have many of the replica's own commands ordered. One that finds no room is counted and tried again.
+    SubmitAll(Vec<Command>),
     /// Write these notes to the journal, and when they are durable, send these endorsements to all.
     Endorse {
         /// The application's notes, in order.

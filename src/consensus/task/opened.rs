@@ -89,6 +89,7 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
             }
             ConsensusRequest::Read { above, answer } => drop(answer.send(history.blocks_above(above))),
             ConsensusRequest::Submit { .. }
+            | ConsensusRequest::SubmitAll(_)
             | ConsensusRequest::Endorse { .. }
             | ConsensusRequest::Remind { .. }
             | ConsensusRequest::Checkpoint { .. }

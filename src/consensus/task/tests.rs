@@ -1,9 +1,15 @@
 //! The task of a replica that is its own quorum, driven by hand.
 
 use std::{path::Path, sync::Arc};
-use tokio::{net::TcpListener, sync::oneshot};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, oneshot},
+};
 
-use super::{ConsensusRequest, Core, Event, Frame, History, Opened, Task, backlog::Waiting, open, passes};
+use super::{
+    BUFFER_BYTES, ConsensusRequest, Core, Event, Frame, History, Opened, Task, backlog::Waiting, batch_in,
+    open, passes,
+};
 use crate::{
     certify::{Endorsement, Subject, SubjectKind},
     consensus::{
@@ -13,7 +19,7 @@ use crate::{
             Disk, FileDisk, SALT_BYTES, Salt,
             tests::{config as journal, memory::MemoryDisk},
         },
-        limits::{MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},
+        limits::{MAX_GOSSIP_COMMANDS, MAX_PENDING_COMMANDS, MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},
         transport::{Inbox, Links, LinksConfig, Past},
     },
     types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, UnixMillis, View},
@@ -56,7 +62,8 @@ async fn driven<D: Disk>(core: Core, history: History<D>) -> (Task<D>, Links, In
     };
     let (links, inbox) = Links::start(links).expect("the configuration is sound");
     let opened = Opened { core, history, one_honest: 1, me: ME, peers: Vec::new(), keeps_formats_1: false };
-    let task = Task::new(opened, links.sender());
+    // Nobody takes events, so they stay in the backlog.
+    let task = Task::new(opened, links.sender(), mpsc::channel(1).0);
     (task, links, inbox)
 }
 
@@ -228,5 +235,51 @@ fn endorsements_pass_the_other_frames_and_nothing_else_does() {
         (Frame::Consensus(Message::Committed(Vec::new())), false),
     ] {
         assert_eq!(passes(&borsh::to_vec(&frame).expect("in memory")), expected, "{frame:?}");
+    }
+}
+
+#[test]
+fn batches_of_any_size_are_read_where_they_arrive_and_nothing_else_is() {
+    let read = |message| batch_in(&borsh::to_vec(&Frame::Consensus(message)).expect("in memory").into());
+    for bytes in [0, 2 * BUFFER_BYTES] {
+        let commands = vec![Command::new([1], vec![2; bytes]).expect("small")];
+        assert_eq!(read(Message::Commands(commands.clone())), Some(commands));
+    }
+    assert_eq!(read(Message::Committed(Vec::new())), None);
+    let too_many = vec![Command::new([], []).expect("small"); MAX_GOSSIP_COMMANDS + 1];
+    assert_eq!(read(Message::Commands(too_many)), None);
+}
+
+#[tokio::test]
+async fn of_many_own_commands_those_without_room_wait_outside() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (mut task, _links, _inbox) = task(folder.path()).await;
+    let parts: Vec<_> = (0..MAX_PENDING_COMMANDS + 2).map(|number| (number.to_le_bytes(), [])).collect();
+    task.serve(ConsensusRequest::SubmitAll(Command::many(&parts).expect("small")))
+        .expect("nothing is written");
+    assert_eq!((task.core.pending_commands(), task.status.without_room), (MAX_PENDING_COMMANDS, 2));
+    task.carry_out().expect("the disk works");
+    assert_eq!(task.core.pending_commands(), 0);
+    let mut outside = Vec::new();
+    task.overflow.try_again(|command| {
+        outside.push(command.head().to_vec());
+        true
+    });
+    assert_eq!(outside, [0, 1].map(|more| (MAX_PENDING_COMMANDS + more).to_le_bytes()));
+}
+
+#[tokio::test]
+async fn what_came_before_a_record_does_not_wait_for_its_sync_unless_an_earlier_one_does() {
+    for (notes, leaves) in [(Vec::new(), true), (vec![b"a seal".to_vec()], false)] {
+        let disk = MemoryDisk::default();
+        let (history, core, _) = History::open(disk, journal(1 << 20), config()).expect("an empty disk");
+        let (mut task, _links, _inbox) = driven(core, history).await;
+        let (told, mut durable) = oneshot::channel();
+        let submit = vec![Command::new(b"one".to_vec(), Vec::new()).expect("small")];
+        let request = ConsensusRequest::Endorse { notes, then: Vec::new(), submit, durable: Some(told) };
+        task.serve(request).expect("the disk works");
+        task.collect().expect("the disk works");
+        assert_eq!((durable.try_recv().is_ok(), task.status.syncs), (leaves, 0));
+        assert!(task.backlog.is_empty(), "the commit follows a vote");
     }
 }

@@ -1,7 +1,8 @@
 //! What has arrived from all peers and waits for its one reader.
 //!
-//! The reader may name frames that pass the others of their peer. Invariant: no peer has more than its bounds waiting, and
-//! each peer with something waiting is served once before any is served twice.
+//! The reader may name frames that pass the others of their peer, and have batches read by the task that receives them: peers' commands
+//! are then hashed side by side, and while the reader waits for its disk. Invariant: no peer has more than its bounds waiting, and each
+//! peer with something waiting is served once before any is served twice.
 
 use bytes::Bytes;
 use std::{
@@ -14,7 +15,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::types::{CommitteeSize, ReplicaIndex};
+use crate::{
+    consensus::command::{Command, weight},
+    types::{CommitteeSize, ReplicaIndex},
+};
 
 /// The most frames of one peer that wait: as many as are verified within some ten milliseconds.
 pub const INCOMING_FRAMES: usize = 1024;
@@ -29,6 +33,14 @@ pub struct Inbound {
     pub from: ReplicaIndex,
     /// The bytes, unchecked.
     pub frame: Bytes,
+    /// The commands in them, if they are a batch (see [`Inbox::read_batches`]).
+    pub batch: Option<Vec<Command>>,
+}
+
+impl Inbound {
+    fn weight(&self) -> usize {
+        weight(self.frame.len(), self.batch.as_ref().map_or(0, Vec::len))
+    }
 }
 
 /// The reader's end. When it is dropped, all connections that receive are closed.
@@ -50,6 +62,8 @@ struct Queues {
     peers: Vec<Queue>,
     /// Which frames pass the others of their peer.
     passes: fn(&[u8]) -> bool,
+    /// The commands of a frame that is a batch.
+    batch_in: fn(&Bytes) -> Option<Vec<Command>>,
     /// The place that is served next.
     turn: usize,
     reader_is_gone: bool,
@@ -59,8 +73,8 @@ struct Queues {
 #[derive(Debug, Default)]
 struct Queue {
     /// They are taken before all others.
-    passing: VecDeque<Bytes>,
-    others: VecDeque<Bytes>,
+    passing: VecDeque<Inbound>,
+    others: VecDeque<Inbound>,
     /// Of all of them.
     bytes: usize,
     /// Nothing is taken from it before.
@@ -76,7 +90,14 @@ impl Inbox {
         let peers = (0..size.replicas()).map(|_| Queue::default()).collect();
         let room = (0..size.replicas()).map(|_| Notify::new()).collect();
         let (reader_is_gone, senders_are_gone) = (false, false);
-        let queues = Queues { peers, passes: |_| false, turn: 0, reader_is_gone, senders_are_gone };
+        let queues = Queues {
+            peers,
+            passes: |_| false,
+            batch_in: |_| None,
+            turn: 0,
+            reader_is_gone,
+            senders_are_gone,
+        };
         let mailroom = Arc::new(Mailroom { queues: Mutex::new(queues), arrived: Notify::new(), room });
         (Self(Arc::clone(&mailroom)), mailroom)
     }
@@ -107,6 +128,11 @@ impl Inbox {
         self.0.lock().passes = passes;
     }
 
+    /// From now on, frames come with the commands that this finds in them.
+    pub fn read_batches(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
+        self.0.lock().batch_in = batch_in;
+    }
+
     /// Takes nothing of a peer for so long.
     pub fn rest(&mut self, from: ReplicaIndex, span: Duration) {
         self.0.lock().peers[from.as_usize()].rests_until = Some(Instant::now() + span);
@@ -114,10 +140,9 @@ impl Inbox {
 
     /// The next frame, if one is waiting.
     pub fn try_recv(&mut self) -> Option<Inbound> {
-        let (place, frame) = self.0.lock().take()?;
-        self.0.room[place].notify_one();
-        let from = ReplicaIndex::new(u16::try_from(place).expect("a committee is small"));
-        Some(Inbound { from, frame })
+        let inbound = self.0.lock().take()?;
+        self.0.room[inbound.from.as_usize()].notify_one();
+        Some(inbound)
     }
 }
 
@@ -131,7 +156,8 @@ impl Drop for Inbox {
 impl Mailroom {
     /// Adds a frame of a peer, once there is room for it.
     pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), ReaderGone> {
-        let mut frame = Some(frame);
+        let batch_in = self.lock().batch_in;
+        let mut inbound = Some(Inbound { from, batch: batch_in(&frame), frame });
         loop {
             {
                 let mut queues = self.lock();
@@ -139,7 +165,7 @@ impl Mailroom {
                     return Err(ReaderGone);
                 }
                 let passes = queues.passes;
-                if queues.peers[from.as_usize()].add(&mut frame, passes) {
+                if queues.peers[from.as_usize()].add(&mut inbound, passes) {
                     break;
                 }
             }
@@ -167,16 +193,16 @@ impl Mailroom {
 }
 
 impl Queues {
-    fn take(&mut self) -> Option<(usize, Bytes)> {
+    fn take(&mut self) -> Option<Inbound> {
         let places = (self.turn..self.peers.len()).chain(0..self.turn);
         for place in places {
             let queue = &mut self.peers[place];
             if queue.rests_until.is_some_and(|end| Instant::now() < end) {
                 continue;
             }
-            if let Some(frame) = queue.take() {
+            if let Some(inbound) = queue.take() {
                 self.turn = (place + 1) % self.peers.len();
-                return Some((place, frame));
+                return Some(inbound);
             }
         }
         None
@@ -191,23 +217,23 @@ impl Queues {
 
 impl Queue {
     /// Takes the frame if there is room; an empty queue has room for any.
-    fn add(&mut self, frame: &mut Option<Bytes>, passes: fn(&[u8]) -> bool) -> bool {
-        let bytes = frame.as_ref().map_or(0, Bytes::len);
+    fn add(&mut self, inbound: &mut Option<Inbound>, passes: fn(&[u8]) -> bool) -> bool {
+        let bytes = inbound.as_ref().map_or(0, Inbound::weight);
         let full = self.len() >= INCOMING_FRAMES || self.bytes + bytes > INCOMING_BYTES;
         if full && self.len() > 0 {
             return false;
         }
         self.bytes += bytes;
-        let passes = frame.as_deref().is_some_and(passes);
+        let passes = inbound.as_ref().is_some_and(|inbound| passes(&inbound.frame));
         let frames = if passes { &mut self.passing } else { &mut self.others };
-        frames.extend(frame.take());
+        frames.extend(inbound.take());
         true
     }
 
-    fn take(&mut self) -> Option<Bytes> {
-        let frame = self.passing.pop_front().or_else(|| self.others.pop_front())?;
-        self.bytes -= frame.len();
-        Some(frame)
+    fn take(&mut self) -> Option<Inbound> {
+        let inbound = self.passing.pop_front().or_else(|| self.others.pop_front())?;
+        self.bytes -= inbound.weight();
+        Some(inbound)
     }
 
     fn len(&self) -> usize {
@@ -305,6 +331,16 @@ mod tests {
         }
         assert_eq!(inbox.recv().await.map(|inbound| inbound.frame.len()), Some(large.len()));
         held_back.await.expect("there is room now");
+    }
+
+    #[tokio::test]
+    async fn the_commands_of_a_batch_come_with_it_and_count_to_its_bytes() {
+        let (mut inbox, mailroom) = inbox();
+        inbox.read_batches(|frame| Command::many(&vec![([], []); frame.len()]).ok());
+        mailroom.push(place(0), Bytes::from_static(b"xyz")).await.expect("the reader is there");
+        assert_eq!(mailroom.lock().peers[0].bytes, weight(3, 3));
+        assert_eq!(inbox.try_recv().and_then(|inbound| inbound.batch).map(|batch| batch.len()), Some(3));
+        assert_eq!(mailroom.lock().peers[0].bytes, 0);
     }
 
     #[tokio::test]

@@ -24,7 +24,7 @@
 //!   at most, the one that is being written.
 //! - **TRANSPORT-6** *Incoming.* Per peer a queue bounded in frames and bytes. When it is full, that peer's connection
 //!   is not read any more. [`Inbox::recv`] takes from the peers in turn: a flooding peer delays only itself. The reader
-//!   says which frames pass the others of their peer.
+//!   says which frames pass the others of their peer, and which are batches: those are read by the task that receives them.
 //! - **TRANSPORT-7** *Silence.* The dialler pings; the answer gives round-trip time and the difference of the clocks. A peer that
 //!   does not answer, or does not take what is written, for [`SILENCE`] is dialled anew, after a jittered delay
 //!   that doubles.
@@ -85,4 +85,4 @@ impl Times {
 }
 
 /// Bytes that are read, and small frames that are written, at once: four TLS records.
-const BUFFER_BYTES: usize = 64 * 1024;
+pub(super) const BUFFER_BYTES: usize = 64 * 1024;

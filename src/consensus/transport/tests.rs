@@ -156,7 +156,7 @@ async fn four_replicas_reach_each_other_and_measure_their_clocks() {
     for to in 0..4 {
         let mut received = Vec::new();
         for _ in 0..6 {
-            let Inbound { from, frame } = cluster.at(to).recv().await;
+            let Inbound { from, frame, .. } = cluster.at(to).recv().await;
             assert!(frame.iter().all(|byte| u16::from(*byte) == from.place()), "sent by {from}");
             received.push((from.place(), frame.len()));
         }
@@ -532,7 +532,7 @@ async fn a_frame_may_take_longer_than_a_silence_while_something_of_it_comes() {
         stream.flush().await.expect("the connection stands");
         tokio::time::sleep(SHORT.silence / 4).await;
     }
-    assert_eq!(soon(inbox.recv()).await, Some(Inbound { from: place(1), frame: body }));
+    assert_eq!(soon(inbox.recv()).await, Some(Inbound { from: place(1), frame: body, batch: None }));
 }
 
 #[tokio::test]

@@ -232,6 +232,7 @@ impl Rig {
                     return Led { endorsed, installed };
                 }
                 other @ (ConsensusRequest::Submit { .. }
+                | ConsensusRequest::SubmitAll(_)
                 | ConsensusRequest::Remind { .. }
                 | ConsensusRequest::Unsound(_)
                 | ConsensusRequest::Heed(_)

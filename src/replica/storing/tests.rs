@@ -90,6 +90,7 @@ fn owner(
                     let _ = answer.send(Ok(piece));
                 }
                 other @ (ConsensusRequest::Submit { .. }
+                | ConsensusRequest::SubmitAll(_)
                 | ConsensusRequest::Endorse { .. }
                 | ConsensusRequest::Remind { .. }
                 | ConsensusRequest::Checkpoint { .. }
