@@ -1,11 +1,13 @@
 //! The runtime of subcommands that wait for the world. Those that do not have none.
 
-use std::time::Duration;
+use std::{pin::Pin, time::Duration};
 
 use super::Failure;
 
 /// Runs a subcommand that waits for the world on a runtime of its own.
 pub(super) fn wait_for<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    // Boxed, so that the runtime's loop is not compiled anew for each subcommand.
+    let work: Pin<Box<dyn Future<Output = _>>> = Box::pin(work);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(Failure::failed)?;
     let result = runtime.block_on(work);
