@@ -43,7 +43,14 @@ pub fn frames(bytes: &[u8]) {
 
 /// What one data frame holds.
 pub fn messages(bytes: &[u8]) {
-    let Ok(frame) = borsh::from_slice::<task::Frame>(bytes) else { return };
+    let decoded = borsh::from_slice::<task::Frame>(bytes);
+    let commands = if let Ok(task::Frame::Consensus(Message::Commands(commands))) = &decoded {
+        Some(commands)
+    } else {
+        None
+    };
+    assert_eq!(task::batch_in(&bytes.to_vec().into()).as_ref(), commands, "a link reads batches alike");
+    let Ok(frame) = decoded else { return };
     assert_eq!(borsh::to_vec(&frame).expect("memory takes all"), bytes, "a message has one encoding");
     let committee = WORLD.committee();
     match frame {

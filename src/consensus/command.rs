@@ -1,6 +1,6 @@
 //! Commands, and how they lie in memory.
 //!
-//! The commands of a batch stay in the bytes in which it arrived, their *page*. That spares each its copy and its allocations, and keeps
+//! The commands of a batch stay in the bytes in which they came, their *page*. That spares each its copy and its allocations, and keeps
 //! the digests that are looked at together next to each other. Invariant: after [`compact`], a list of commands is at least half of
 //! each page that it keeps alive.
 

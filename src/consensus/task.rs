@@ -6,10 +6,11 @@
 
 mod backlog;
 mod ends;
+mod frame;
 mod hindrance;
 mod opened;
 
-use borsh::{BorshDeserialize, BorshSerialize};
+use borsh::BorshSerialize as _;
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::{
@@ -19,6 +20,8 @@ use tokio::{
 
 use backlog::Backlog;
 pub use ends::{ConsensusRequest, ConsensusStatus, Ends, Event, Handles, channels};
+use frame::passes;
+pub use frame::{Frame, batch_in};
 pub use hindrance::Hindrance;
 use hindrance::{Addressed, Held};
 pub use opened::{Opened, StartError, begin, open, read_past};
@@ -26,15 +29,14 @@ pub use opened::{Opened, StartError, begin, open, read_past};
 use super::{
     ArchiveError, Command, Core, History, Input, Message, Output, PeerAnswer, Record, Rejected, Restated,
     Share, Snapshot, StableCheckpoint,
-    batches::{BatchMessage, BatchOutput, Batches, LEAST_NAMED_BYTES},
-    command::read_batch,
+    batches::{BatchOutput, Batches, LEAST_NAMED_BYTES},
     journal::{Disk, JournalError},
     limits::MAX_GOSSIP_COMMANDS,
     overflow::Overflow,
-    transport::{BUFFER_BYTES, Class, Inbound, Inbox, LinkSender},
+    transport::{Class, Inbound, Inbox, LinkSender},
 };
 use crate::{
-    certify::{Endorsement, MAX_SUBJECT_NAME_BYTES},
+    certify::MAX_SUBJECT_NAME_BYTES,
     types::{ConductCounter, ConductCounts, Millis, ReplicaIndex},
 };
 
@@ -50,40 +52,6 @@ const ROUND_TIME: Duration = Duration::from_millis(5);
 /// How long nothing is taken of a peer after an unsound message (rule CONS-L2): of a hundred messages a second each costs a few
 /// certificates' signatures at most.
 const UNSOUND_PAUSE: Duration = Duration::from_millis(10);
-
-/// What travels between two replicas in one frame.
-#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
-pub enum Frame {
-    /// For consensus.
-    Consensus(Message),
-    /// For certification.
-    Endorsement(Endorsement),
-    /// About batches.
-    Batch(BatchMessage),
-}
-
-/// How the bytes of [`Frame::Endorsement`] begin.
-const ENDORSEMENT: u8 = 1;
-
-/// Whether a frame passes the others of its peer: an endorsement is small, and what it is about waits for it, not for the blocks
-/// that came before.
-fn passes(frame: &[u8]) -> bool {
-    frame.first() == Some(&ENDORSEMENT)
-}
-
-/// How the bytes of a [`Frame::Consensus`] with [`Message::Commands`] begin.
-const BATCH: [u8; 2] = [0, 4];
-
-/// The commands of a frame that is a sound batch, without a copy of their bytes.
-fn batch_in(frame: &Bytes) -> Option<Vec<Command>> {
-    let commands = frame.strip_prefix(&BATCH)?;
-    // A smaller frame shares the memory of its connection, which a command must not keep alive.
-    read_batch(if frame.len() > BUFFER_BYTES {
-        frame.slice_ref(commands)
-    } else {
-        Bytes::copy_from_slice(commands)
-    })
-}
 
 /// Runs consensus until all its requesters are gone or the journal fails.
 ///

@@ -7,8 +7,7 @@ use tokio::{
 };
 
 use super::{
-    BUFFER_BYTES, ConsensusRequest, Core, Event, Frame, History, Opened, Task, backlog::Waiting, batch_in,
-    open, passes,
+    ConsensusRequest, Core, Event, Frame, History, Opened, Task, backlog::Waiting, batch_in, open, passes,
 };
 use crate::{
     certify::{Endorsement, Subject, SubjectKind},
@@ -20,7 +19,7 @@ use crate::{
             tests::{config as journal, memory::MemoryDisk},
         },
         limits::{MAX_GOSSIP_COMMANDS, MAX_PENDING_COMMANDS, MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},
-        transport::{Inbox, Links, LinksConfig, Past},
+        transport::{BUFFER_BYTES, Inbox, Links, LinksConfig, Past},
     },
     types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, UnixMillis, View},
 };
