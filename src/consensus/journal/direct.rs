@@ -1,8 +1,8 @@
 //! [I/O] Large appends go past the page cache.
 //!
-//! A block is flushed at once and seldom read again, so caching it only costs: half a megabyte takes a tenth of the processor time
-//! without. That takes bytes whose address fits their place in the file (see [`ALIGNMENT`]). Invariant: the file has the same bytes
-//! either way, and only whole sectors that hold nothing yet are written directly.
+//! A block is flushed at once and seldom read again, and a direct write takes a tenth of the processor time of a cached one. It needs
+//! bytes whose address fits their place in the file (see [`ALIGNMENT`]); others go through the cache. Invariant: the file has the same
+//! bytes either way, and only whole sectors that hold nothing yet are written directly.
 
 use rustix::{fs::OFlags, io::Errno};
 use std::{
