@@ -1,6 +1,6 @@
 //! The board: what a replica says of its state, put together from everything that is known of it.
 //!
-//! It decides one thing: whether this replica's clock is too far from the others' for its reports to help.
+//! It only observes: the control loop passes in its [`Blockers`] and never reads the status back.
 //! Invariant: a reason against being ready stands on the board exactly while it holds.
 
 mod lines;
@@ -8,7 +8,7 @@ mod lines;
 use std::{collections::BTreeMap, mem::take};
 
 use self::lines::Lines;
-use super::{event::describe, storing::StoreProgress};
+use super::{event::describe, gate::Blockers, storing::StoreProgress};
 use crate::{
     certify::{EndorsementError, SubjectKind},
     consensus::{CLOSED, task::ConsensusStatus, transport::LinksStatus},
@@ -31,7 +31,7 @@ use crate::{
             RefusedStatus, SourceStatus, StatusSnapshot, StoreState, StoreStatus, TransferStatus, Vital,
         },
     },
-    types::{Height, KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex},
+    types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex},
 };
 
 /// How many committed heights the store may lack before the replica calls itself not ready.
@@ -43,17 +43,10 @@ pub(super) struct Board {
     /// Whether findings or hindered policies have changed since they were shown.
     has_judged: bool,
     parameters: Parameters,
-    /// How far this clock may be from the others'.
-    clock_tolerance: Millis,
-    clock_off_ms: Option<i64>,
-    /// Whether it has forgotten what it signed, or another process signs with its key.
-    is_silent: bool,
     /// The identifier of this replica's key.
     key: KeyId,
     /// How often processes of each peer had come back when last looked.
     returned: BTreeMap<ReplicaIndex, u64>,
-    /// The height of the certified state that is not this replica's own, until it is.
-    diverged: Option<Height>,
     /// Agreed time when this was first looked at; zero until there is one.
     began: UnixMillis,
     /// How far the newest closed window's end lay behind agreed time when it closed.
@@ -61,36 +54,22 @@ pub(super) struct Board {
 }
 
 impl Board {
-    pub(super) fn new(
-        snapshot: StatusSnapshot,
-        parameters: Parameters,
-        clock_tolerance: Millis,
-        key: KeyId,
-    ) -> Self {
+    pub(super) fn new(snapshot: StatusSnapshot, parameters: Parameters, key: KeyId) -> Self {
         Self {
             snapshot,
             lines: Lines::default(),
             has_judged: false,
             parameters,
-            clock_tolerance,
-            clock_off_ms: None,
-            is_silent: false,
             key,
             returned: BTreeMap::new(),
-            diverged: None,
             began: UnixMillis::ZERO,
             closing_lag: Millis::ZERO,
         }
     }
 
     /// Other times may be in force.
-    pub(super) fn retime(&mut self, genesis: &Genesis) {
+    pub(super) const fn retime(&mut self, genesis: &Genesis) {
         self.parameters = genesis.parameters;
-        self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
-    }
-
-    pub(super) const fn snapshot(&self) -> &StatusSnapshot {
-        &self.snapshot
     }
 
     /// Brings the status that it showed last up to date; whether that changed it. The lists that grow with a fleet are neither
@@ -109,30 +88,13 @@ impl Board {
         differs
     }
 
-    /// Whether this replica's reports would harm: its clock is off, or it must sign nothing.
-    pub(super) const fn must_not_report(&self) -> bool {
-        self.clock_off_ms.is_some() || self.is_silent
-    }
-
-    /// Whether the journal was lost or is an older copy, or another process has the key: then nothing is signed.
-    pub(super) const fn is_silent(&self) -> bool {
-        self.is_silent
-    }
-
-    /// Whether a quorum certified another state than this replica's own: then nothing is derived from it.
-    pub(super) const fn has_diverged(&self) -> bool {
-        self.diverged.is_some()
-    }
-
-    /// A quorum certified another state at this height.
-    pub(super) fn diverged(&mut self, height: Height, detail: String, me: ReplicaIndex, now: UnixMillis) {
-        self.diverged = Some(height);
+    /// Raises the alarm that a quorum certified a different state.
+    pub(super) fn diverged(&mut self, detail: String, me: ReplicaIndex, now: UnixMillis) {
         self.snapshot.raise(AlarmKind::Diverged, &me.to_string(), detail, now);
     }
 
     /// The state is one that was read back: shows what it says of plans and windows.
     pub(super) fn restored(&mut self, state: &State) {
-        self.diverged = None;
         self.lines.arrange(&mut self.snapshot.targets, state);
         self.operations(state);
         self.snapshot.windows.closed = state.newest_closed();
@@ -145,6 +107,7 @@ impl Board {
         consensus: &ConsensusStatus,
         links: &LinksStatus,
         store: Option<StoreProgress>,
+        blockers: Blockers,
         state: &State,
         now: UnixMillis,
     ) {
@@ -185,7 +148,7 @@ impl Board {
                 lag_heights,
                 lag_ms: lag(snapshot.agreed_time_ms, store.agreed_time, self.began),
                 lag_max_heights,
-                holds_plans: lag_heights > lag_max_heights,
+                holds_plans: blockers.holds_plans,
                 failure: store.failure,
                 gap: store.gap.map(|gap| GapStatus { first: gap.first, last: gap.last }),
                 retries: store.retries,
@@ -193,10 +156,8 @@ impl Board {
                 sweeps_failed: store.sweeps_failed,
             };
         }
-        self.clock_off_ms = clock_off(links, snapshot.quorum, self.clock_tolerance);
-        self.is_silent = consensus.forgotten.is_some() || !consensus.key_in_use.is_empty();
         self.snapshot.windows.lag_ms = self.window_lag(now);
-        self.snapshot.not_ready = self.reasons(consensus);
+        self.snapshot.not_ready = self.reasons(consensus, blockers);
     }
 
     /// Without a quorum no window closes, so what the newest one had says nothing of how far they are behind.
@@ -217,11 +178,18 @@ impl Board {
     }
 
     /// Shows the margin, new vitals if there are any, and what is measured of a drill.
-    pub(super) fn oversee(&mut self, vitals: Option<Vec<Vital>>, drill: Option<DrillReport>, state: &State) {
+    pub(super) fn oversee(
+        &mut self,
+        vitals: Option<Vec<Vital>>,
+        drill: Option<DrillReport>,
+        blockers: Blockers,
+        state: &State,
+    ) {
         let snapshot = &mut self.snapshot;
         let unlinked = snapshot.peers.iter().filter(|peer| !peer.connected).map(|peer| &peer.replica);
-        let missing =
-            unlinked.chain(self.is_silent.then_some(&snapshot.replica)).filter_map(|name| name.parse().ok());
+        let missing = unlinked
+            .chain(blockers.is_silent.then_some(&snapshot.replica))
+            .filter_map(|name| name.parse().ok());
         let size = state.committee().size();
         snapshot.margin =
             Some(Margin::of(size, missing.collect(), snapshot.conduct.as_ref(), state.operators()));
@@ -244,7 +212,7 @@ impl Board {
         }
     }
 
-    fn reasons(&self, consensus: &ConsensusStatus) -> Vec<NotReady> {
+    fn reasons(&self, consensus: &ConsensusStatus, blockers: Blockers) -> Vec<NotReady> {
         let mut reasons = Vec::new();
         let mut reason = |reason, detail| reasons.push(NotReady { reason, detail });
         let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
@@ -275,7 +243,7 @@ impl Board {
             );
             reason(NotReadyReason::KeyInUse, detail);
         }
-        if let Some(height) = self.diverged {
+        if let Some(height) = blockers.diverged {
             let detail = format!(
                 "a quorum certified another state at height {height} than this replica's own; nothing is endorsed until \
                  the certified state is here"
@@ -296,7 +264,7 @@ impl Board {
         if let Some((kind, detail)) = store_reason(&self.snapshot.store) {
             reason(kind, detail);
         }
-        if let Some(off) = self.clock_off_ms {
+        if let Some(off) = blockers.clock_off_ms {
             let detail = format!("{off} ms from the quorum's median: correct this machine's clock");
             reason(NotReadyReason::ClockOff, detail);
         }
@@ -450,41 +418,21 @@ fn store_reason(store: &StoreStatus) -> Option<(NotReadyReason, String)> {
     }
 }
 
-/// How many milliseconds this clock is from the median of a quorum's, itself counted, when that is more than
-/// the tolerance; `None` while fewer than a quorum's clocks are known.
-fn clock_off(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i64> {
-    let mut ahead: Vec<i64> = links.peers.iter().filter_map(|link| link.clock_ahead_ms).collect();
-    ahead.push(0);
-    if ahead.len() < quorum || ahead.len() < 2 {
-        return None;
-    }
-    ahead.sort_unstable();
-    let median = ahead[(ahead.len() - 1) / 2];
-    (median.unsigned_abs() > tolerance.as_millis()).then_some(-median)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Board, clock_off, lag, store_reason};
+    use super::{Board, lag, store_reason};
     use crate::{
-        consensus::{
-            task::ConsensusStatus,
-            transport::{LinkStatus, LinksStatus},
-        },
         knowledge::{
             change::ClosedWindow,
             finding::{Finding, Symptom},
-            fixtures::{committee, verified_root},
-            fold::State,
-            genesis::{Genesis, Parameters},
-            rules::Rules,
+            genesis::Parameters,
             snapshot::Finality,
             store::StoreTrouble,
         },
         replica::status::{NotReadyReason, StoreState, StoreStatus, tests::snapshot},
-        types::{CycleNumber, KeyId, Millis, Quantity, ReplicaIndex, UnixMillis, View, WindowIndex},
+        types::{CycleNumber, KeyId, Millis, Quantity, UnixMillis, WindowIndex},
     };
 
     #[test]
@@ -537,33 +485,6 @@ mod tests {
     }
 
     #[test]
-    fn who_forgot_what_it_signed_or_shares_its_key_reports_nothing() {
-        let parameters = Parameters::for_window(Millis::from_secs(10));
-        let (targets, sources, policies) = (Vec::new(), Vec::new(), Vec::new());
-        let genesis = Genesis {
-            rules: Rules::NEWEST,
-            parameters,
-            targets,
-            sources,
-            policies,
-            instances: Default::default(),
-        };
-        let operators = verified_root().operators().clone();
-        let state = State::new(genesis, committee(), operators).expect("the genesis is sound");
-        let well = ConsensusStatus::default;
-        let rows = [
-            (well(), false),
-            (ConsensusStatus { forgotten: Some(View::new(7)), ..well() }, true),
-            (ConsensusStatus { key_in_use: vec![ReplicaIndex::new(1)], ..well() }, true),
-        ];
-        for (consensus, expected) in rows {
-            let mut board = Board::new(snapshot(), parameters, Millis::ZERO, KeyId::ZERO);
-            board.look(&consensus, &links(&[]), None, &state, UnixMillis::ZERO);
-            assert_eq!((board.must_not_report(), board.is_silent()), (expected, expected), "{consensus:?}");
-        }
-    }
-
-    #[test]
     fn a_finding_is_shown_until_a_window_closes_without_it() {
         let found = |window| Finding {
             policy: Some("scheduler-silent".to_owned()),
@@ -585,37 +506,14 @@ mod tests {
             by_report: BTreeMap::new(),
         };
         let parameters = Parameters::for_window(Millis::from_secs(10));
-        let mut board = Board::new(snapshot(), parameters, Millis::ZERO, KeyId::ZERO);
+        let mut board = Board::new(snapshot(), parameters, KeyId::ZERO);
         for (window, is_found) in [(8, true), (9, true), (10, false), (11, true)] {
             if is_found {
                 board.found(&found(window));
             }
             board.closed(&closed(window));
-            let shown: Vec<_> = board.snapshot().findings.iter().map(|finding| finding.window).collect();
+            let shown: Vec<_> = board.snapshot.findings.iter().map(|finding| finding.window).collect();
             assert_eq!(shown, Vec::from_iter(is_found.then_some(WindowIndex::new(window))), "{window}");
-        }
-    }
-
-    fn links(ahead: &[Option<i64>]) -> LinksStatus {
-        let peers = (1u16..).zip(ahead).map(|(place, ahead)| LinkStatus {
-            clock_ahead_ms: *ahead,
-            ..LinkStatus::new(ReplicaIndex::new(place), "r:1")
-        });
-        LinksStatus { peers: peers.collect(), ..LinksStatus::default() }
-    }
-
-    #[test]
-    fn a_clock_is_off_when_a_quorums_median_is_further_than_the_tolerance() {
-        // The peers' clocks, ahead of this one, and how far this one is from their median.
-        let cases: [(&[Option<i64>], Option<i64>); 5] = [
-            (&[Some(5), Some(-5), Some(0)], None),
-            (&[Some(90_000), Some(0), Some(1)], None),
-            (&[Some(2_500), Some(2_600), Some(2_400)], Some(-2_400)),
-            (&[Some(-9_000), Some(-9_000), Some(-9_000)], Some(9_000)),
-            (&[Some(90_000), None, None], None),
-        ];
-        for (ahead, expected) in cases {
-            assert_eq!(clock_off(&links(ahead), 3, Millis::from_secs(2)), expected, "{ahead:?}");
         }
     }
 }

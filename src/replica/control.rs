@@ -1,7 +1,7 @@
 //! The task that drives a replica's control cycle: it brings the [`Cycle`] windows and committed blocks, and carries out what comes
 //! of them.
 //!
-//! It decides nothing itself. Each step has a file of its own, which hears only of what it is about:
+//! The [`Gate`] decides what it may report and sign. Each step has a file of its own, which hears only of what it is about:
 //!
 //! 1. [`windows`]: the monitor closes a window on time, and the cycle reports what was seen in it.
 //! 2. Consensus orders the report, as it does what [`endorsements`] hands it.
@@ -38,7 +38,8 @@ use self::{
     windows::Windows,
 };
 use super::{
-    board::Board, metrics::Metrics, published::Published, status::StatusSnapshot, tracing_cycle::CycleTimes,
+    board::Board, gate::Gate, metrics::Metrics, published::Published, status::StatusSnapshot,
+    tracing_cycle::CycleTimes,
 };
 use crate::{
     consensus::{
@@ -47,7 +48,7 @@ use crate::{
         task::{ConsensusStatus, Event},
         transport::LinkSender,
     },
-    cycle::{Alarm, Cycle, Decided, Folded, Output, Reporting, Seal, Withheld},
+    cycle::{Alarm, Cycle, Decided, Folded, Output, Reporting, Seal},
     execute::feed::{Feed, Recalled},
     knowledge::{change::Change, fold::RestoreError},
     monitor::Closed,
@@ -92,6 +93,7 @@ pub(super) enum Ended {
 pub(super) struct Control {
     me: ReplicaIndex,
     cycle: Cycle,
+    gate: Gate,
     windows: Windows,
     endorsements: Endorsements,
     published: Published,
@@ -103,17 +105,15 @@ pub(super) struct Control {
     events: Events,
     store: Store,
     oversight: Oversight,
-    /// Where consensus and the links stand, which the board shows.
+    /// The state of consensus and the links, sampled on each beat.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
-    /// What stands outside of the cluster, which the board shows, too.
+    /// What stands outside of the cluster, which the board shows.
     outside: Outside,
     /// While the journal's blocks are applied again, nothing is sent: it was sent before.
     replaying: bool,
     /// The height of the newest certified state that consensus gave since the start.
     installed: Height,
-    /// While the state that the epoch began with, or a later one, is still to come: then there is nothing to fold or to sign.
-    awaits_state: bool,
     /// The last height of the epoch, once its block is folded.
     ended: Option<Height>,
 }
@@ -156,7 +156,9 @@ impl Control {
             tracing::warn!(?torn, "a torn tail of the journal was cut off");
         }
         seals.into_iter().for_each(|seal| self.cycle.restore(seal));
-        self.awaits_state = base.is_none() && self.cycle.state().committee().origin().is_some();
+        if base.is_none() && self.cycle.state().committee().origin().is_some() {
+            self.gate.await_state();
+        }
         let (parameters, now) = (self.cycle.state().genesis().parameters, clock::wall_clock());
         match &reported {
             Some(Seal::Report { window, .. }) => self.windows.go_on_after(*window, parameters),
@@ -191,16 +193,19 @@ impl Control {
     async fn beat(&mut self) {
         let now = clock::wall_clock();
         let (consensus, links) = (self.consensus.borrow().clone(), self.links.status());
-        self.board.look(&consensus, &links, self.store.progress(), self.cycle.state(), now);
+        let store = self.store.progress();
+        self.gate.observe(&consensus, &links, store.as_ref().map(|store| store.applied));
+        let blockers = self.gate.blockers();
+        self.board.look(&consensus, &links, store, blockers, self.cycle.state(), now);
         self.board.weigh(&self.outside, self.cycle.state(), now);
         self.oversight.steer(&self.cycle, &links, &self.endorsements).await;
         let vitals = self.oversight.measure(self.cycle.state(), &consensus, &links, now);
-        self.board.oversee(vitals, self.oversight.drill_report(), self.cycle.state());
+        self.board.oversee(vitals, self.oversight.drill_report(), blockers, self.cycle.state());
         self.windows.close_due(now).await;
-        if self.board.must_not_report() || self.awaits_state {
-            self.cycle.pass(now);
-        } else {
+        if self.gate.may_report() {
             self.cycle.tick(now);
+        } else {
+            self.cycle.pass(now);
         }
         self.board.set_reported(self.cycle.newest_report());
         self.publish();
@@ -211,7 +216,7 @@ impl Control {
         let Some(Closed { summary, unseen, .. }) = closed else { return };
         self.board.sources(&self.windows.sources());
         self.published.unselected(self.windows.unselected());
-        if self.board.must_not_report() || self.awaits_state {
+        if !self.gate.may_report() {
             tracing::debug!(%window, "not reported: the clock is off, the journal was lost, or the state is still to come");
             return;
         }
@@ -251,7 +256,7 @@ impl Control {
 
     /// Folds a block and carries out what it led to; at a checkpoint's height it then names the state.
     async fn commit(&mut self, committed: &CommittedBlock) {
-        if self.awaits_state || self.ended.is_some() {
+        if !self.gate.may_fold() || self.ended.is_some() {
             return;
         }
         let height = committed.block.height();
@@ -329,6 +334,7 @@ impl Control {
                 }
             } else if let Change::PoliciesChanged(_) = change {
                 self.windows.follow(state);
+                self.gate.retime(state.genesis());
                 self.board.retime(state.genesis());
             }
         }
@@ -339,11 +345,11 @@ impl Control {
         self.board.folded(&folded, state);
         self.show();
         self.published.ordered(changes, block);
-        if self.board.has_diverged() {
+        if self.gate.may_store() {
+            self.store.folded(folded);
+        } else {
             // The store folds these itself, from a certified state.
             self.store.begin_above(folded.block.height());
-        } else {
-            self.store.folded(folded);
         }
     }
 
@@ -368,7 +374,8 @@ impl Control {
         let own = own.root();
         let detail = format!("at height {height} a quorum certified the state {certified}; here it is {own}");
         tracing::error!(%height, %certified, %own, "this replica's state is not the certified one");
-        self.board.diverged(height, detail.clone(), self.me, clock::wall_clock());
+        self.gate.diverge(height);
+        self.board.diverged(detail.clone(), self.me, clock::wall_clock());
         self.events.diverged(detail);
         self.publish();
     }
@@ -381,7 +388,7 @@ impl Control {
         }
         tracing::info!(%height, %state, "going on from a certified state");
         self.installed = height;
-        self.awaits_state = false;
+        self.gate.state_installed();
         self.restored();
         self.store.begin_above(height);
         self.events.installed(height, state);
@@ -393,6 +400,7 @@ impl Control {
     fn restored(&mut self) {
         let state = self.cycle.state();
         self.windows.follow(state);
+        self.gate.retime(state.genesis());
         self.board.retime(state.genesis());
         self.board.restored(state);
         self.feed.restored(state);
@@ -403,12 +411,7 @@ impl Control {
 
     /// Shows what has changed, and endorses what this replica may.
     fn publish(&mut self) {
-        let is_silent = self.board.is_silent() || self.board.has_diverged();
-        self.cycle.withhold(match (is_silent, self.board.snapshot().store.holds_plans) {
-            (true, _) => Withheld::Everything,
-            (false, true) => Withheld::Plans,
-            (false, false) => Withheld::Nothing,
-        });
+        self.cycle.withhold(self.gate.withheld());
         self.show();
     }
 

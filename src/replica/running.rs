@@ -192,6 +192,7 @@ impl Running {
             monitor: lasting.monitor.clone(),
             submissions,
             store,
+            store_lag_max: config.database_lag_max_blocks.get(),
             feed: feed_sender,
             published,
             status: lasting.status.clone(),

@@ -20,7 +20,7 @@ use crate::{
     monitor::task::MonitorHandle,
     process::{clock, telemetry::CycleTracer},
     replica::{
-        api::Submissions, board::Board, event::ReplicaEvent, metrics::Metrics, outside::Outside,
+        api::Submissions, board::Board, event::ReplicaEvent, gate::Gate, metrics::Metrics, outside::Outside,
         published::Published, status::StatusSnapshot, storing::StoreEnds, tracing_cycle::CycleTimes,
     },
     types::{Committee, Height, KeyId, PublicKey, ReplicaIndex},
@@ -37,6 +37,8 @@ pub(in crate::replica) struct Surroundings {
     pub(in crate::replica) monitor: MonitorHandle,
     pub(in crate::replica) submissions: Submissions,
     pub(in crate::replica) store: Option<StoreEnds>,
+    /// How many blocks the database may lag before plans are withheld.
+    pub(in crate::replica) store_lag_max: u64,
     pub(in crate::replica) feed: watch::Sender<Arc<Feed>>,
     pub(in crate::replica) published: Published,
     pub(in crate::replica) status: watch::Sender<StatusSnapshot>,
@@ -68,13 +70,14 @@ impl Surroundings {
         let first = status.borrow().clone();
         let control = Control {
             me,
+            gate: Gate::new(committee.size().quorum(), tolerance, self.store_lag_max),
             windows: Windows::new(monitor, parameters, clock::wall_clock()),
             endorsements: Endorsements(requests),
             published,
             feed: Served::new(feed, served),
             times: CycleTimes::new(committee.cluster(), parameters.window, tracer),
             metrics,
-            board: Board::new(first, parameters, tolerance, key),
+            board: Board::new(first, parameters, key),
             status,
             events: Events::new(me, committee, parameters.window, told),
             store: Store(store),
@@ -83,7 +86,6 @@ impl Surroundings {
             links,
             outside,
             replaying: false,
-            awaits_state: false,
             ended: None,
             installed: Height::ZERO,
             cycle,

@@ -157,6 +157,7 @@ impl Rig {
             monitor,
             submissions,
             store: None,
+            store_lag_max: 1_000,
             feed: feed_sender,
             published,
             status: status_sender,

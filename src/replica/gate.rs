@@ -1,0 +1,211 @@
+//! Decides whether this replica may report windows, sign documents and store what it folds.
+//!
+//! Invariant: no decision depends on the status, which only displays the [`Blockers`] found here.
+
+use crate::{
+    consensus::{task::ConsensusStatus, transport::LinksStatus},
+    cycle::Withheld,
+    knowledge::genesis::Genesis,
+    types::{Height, Millis},
+};
+
+/// The conditions that keep a replica from reporting or signing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Blockers {
+    /// This clock's offset from the quorum's median, if it exceeds the tolerance.
+    pub(super) clock_off_ms: Option<i64>,
+    /// Whether signing could equivocate: the journal is lost or stale, the epoch is closed, or another process uses the key.
+    pub(super) is_silent: bool,
+    /// The height at which a quorum certified a state that differs from the local one.
+    pub(super) diverged: Option<Height>,
+    /// Whether the database lags by more blocks than `database_lag_max_blocks`.
+    pub(super) holds_plans: bool,
+}
+
+/// The facts that the control loop's permissions depend on. Each epoch starts with a new one.
+#[derive(Debug)]
+pub(super) struct Gate {
+    quorum: usize,
+    clock_tolerance: Millis,
+    store_lag_max: u64,
+    blockers: Blockers,
+    awaits_state: bool,
+}
+
+impl Gate {
+    pub(super) fn new(quorum: usize, clock_tolerance: Millis, store_lag_max: u64) -> Self {
+        Self { quorum, clock_tolerance, store_lag_max, blockers: Blockers::default(), awaits_state: false }
+    }
+
+    /// Adopts the clock tolerance of this genesis for the next [`Self::observe`].
+    pub(super) fn retime(&mut self, genesis: &Genesis) {
+        self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
+    }
+
+    /// Samples the facts that change without an event. `stored` is the database's height, if there is a database.
+    pub(super) fn observe(
+        &mut self,
+        consensus: &ConsensusStatus,
+        links: &LinksStatus,
+        stored: Option<Height>,
+    ) {
+        let lag = stored.map_or(0, |stored| consensus.height.number().saturating_sub(stored.number()));
+        self.blockers.holds_plans = lag > self.store_lag_max;
+        self.blockers.clock_off_ms = clock_off(links, self.quorum, self.clock_tolerance);
+        self.blockers.is_silent = consensus.forgotten.is_some() || !consensus.key_in_use.is_empty();
+    }
+
+    /// Records that the epoch's initial state, or a later one, must first come from peers.
+    pub(super) const fn await_state(&mut self) {
+        self.awaits_state = true;
+    }
+
+    /// Records that a quorum certified a different state at this height.
+    pub(super) const fn diverge(&mut self, height: Height) {
+        self.blockers.diverged = Some(height);
+    }
+
+    /// Records that a certified state has replaced the local one.
+    pub(super) const fn state_installed(&mut self) {
+        self.blockers.diverged = None;
+        self.awaits_state = false;
+    }
+
+    pub(super) const fn blockers(&self) -> Blockers {
+        self.blockers
+    }
+
+    pub(super) const fn may_fold(&self) -> bool {
+        !self.awaits_state
+    }
+
+    /// Returns whether windows may be reported. Divergence does not prevent it: reports come from the monitor.
+    pub(super) const fn may_report(&self) -> bool {
+        self.blockers.clock_off_ms.is_none() && !self.blockers.is_silent && !self.awaits_state
+    }
+
+    /// Returns whether the results of folding may be written to the database.
+    pub(super) const fn may_store(&self) -> bool {
+        self.blockers.diverged.is_none()
+    }
+
+    /// Returns what the cycle must not sign.
+    pub(super) const fn withheld(&self) -> Withheld {
+        if self.blockers.is_silent || self.blockers.diverged.is_some() {
+            Withheld::Everything
+        } else if self.blockers.holds_plans {
+            Withheld::Plans
+        } else {
+            Withheld::Nothing
+        }
+    }
+}
+
+/// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the tolerance.
+/// Returns `None` while fewer than a quorum of clocks are known.
+fn clock_off(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i64> {
+    let mut ahead: Vec<i64> = links.peers.iter().filter_map(|link| link.clock_ahead_ms).collect();
+    ahead.push(0);
+    if ahead.len() < quorum || ahead.len() < 2 {
+        return None;
+    }
+    ahead.sort_unstable();
+    let median = ahead[(ahead.len() - 1) / 2];
+    (median.unsigned_abs() > tolerance.as_millis()).then_some(-median)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Gate, clock_off};
+    use crate::{
+        consensus::{
+            task::ConsensusStatus,
+            transport::{LinkStatus, LinksStatus},
+        },
+        cycle::Withheld,
+        types::{Height, Millis, ReplicaIndex, View},
+    };
+
+    /// An input to a gate that tolerates 2 s of clock offset and 10 blocks of database lag.
+    #[derive(Clone, Copy, Debug)]
+    enum Step {
+        Healthy,
+        ClockOff,
+        JournalLost,
+        KeyInUse,
+        /// The database's height while consensus is at 100.
+        Stored(u64),
+        AwaitState,
+        Diverge,
+        Install,
+    }
+
+    fn apply(gate: &mut Gate, step: Step) {
+        let mut consensus = ConsensusStatus { height: Height::new(100), ..ConsensusStatus::default() };
+        let (mut ahead, mut stored) = (0, None);
+        match step {
+            Step::Healthy => {}
+            Step::ClockOff => ahead = 2_001,
+            Step::JournalLost => consensus.forgotten = Some(View::new(7)),
+            Step::KeyInUse => consensus.key_in_use = vec![ReplicaIndex::new(1)],
+            Step::Stored(height) => stored = Some(Height::new(height)),
+            Step::AwaitState => return gate.await_state(),
+            Step::Diverge => return gate.diverge(Height::new(64)),
+            Step::Install => return gate.state_installed(),
+        }
+        gate.observe(&consensus, &links(&[Some(ahead); 3]), stored);
+    }
+
+    #[test]
+    fn each_condition_blocks_only_what_it_makes_unsafe_until_it_clears() {
+        use Step::{AwaitState, ClockOff, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored};
+        use Withheld::{Everything, Nothing, Plans};
+        // The steps, whether the replica may then fold, report and store, and what it withholds.
+        let rows: &[(&[Step], [bool; 3], Withheld)] = &[
+            (&[], [true, true, true], Nothing),
+            (&[Healthy], [true, true, true], Nothing),
+            (&[ClockOff], [true, false, true], Nothing),
+            (&[ClockOff, Healthy], [true, true, true], Nothing),
+            (&[JournalLost], [true, false, true], Everything),
+            (&[JournalLost, Install], [true, false, true], Everything),
+            (&[KeyInUse], [true, false, true], Everything),
+            (&[Stored(90)], [true, true, true], Nothing),
+            (&[Stored(89)], [true, true, true], Plans),
+            (&[Stored(89), Stored(101)], [true, true, true], Nothing),
+            (&[Diverge, Healthy], [true, true, false], Everything),
+            (&[Stored(89), Diverge], [true, true, false], Everything),
+            (&[Stored(89), Diverge, Install], [true, true, true], Plans),
+            (&[AwaitState, Healthy], [false, false, true], Nothing),
+            (&[AwaitState, Install], [true, true, true], Nothing),
+        ];
+        for (steps, allowed, withheld) in rows {
+            let mut gate = Gate::new(3, Millis::from_secs(2), 10);
+            steps.iter().for_each(|step| apply(&mut gate, *step));
+            assert_eq!([gate.may_fold(), gate.may_report(), gate.may_store()], *allowed, "{steps:?}");
+            assert_eq!(gate.withheld(), *withheld, "{steps:?}");
+        }
+    }
+
+    fn links(ahead: &[Option<i64>]) -> LinksStatus {
+        let peers = (1u16..).zip(ahead).map(|(place, ahead)| LinkStatus {
+            clock_ahead_ms: *ahead,
+            ..LinkStatus::new(ReplicaIndex::new(place), "r:1")
+        });
+        LinksStatus { peers: peers.collect(), ..LinksStatus::default() }
+    }
+
+    #[test]
+    fn a_clock_is_off_when_a_quorums_median_is_further_than_the_tolerance() {
+        // The peers' clocks, ahead of this one, and how far this one is from their median.
+        let cases: [(&[Option<i64>], Option<i64>); 5] = [
+            (&[Some(5), Some(-5), Some(0)], None),
+            (&[Some(90_000), Some(0), Some(1)], None),
+            (&[Some(2_500), Some(2_600), Some(2_400)], Some(-2_400)),
+            (&[Some(-9_000), Some(-9_000), Some(-9_000)], Some(9_000)),
+            (&[Some(90_000), None, None], None),
+        ];
+        for (ahead, expected) in cases {
+            assert_eq!(clock_off(&links(ahead), 3, Millis::from_secs(2)), expected, "{ahead:?}");
+        }
+    }
+}
