@@ -2,9 +2,13 @@
 //!
 //! It reads no clock and knows no time zone but UTC. Invariant: what it writes sorts by time.
 
+use jiff::{Timestamp, tz::Offset};
 use std::fmt;
 
 use super::UnixMillis;
+
+/// The period of the Gregorian calendar: 400 years, or 146,097 days.
+const ERA_MILLIS: u64 = 146_097 * 86_400_000;
 
 /// A point in time as a date and a time of day.
 #[derive(Clone, Copy, Debug)]
@@ -19,21 +23,13 @@ impl Utc {
 }
 
 impl fmt::Display for Utc {
-    /// Days to civil dates after Howard Hinnant's "chrono-compatible low-level date algorithms".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = self.0.as_millis();
-        let (days, second) = (millis / 86_400_000, millis / 1000 % 86_400);
-        // 719,468 days lie between 0000-03-01 and 1970-01-01; an era has 400 years.
-        let shifted = days + 719_468;
-        let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-        let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let month_from_march = (5 * day_of_year + 2) / 153;
-        let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-        let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-        let year = era * 400 + year_of_era + u64::from(month <= 2);
-        let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-        write!(f, "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{:03} UTC", millis % 1000)
+        // jiff ends at the year 9999, but a document can carry any `u64`. Whole eras change only the year.
+        let (eras, rest) = (self.0.as_millis() / ERA_MILLIS, self.0.as_millis() % ERA_MILLIS);
+        let rest = Timestamp::from_millisecond(rest.cast_signed()).expect("it is before the year 2370");
+        let time = Offset::UTC.to_datetime(rest);
+        let year = eras.cast_signed() * 400 + i64::from(time.year());
+        write!(f, "{year}-{}.{:03} UTC", time.strftime("%m-%d %H:%M:%S"), time.millisecond())
     }
 }
 
@@ -50,6 +46,10 @@ mod tests {
             (1_700_000_000_123, "2023-11-14 22:13:20.123 UTC"),
             (4_107_542_399_999, "2100-02-28 23:59:59.999 UTC"),
             (4_107_542_400_000, "2100-03-01 00:00:00.000 UTC"),
+            (12_622_780_799_999, "2369-12-31 23:59:59.999 UTC"),
+            (12_622_780_800_000, "2370-01-01 00:00:00.000 UTC"),
+            (253_402_300_800_000, "10000-01-01 00:00:00.000 UTC"),
+            (u64::MAX, "584556019-04-03 14:25:51.615 UTC"),
         ] {
             assert_eq!(Utc(UnixMillis::new(millis)).to_string(), text);
         }
