@@ -319,7 +319,7 @@ impl Draft {
             Role::Operator => check_name(name)?,
         }
         let raw = Digest::from_bytes(key.public().to_bytes());
-        let proof = hex(&key.sign(&statement(party, role, name, raw)));
+        let proof = base16ct::lower::encode_string(key.sign(&statement(party, role, name, raw)).as_bytes());
         let entry = Key { name: name.to_owned(), key: raw, proof };
         let place = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
             let (owner, replicas, operators) = (None, Vec::new(), Vec::new());
@@ -566,17 +566,9 @@ fn proven(party: &str, role: Role, entry: &Key, in_force: Option<&Root>) -> Resu
     if is_proven || stands { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
 }
 
-/// A signature in hexadecimal digits.
-fn hex(signature: &Signature) -> String {
-    let (first, second) = signature.as_bytes().split_at(32);
-    [first, second].into_iter().flatten().fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
-}
-
+/// Parses a signature from 128 lower-case hexadecimal digits.
 fn signature(hex: &str) -> Option<Signature> {
-    let (first, second) = hex.split_at_checked(64)?;
-    let [first, second] = [first, second].map(|half| half.parse::<Digest>().ok());
-    let bytes = [*first?.as_bytes(), *second?.as_bytes()].concat();
-    Some(Signature::from_bytes(bytes.try_into().ok()?))
+    Some(Signature::from_bytes(base16ct::lower::decode_vec(hex).ok()?.try_into().ok()?))
 }
 
 #[cfg(test)]

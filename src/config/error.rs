@@ -2,6 +2,7 @@
 //! unknown name it offers the nearest known one. Invariant: lines and columns count from 1, in characters.
 
 use std::fmt;
+use strsim::levenshtein;
 
 /// A place in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +105,7 @@ fn with_nearest(message: &str) -> String {
 pub(crate) fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = |name: &str| (name.chars().count() / 3).max(2);
     known
-        .map(|name| (edit_distance(wrong, name), name))
+        .map(|name| (levenshtein(wrong, name), name))
         .filter(|(distance, name)| *distance <= allowed(name) || (wrong.len() > 2 && name.contains(wrong)))
         .min()
         .map(|(_, name)| name)
@@ -115,31 +116,15 @@ pub(crate) fn did_you_mean<'a>(wrong: &str, known: impl Iterator<Item = &'a str>
     nearest(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
 }
 
-/// How many characters must be inserted, removed or replaced to turn one text into the other (Levenshtein).
-fn edit_distance(from: &str, to: &str) -> usize {
-    let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (index, character) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = index + 1;
-        for (column, other) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(character != *other);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[to.len()]
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Place, Source, edit_distance, nearest};
+    use super::{Place, Source, levenshtein, nearest};
 
     #[test]
     fn distances_count_single_changes() {
         let rows = [("", "", 0), ("above", "abov", 1), ("until", "untli", 2), ("", "abc", 3), ("é", "e", 1)];
         for (from, to, distance) in rows {
-            assert_eq!(edit_distance(from, to), distance, "{from} {to}");
+            assert_eq!(levenshtein(from, to), distance, "{from} {to}");
         }
     }
 

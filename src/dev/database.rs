@@ -190,7 +190,7 @@ impl ReplicaDatabase {
                     name: self.name().to_owned(),
                     expected: self.replica,
                     replica: format!("r{replica}"),
-                    cluster: of.iter().take(8).map(|byte| format!("{byte:02x}")).collect(),
+                    cluster: base16ct::lower::encode_string(of.get(..8).unwrap_or(&of)),
                 })
             }
             Some(_) | None => Ok(()),

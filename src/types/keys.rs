@@ -167,8 +167,7 @@ impl Signature {
 
 impl fmt::Debug for Signature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, ..] = self.0;
-        write!(f, "Signature({a:02x}{b:02x}{c:02x}{d:02x}..)")
+        write!(f, "Signature({:x}..)", base16ct::HexDisplay(&self.0[..4]))
     }
 }
 

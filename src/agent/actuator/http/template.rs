@@ -3,7 +3,8 @@
 //! It reads no file and sends nothing. Invariant: a template names only what its request can know, so rendering
 //! cannot fail, and a rendered value cannot end the string, header or path that it stands in.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::collections::BTreeMap;
 
 use super::super::secret::{HIDDEN, Secret};
 use crate::config::nearest;
@@ -246,16 +247,9 @@ fn push_value(text: &mut String, value: &str, form: Form) {
 
 /// The value for one segment of a path or one value of a query.
 pub(crate) fn percent_encoded(value: &str) -> String {
-    let mut text = String::new();
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            // Writing into a string cannot fail.
-            let _ = write!(text, "%{byte:02X}");
-        }
-    }
-    text
+    /// Everything but the unreserved characters of RFC 3986.
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(value, ENCODED).to_string()
 }
 
 #[cfg(test)]
