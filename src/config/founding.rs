@@ -4,6 +4,7 @@
 //! that plays all of them, or that prepares folders to hand out. Invariant: no key and no root is ever overwritten,
 //! every secret is readable by its user alone, and a founding that was cut off anywhere can be done again.
 
+use serde::Serialize;
 use std::{
     collections::BTreeMap,
     fs, io,
@@ -348,26 +349,36 @@ impl ReplicaFile<'_> {
     /// # Errors
     /// [`FoundingError::Io`] names the file.
     pub fn write(&self, folder: &Path) -> Result<(), FoundingError> {
-        let Self { cluster, next_root, listen, peers, http, database_url_file } = self;
-        let next_root = if *next_root { "next_root_file = \"next-root.json\"\n" } else { "" };
-        let peers: Vec<String> = peers.iter().map(|peer| format!("\"{peer}\"")).collect();
-        let database = database_url_file
-            .map_or_else(String::new, |path| format!("database_url_file = \"{}\"\n", path.display()));
-        let text = format!(
-            "# One replica. `quorate config example --replica` explains every key.\n\
-             data_dir = \".\"\n\
-             key_file = \"replica.key\"\n\
-             root_file = \"{cluster}root.json\"\n\
-             {next_root}\
-             genesis_file = \"{cluster}genesis.toml\"\n\
-             listen = \"{listen}\"\n\
-             peers = [{}]\n\
-             http = \"{http}\"\n\
-             {database}",
-            peers.join(", ")
-        );
+        let Self { cluster, next_root, listen, peers, http, database_url_file } = *self;
+        let keys = ReplicaKeys {
+            data_dir: ".",
+            key_file: "replica.key",
+            root_file: format!("{cluster}root.json"),
+            next_root_file: next_root.then_some("next-root.json"),
+            genesis_file: format!("{cluster}genesis.toml"),
+            listen,
+            peers,
+            http,
+            database_url_file: database_url_file.map(|path| path.display().to_string()),
+        };
+        let keys = toml::to_string(&keys).expect("a table of strings is valid TOML");
+        let text = format!("# One replica. `quorate config example --replica` explains every key.\n{keys}");
         write(&folder.join("replica.toml"), &text)
     }
+}
+
+/// The keys of a generated `replica.toml`, in the order in which they are written.
+#[derive(Serialize)]
+struct ReplicaKeys<'a> {
+    data_dir: &'a str,
+    key_file: &'a str,
+    root_file: String,
+    next_root_file: Option<&'a str>,
+    genesis_file: String,
+    listen: SocketAddr,
+    peers: &'a [String],
+    http: SocketAddr,
+    database_url_file: Option<String>,
 }
 
 fn make_key(path: &Path) -> Result<SecretKey, FoundingError> {
@@ -391,8 +402,33 @@ fn make_folder_of(path: &Path) -> Result<(), FoundingError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{FoundingError, LEAST_CHECKPOINT_INTERVAL, check_parameters};
+    use super::{FoundingError, LEAST_CHECKPOINT_INTERVAL, ReplicaFile, check_parameters};
     use crate::{knowledge::genesis::Parameters, types::Millis};
+
+    #[test]
+    fn a_replica_file_has_one_line_for_each_key_that_is_set() {
+        let folder = tempfile::tempdir().expect("a folder for the test");
+        let file = ReplicaFile {
+            cluster: "../../",
+            next_root: false,
+            listen: "[::1]:7100".parse().expect("an address"),
+            peers: &["[::1]:7100".to_owned(), "b:7100".to_owned()],
+            http: "127.0.0.1:7200".parse().expect("an address"),
+            database_url_file: Some(std::path::Path::new("database.url")),
+        };
+        file.write(folder.path()).expect("the folder is writable");
+        let expected = r#"# One replica. `quorate config example --replica` explains every key.
+data_dir = "."
+key_file = "replica.key"
+root_file = "../../root.json"
+genesis_file = "../../genesis.toml"
+listen = "[::1]:7100"
+peers = ["[::1]:7100", "b:7100"]
+http = "127.0.0.1:7200"
+database_url_file = "database.url"
+"#;
+        assert_eq!(std::fs::read_to_string(folder.path().join("replica.toml")).expect("it exists"), expected);
+    }
 
     #[test]
     fn a_cluster_that_could_certify_no_state_under_load_is_not_founded() {
