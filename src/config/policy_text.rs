@@ -368,6 +368,8 @@ pub(crate) fn attribute_text(value: &AttributeValue) -> String {
 }
 
 /// A word, a number or a truth value. TOML writes them as JSON does, but escapes the control character 0x7F as well.
+///
+/// `toml_writer` would change the text of a genesis: it writes `\u001B` where this writes `\u001b`.
 pub(super) fn text(value: impl Serialize) -> String {
     serde_json::to_string(&value).expect("it is one value").replace('\u{7f}', "\\u007F")
 }

@@ -102,6 +102,8 @@ impl ForEach {
 }
 
 /// Whether a target has this name, where `*` stands for any text.
+///
+/// The fold calls this for every pattern and target, so it takes linear time. Glob crates that backtrack take quadratic time.
 #[must_use]
 pub fn matches(pattern: &str, id: &TargetId) -> bool {
     let mut parts = pattern.split('*');
