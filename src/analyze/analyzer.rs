@@ -246,7 +246,7 @@ impl Analyzer {
 fn learns_alike(rules: Rules, old: &Condition, new: &Condition) -> bool {
     let is_capacity = |condition: &Condition| matches!(condition, Condition::Capacity(_));
     old == new
-        || rules >= Rules::Two
+        || rules.keeps_retuned_capacity_models()
             && is_capacity(old)
             && is_capacity(new)
             && old.further_indicators() == new.further_indicators()

@@ -80,19 +80,19 @@ impl Budgets {
 
     /// Writes them as these rules do.
     pub(super) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
-        match rules {
-            Rules::One => self.spent.get(&None).unwrap_or(&Budget::default()).serialize(writer),
-            Rules::Two => (&self.payers, &self.spent).serialize(writer),
+        if rules.budgets_findings_per_source() {
+            (&self.payers, &self.spent).serialize(writer)
+        } else {
+            self.spent.get(&None).unwrap_or(&Budget::default()).serialize(writer)
         }
     }
 
     /// Reads what [`Self::write`] wrote for so many policies.
     pub(super) fn read<R: io::Read>(rules: Rules, policies: usize, reader: &mut R) -> io::Result<Self> {
-        let (payers, spent) = match rules {
-            Rules::One => {
-                (vec![None; policies], BTreeMap::from([(None, Budget::deserialize_reader(reader)?)]))
-            }
-            Rules::Two => BorshDeserialize::deserialize_reader(reader)?,
+        let (payers, spent) = if rules.budgets_findings_per_source() {
+            BorshDeserialize::deserialize_reader(reader)?
+        } else {
+            (vec![None; policies], BTreeMap::from([(None, Budget::deserialize_reader(reader)?)]))
         };
         Ok(Self { payers, spent })
     }
@@ -103,10 +103,10 @@ fn payers(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
     let has_its_own = |policy: &Policy| {
         matches!(policy.condition, Condition::Detection { .. }) && split_instance_name(&policy.name).is_some()
     };
-    let source = |policy: &Policy| match rules {
-        Rules::One => None,
-        Rules::Two if has_its_own(policy) => Some(policy.name.clone()),
-        Rules::Two => policy.indicator.selector.source.clone().map(String::from),
+    let source = |policy: &Policy| match rules.budgets_findings_per_source() {
+        false => None,
+        true if has_its_own(policy) => Some(policy.name.clone()),
+        true => policy.indicator.selector.source.clone().map(String::from),
     };
     policies.iter().map(source).collect()
 }

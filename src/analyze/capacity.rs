@@ -81,10 +81,10 @@ enum Last {
 impl Last {
     /// The next window with samples.
     const fn then(self, rules: Rules, closed: UnixMillis, has_arrivals: bool) -> Self {
-        match (rules, self) {
-            (Rules::One, _) => Self::Closed(closed),
-            (Rules::Two, Self::Arrived { arrival, .. }) if !has_arrivals => Self::Arrived { closed, arrival },
-            (Rules::Two, _) => Self::Arrived { closed, arrival: closed },
+        match (rules.tracks_last_arrival(), self) {
+            (false, _) => Self::Closed(closed),
+            (true, Self::Arrived { arrival, .. }) if !has_arrivals => Self::Arrived { closed, arrival },
+            (true, _) => Self::Arrived { closed, arrival: closed },
         }
     }
 
@@ -174,11 +174,11 @@ impl Capacity {
     fn learn_arrivals(&mut self, moment: Moment, arrivals: Ends) {
         let now = moment.close();
         let last = self.memory.last.then(moment.rules, now, arrivals[2] > 0);
-        match (std::mem::replace(&mut self.memory.last, last).closed(), moment.rules, self.memory.rate) {
-            (Some(since), _, _) => self.learn_rate(arrivals, now.since(since)),
-            (None, Rules::One, None) => self.learn_rate(arrivals, moment.length),
+        match (std::mem::replace(&mut self.memory.last, last).closed(), self.memory.rate) {
+            (Some(since), _) => self.learn_rate(arrivals, now.since(since)),
+            (None, None) if !moment.rules.tracks_last_arrival() => self.learn_rate(arrivals, moment.length),
             // Nobody knows over which time these have arrived.
-            (None, _, _) => {}
+            (None, _) => {}
         }
         let believed_ms = i128::from(self.smooth.as_millis()).max(self.job(2).unwrap_or(0) / 1000);
         if let Last::Arrived { arrival, .. } = last
@@ -222,10 +222,8 @@ impl Capacity {
         let mut wanted = [0; 3];
         for end in 0..3 {
             let job = self.job(end)?;
-            let (rise, least) = match rules {
-                Rules::One => (rise, 0),
-                Rules::Two => (rise.min(rate[end]), i128::from(backlog[end] > 0)), // ANA-C3, ANA-C8
-            };
+            let rise = if rules.caps_forecast_rise() { rise.min(rate[end]) } else { rise }; // ANA-C3
+            let least = i128::from(rules.keeps_a_slot_for_backlog() && backlog[end] > 0); // ANA-C8
             let working = ((rate[end] + rise).min(MOST_RATE) * job / NANOS).min(MOST);
             let load = working * 1000 / i128::from(self.utilization_milli.max(1)); // ANA-C4
             let drain_ms = i128::from(self.drain.as_millis().max(1));
@@ -239,7 +237,7 @@ impl Capacity {
 /// ANA-C8: where jobs wait and nobody knows yet how many slots they ask for, at least one, and no fewer than there are.
 fn first_slot(moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
     let may_be_first = match arrivals {
-        Reading::Fresh(_) | Reading::NoSamples { since: None, .. } => moment.rules >= Rules::Two,
+        Reading::Fresh(_) | Reading::NoSamples { since: None, .. } => moment.rules.keeps_a_slot_for_backlog(),
         Reading::Held { .. } | Reading::NoSamples { .. } | Reading::Unknown => false,
     };
     let waits = side.backlog.value().is_some_and(|backlog| backlog.low > Quantity::ZERO);

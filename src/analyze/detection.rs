@@ -55,9 +55,9 @@ impl Detection {
             Tunable::Outlier => Detector::Outlier(Box::new(Outlier::new(sensitivity))),
         };
         let detector = match wanted {
-            Wanted::Novelty if rules == Rules::One => Detector::Novelty(Box::default()),
-            Wanted::Holt if rules == Rules::One => Detector::Holt(Holt::new()),
-            Wanted::Range if rules == Rules::One => Detector::Range(Range::new()),
+            Wanted::Novelty if !rules.has_tunable_detectors() => Detector::Novelty(Box::default()),
+            Wanted::Holt if !rules.has_tunable_detectors() => Detector::Holt(Holt::new()),
+            Wanted::Range if !rules.has_tunable_detectors() => Detector::Range(Range::new()),
             Wanted::Novelty => tuned(Tunable::Novelty, Sensitivity::Normal),
             Wanted::Outlier | Wanted::Holt | Wanted::Range => tuned(Tunable::Outlier, Sensitivity::Normal),
             Wanted::Tuned { unusual, sensitivity } => tuned(*unusual, *sensitivity),

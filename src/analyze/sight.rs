@@ -93,7 +93,7 @@ impl Moment {
     /// Up to when, in event time, a reading has been measured. Under rules 1 a held value counts as measured again.
     pub(super) fn measured(self, reading: Reading) -> UnixMillis {
         match reading {
-            Reading::Held { since, .. } if self.rules >= Rules::Two => since,
+            Reading::Held { since, .. } if self.rules.holds_by_measured_time() => since,
             Reading::Held { .. } | Reading::Fresh(_) | Reading::NoSamples { .. } | Reading::Unknown => {
                 self.close()
             }

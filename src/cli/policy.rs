@@ -21,7 +21,6 @@ use crate::{
         operator_request::OperatorAction,
         policy_list::PolicyList,
         root::VerifiedRoot,
-        rules::Rules,
         source_owners::SourceChange,
         target_list::{OwnersAsked, TargetChange},
         times_change::TimesChange,
@@ -167,7 +166,7 @@ impl Wanted {
     /// [`Failure`] with code 4 when the file changes what only a new root can.
     fn new(file: &PolicyFile, served: &ServedPolicies) -> Result<Self, Failure> {
         let in_force = series::served_genesis(served)?;
-        let is_first = in_force.rules < Rules::Two;
+        let is_first = !in_force.rules.reconfigures_within_an_epoch();
         let fixed = if is_first {
             "times, targets and their limits change with the root only; begin with what `quorate policy show` prints"
         } else {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::policy_text::flat_policy_text;
-use crate::knowledge::{genesis::Genesis, rules::Rules};
+use crate::knowledge::genesis::Genesis;
 
 /// The tables of a policy file that hold policies.
 const POLICIES: [&str; 2] = ["policy", "conservation"];
@@ -80,8 +80,9 @@ impl PolicyDiff {
         let differing = all.into_iter().filter_map(|entry| difference(entry, old.get(entry), new.get(entry)));
         let (policies, others): (Vec<_>, Vec<_>) =
             differing.partition(|one| POLICIES.contains(&one.table.as_str()));
-        let (beside, fixed): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|one| before.rules >= Rules::Two && one.can_change());
+        let (beside, fixed): (Vec<_>, Vec<_>) = others
+            .into_iter()
+            .partition(|one| before.rules.reconfigures_within_an_epoch() && one.can_change());
         Self { fixed, beside, policies, order: order(before, after) }
     }
 

@@ -178,7 +178,11 @@ impl PolicyFile {
         let rules = self.rules.unwrap_or(completion.rules);
         Ok(Genesis {
             rules,
-            parameters: if rules == Rules::One { *self.first_parameters } else { *self.parameters() },
+            parameters: if rules.has_fixed_default_grace() {
+                *self.parameters()
+            } else {
+                *self.first_parameters
+            },
             targets: self.targets.iter().map(complete).collect::<Result<_, _>>()?,
             ..Genesis::clone(&self.outline)
         })
@@ -217,7 +221,7 @@ impl FileText {
         let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
         let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
         let (parameters, first_parameters) =
-            (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::One)?));
+            (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::OLDEST)?));
         let targets = each::check_targets(self.target, source)?;
         let sources = trust::check_sources(self.source, source)?;
         let mut names = BTreeMap::new();

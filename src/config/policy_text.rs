@@ -13,7 +13,6 @@ use crate::knowledge::{
         Indicator, Judged, Labels, Mode, OwnersApproval, Policy, Selector, Side, Target, TargetKind, Tunable,
         Way,
     },
-    rules::Rules,
 };
 use crate::types::{Digest, Millis, Quantity};
 
@@ -43,7 +42,7 @@ fn text_with(genesis: &Genesis, put_tables: impl Fn(&mut Lines)) -> String {
     let parameters = &genesis.parameters;
     lines.put("[cycle]");
     // The programs of rules 1 know no such key.
-    lines.key("rules", (genesis.rules > Rules::One).then(|| genesis.rules.number()));
+    lines.key("rules", genesis.rules.is_numbered().then(|| genesis.rules.number()));
     lines.key("window", span_text(parameters.window));
     lines.key("grace", span_text(parameters.grace));
     lines.key("settle", span_text(parameters.settle));

@@ -40,7 +40,6 @@ use crate::{
         observation::{Missed, MissedSources, ReportHeader, Tick, Unheard, WindowSummary},
         plan::{PLAN_TYPE, Plan},
         root::{Operators, VerifiedRoot},
-        rules::Rules,
     },
     monitor::Unseen,
     plan::{PlanningReport, plan},
@@ -285,7 +284,9 @@ impl Cycle {
         if !is_known {
             return match kind {
                 // Policies and targets change, and a peer may be ahead or behind.
-                SubjectKind::Plan | SubjectKind::Head if self.state.genesis().rules < Rules::Two => {
+                SubjectKind::Plan | SubjectKind::Head
+                    if !self.state.genesis().rules.reconfigures_within_an_epoch() =>
+                {
                     Err(EndorsementError::UnknownSubject(from))
                 }
                 SubjectKind::Advice | SubjectKind::Plan | SubjectKind::Head => Ok(()),
@@ -385,7 +386,7 @@ impl Cycle {
     fn accusation(&self, verified: &VerifiedEvidence) -> EncodedCommand {
         let evidence = verified.evidence().clone();
         let place = false_signature(&evidence, &self.committee);
-        match place.filter(|_| self.state.genesis().rules >= Rules::Two) {
+        match place.filter(|_| self.state.genesis().rules.evidence_names_the_false_signature()) {
             Some(place) => ControlCommand::EvidenceAt { evidence, place }.encode(),
             None => ControlCommand::Evidence(evidence).encode(),
         }
@@ -622,7 +623,7 @@ fn missed(unseen: &Unseen, genesis: &Genesis) -> Missed {
     if *anything {
         return Missed::Anything;
     }
-    if genesis.rules < Rules::Two {
+    if !genesis.rules.reports_name_missed_sources() {
         return if sources.is_empty() && !others { Missed::Nothing } else { Missed::Anything };
     }
     let known = genesis.named_sources();

@@ -460,7 +460,7 @@ pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
     statements.iter().filter_map(|signed| Statement::read(&signed.bytes)).all(|statement| {
         if statement.kind == StatementKind::Conduct {
-            return rules >= Rules::Two;
+            return rules.tracks_conduct();
         }
         statement.kind != StatementKind::Report
             || read::<ReportHeader>(statement.body).is_ok_and(|header| header.is_of(rules))

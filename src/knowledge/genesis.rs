@@ -275,10 +275,11 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     }
     for target in targets {
         let refused = |why| GenesisError::Target { target: target.id.clone(), why };
-        if target.kind == TargetKind::Removed && rules < Rules::Two {
+        if target.kind == TargetKind::Removed && !rules.reconfigures_within_an_epoch() {
             return Err(refused("this cluster has rules 1, where a target cannot be removed"));
         }
-        if rules < Rules::Two && (!target.labels.is_empty() || target.mode == Mode::Shadow) {
+        if !rules.targets_have_labels_and_mode() && (!target.labels.is_empty() || target.mode == Mode::Shadow)
+        {
             return Err(refused("this cluster has rules 1, where targets have no labels and no `mode`"));
         }
         check_kind(&target.kind).map_err(refused)?;
@@ -312,7 +313,7 @@ fn check_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     });
     let Some((earlier, later)) = pair else { return Ok(()) };
     let names: BTreeSet<&TargetId> = targets.iter().map(|target| &target.id).collect();
-    if rules >= Rules::Two && names.len() == targets.len() {
+    if rules.reconfigures_within_an_epoch() && names.len() == targets.len() {
         return Ok(());
     }
     Err(GenesisError::TargetOrder { earlier, later })
@@ -420,23 +421,18 @@ impl Parameters {
     #[must_use]
     pub fn default_times(rules: Rules, window: Millis) -> Self {
         let first = Self::for_window(window);
-        match rules {
-            Rules::One => first,
-            Rules::Two => {
-                let grace = GRACE.min(window);
-                let deadline = first.deadline.max(grace.plus(first.settle).plus(window.times(2)));
-                Self { grace, deadline, ..first }
-            }
+        if !rules.has_fixed_default_grace() {
+            return first;
         }
+        let grace = GRACE.min(window);
+        let deadline = first.deadline.max(grace.plus(first.settle).plus(window.times(2)));
+        Self { grace, deadline, ..first }
     }
 
     /// How far a replica's clock may be from the others' before it reports nothing.
     #[must_use]
     pub fn clock_tolerance(&self, rules: Rules) -> Millis {
-        match rules {
-            Rules::One => self.grace,
-            Rules::Two => self.grace.min(CLOCK_TOLERANCE),
-        }
+        if rules.caps_clock_tolerance() { self.grace.min(CLOCK_TOLERANCE) } else { self.grace }
     }
 
     /// The default times of rules 1 for a window of this length.

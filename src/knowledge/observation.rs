@@ -349,7 +349,7 @@ impl Missed {
                     Unheard::Nobody | Unheard::Anybody => true,
                     Unheard::Of(unheard) => fits(unheard),
                 };
-                rules >= Rules::Two
+                rules.reports_name_missed_sources()
                     && *sources != MissedSources::default()
                     && fits
                     && self::fits(&sources.named)
@@ -415,7 +415,7 @@ impl ReportHeader {
     /// Whether it is a report's header under these rules.
     #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
-        self.missed.is_of(rules) && (self.selection.is_none() || rules >= Rules::Two)
+        self.missed.is_of(rules) && (self.selection.is_none() || rules.reports_carry_a_selection())
     }
 
     /// The bytes that the replica signs.

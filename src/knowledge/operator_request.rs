@@ -289,7 +289,7 @@ impl VerifiedOperatorRequest {
             Ok(envelope) => return Self::verify_envelope(envelope, operators, cluster, epoch),
             Err(refusal) => refusal,
         };
-        if rules >= Rules::Two
+        if rules.reconfigures_within_an_epoch()
             && bytes.len() <= MAX_TARGET_CHANGE_BYTES
             && let Some(large) = Envelope::from_large_json(bytes)
         {

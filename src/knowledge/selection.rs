@@ -20,9 +20,8 @@ use crate::types::{Digest, SourceId};
 /// Whether a selector names this series (MERGE-10).
 #[must_use]
 pub fn selects(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
-    let is = |found: &AttributeValue, value| match rules {
-        Rules::One => found == value,
-        Rules::Two => found.reads_like(value),
+    let is = |found: &AttributeValue, value| {
+        if rules.selectors_compare_as_text() { found.reads_like(value) } else { found == value }
     };
     let has =
         |attributes: &Attributes, name, value| attributes.get(name).is_some_and(|found| is(found, value));
@@ -114,8 +113,9 @@ impl SeriesSelection {
     fn has_by(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         let mut candidates = terms_of(key).flat_map(|term| self.index.under(term));
         is_heartbeat(key)
-            || candidates
-                .any(|(_, place)| counts(*place) && selects(Rules::Two, &self.selectors[*place], key))
+            || candidates.any(|(_, place)| {
+                counts(*place) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*place], key)
+            })
     }
 }
 

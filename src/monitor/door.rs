@@ -41,10 +41,7 @@ use super::{
     relays::{HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer, MAX_RELAY_BYTES},
     task::{LastTold, MonitorHandle},
 };
-use crate::{
-    knowledge::rules::Rules,
-    types::{Millis, SourceId},
-};
+use crate::types::{Millis, SourceId};
 
 pub use super::places::SpeaksFor;
 
@@ -279,7 +276,7 @@ impl Door {
     }
 
     fn take_events(&self, mut batch: Batch, speaker: Option<&SpeaksFor>) -> IngestAnswer {
-        if self.monitor.rules() < Rules::Two {
+        if !self.monitor.rules().accepts_lineage() {
             let why = "lineage needs rules 2, and this cluster has rules 1: see docs/upgrade.md".to_owned();
             return IngestAnswer::Refused {
                 form: Some(Form::Lineage),

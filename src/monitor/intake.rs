@@ -229,14 +229,14 @@ impl Monitor {
         for source in &sources {
             self.keep_share(source);
         }
-        if self.parameters.rules >= Rules::Two {
+        if self.parameters.rules.reports_put_named_sources_first() {
             self.first = sources;
         }
     }
 
     /// Takes up the selection in force. Until there is one, and under rules 1, all series are reported.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
-        if self.parameters.rules >= Rules::Two && self.selecting.follow(selection) {
+        if self.parameters.rules.reports_carry_a_selection() && self.selecting.follow(selection) {
             self.own.values_mut().chain([&mut self.others]).for_each(|share| share.unselected.unsettle());
         }
     }
@@ -343,7 +343,7 @@ impl Monitor {
         // Which samples found room depends on the order in which they came: nobody may go by what there is. One mark for all sources, as
         // rules 1 have it, would hide the others as well.
         if matches!(taken, Err(Reason::TooManySamples | Reason::TooManySources))
-            && self.parameters.rules >= Rules::Two
+            && self.parameters.rules.counts_overflow_as_missed()
         {
             share.gaps().note(time, time);
         }

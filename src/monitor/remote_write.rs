@@ -173,7 +173,7 @@ struct Reader<'r, 'a> {
 
 impl<'a> Reader<'_, 'a> {
     fn request(&mut self, mut message: Message<'a>) -> Result<(), Malformed> {
-        if self.context.rules >= Rules::Two {
+        if self.context.rules.reads_prometheus_metadata() {
             each(message, 3, |metadata, byte| self.metadata(metadata, byte))?;
         }
         let (mut series, mut is_one) = (0, message.fields.0.is_empty());

@@ -39,9 +39,10 @@ impl Room {
     /// may leave no place for a large one.
     fn turn(self, needed: Self, rules: Rules) -> u128 {
         let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
-        match rules {
-            Rules::One => needed.bytes as u128,
-            Rules::Two => of(needed.bytes, self.series).max(of(needed.series, self.bytes)),
+        if rules.report_quotas_count_series() {
+            of(needed.bytes, self.series).max(of(needed.series, self.bytes))
+        } else {
+            needed.bytes as u128
         }
     }
 

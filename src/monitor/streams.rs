@@ -65,7 +65,7 @@ enum Fall {
 
 impl Fall {
     fn of(rules: Rules, before: Quantity, after: Quantity, comes_back: impl FnOnce() -> bool) -> Self {
-        if rules == Rules::One {
+        if !rules.tolerates_small_counter_drops() {
             Self::BeganAgain
         } else if after.times(10) >= before.times(9) {
             Self::OutOfTurn

@@ -333,7 +333,7 @@ impl Owner {
     /// Rules 1 take whatever does not come for silent.
     fn unheard(&self, window: WindowIndex) -> BTreeSet<SourceId> {
         let length = self.monitor.window();
-        if self.monitor.rules() < Rules::Two {
+        if !self.monitor.rules().reports_name_unheard_sources() {
             return BTreeSet::new();
         }
         self.relays.unheard(window.start(length), window.close(length), (self.clock)())

@@ -159,8 +159,11 @@ impl Epochs {
             }
             let Some(ending) = remembered.base.as_ref().and_then(Ending::of) else {
                 // While the rules are 1, a peer may run a program that knows no others, and this replica may return to one.
-                let opened =
-                    if seat.genesis.rules == Rules::One { opened.keeping_formats_1() } else { opened };
+                let opened = if seat.genesis.rules.allows_outlines_and_checksums() {
+                    opened
+                } else {
+                    opened.keeping_formats_1()
+                };
                 return Ok(Entered { seat, opened, remembered });
             };
             drop(opened);

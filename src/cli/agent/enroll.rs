@@ -145,7 +145,7 @@ impl Keys {
             anyhow::ensure!(!is_last, "it is the only key of {target}; bind another first, or replace it");
             single.extend(left.request(target.clone()).map(|request| (target, request)));
         }
-        if rules < Rules::Two {
+        if !rules.changes_agents_in_bulk() {
             return Ok(single.into_values().collect());
         }
         let targets: Vec<TargetId> = single.into_keys().collect();

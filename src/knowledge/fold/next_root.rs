@@ -33,7 +33,7 @@ pub fn check_ordered(next: &VerifiedRoot, parties: Parties<'_>) -> Result<(), Ro
     if next.root().standby {
         return Err(RootRefusal::STANDBY_TOO_SOON);
     }
-    let is_known = *rules > Rules::One && next.root().rules == Some(rules.number());
+    let is_known = rules.orders_roots_without_acceptance() && next.root().rules == Some(rules.number());
     let (got, needed) = (next.accepted_by(committee), committee.size().quorum());
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
 }
@@ -73,7 +73,7 @@ pub fn judge_root(
     })?;
     let in_force = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
     let begun = Genesis { rules, ..genesis.clone() }.with(next.root().parameters);
-    if genesis.rules < Rules::Two && begun.parameters != genesis.parameters {
+    if !genesis.rules.roots_change_parameters() && begun.parameters != genesis.parameters {
         return Err(RootRefusal::ParametersTooSoon);
     }
     begun.check().map_err(|error| in_force(&error))?;

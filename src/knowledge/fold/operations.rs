@@ -63,8 +63,8 @@ impl Consequences {
 /// FOLD-O1 and FOLD-O17: what only later rules know is malformed, and takes no counter.
 pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Result<(), OperatorRefusal> {
     let action = &request.request().request;
-    if rules < Rules::Two
-        && matches!(action, OperatorAction::ChangeAgents { .. } | OperatorAction::Conduct { .. })
+    if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
+        || matches!(action, OperatorAction::Conduct { .. }) && !rules.tracks_conduct()
     {
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
@@ -74,7 +74,7 @@ pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Res
     };
     let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
     let unknown = fields.into_iter().find_map(|(is_there, field)| is_there.then_some(field));
-    match unknown.filter(|_| rules < Rules::Two) {
+    match unknown.filter(|_| !rules.reconfigures_within_an_epoch()) {
         Some(field) => {
             let why = format!("the body is malformed: unknown field `{field}`");
             Err(OperatorRefusal::NotVerified(why))

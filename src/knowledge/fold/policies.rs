@@ -15,7 +15,6 @@ use crate::{
         policy_list::PolicyList,
         refusal::OperatorRefusal,
         root::Operators,
-        rules::Rules,
         source_owners::SourceChange,
         target_list::{OwnersAsked, TargetChange, TargetList},
         times_change::TimesChange,
@@ -201,7 +200,7 @@ pub(super) fn wanted(change: &Asked<'_>, parties: Parties<'_>) -> Result<Wanted,
     operators
         .check_approvals(&changed, &changed.policies)
         .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
-    if genesis.rules >= Rules::Two {
+    if genesis.rules.checks_policy_steps() {
         check_steps(&changed).map_err(OperatorRefusal::BadPolicies)?;
     }
     let changes_policies = changed.policies_digest() != now;

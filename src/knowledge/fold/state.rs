@@ -46,7 +46,6 @@ use crate::{
         receipt::{ReceiptError, VerifiedReceipt, claimed_target},
         refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal},
         root::{Operators, VerifiedRoot},
-        rules::Rules,
         selection::SeriesSelection,
         snapshot::{Finality, Reading, Seen, Snapshot, TargetState},
     },
@@ -213,11 +212,12 @@ impl State {
             Ok(ControlCommand::OperatorRequest { envelope }) => {
                 self.operator_request(&envelope, &mut changes);
             }
-            Ok(ControlCommand::EvidenceAt { .. } | ControlCommand::Conduct(_))
-                if self.genesis.rules < Rules::Two =>
+            Ok(ControlCommand::EvidenceAt { .. })
+                if !self.genesis.rules.evidence_names_the_false_signature() =>
             {
                 changes.push(Change::Malformed); // FOLD-C1
             }
+            Ok(ControlCommand::Conduct(_)) if !self.has_conduct() => changes.push(Change::Malformed), // FOLD-C1
             Ok(ControlCommand::Evidence(evidence)) => self.take_evidence(evidence, 0, &mut changes),
             Ok(ControlCommand::EvidenceAt { evidence, place }) => {
                 self.take_evidence(evidence, place, &mut changes);
@@ -553,7 +553,7 @@ impl State {
 
     /// FOLD-P2: the digest of a body that is its target's newest logged plan, whoever signed this copy.
     fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
-        let body = (self.genesis.rules >= Rules::Two).then(|| envelope.unverified_body())?;
+        let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
         let plan: Plan = serde_json::from_slice(body).ok()?;
         let newest = self.targets.state(self.genesis.place(&plan.target)?)?.newest_plan;
         (Digest::of(body) == newest).then_some(newest)
@@ -569,7 +569,7 @@ impl State {
         let policy = *self.policies.get(&plan.policy).ok_or(PlanRefusal::UnknownPolicy)?;
         let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
         let target = self.genesis.targets.get(place).ok_or(PlanRefusal::UnknownTarget)?;
-        if self.genesis.rules >= Rules::Two
+        if self.genesis.rules.checks_plan_limits()
             && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
         {
             return Err(PlanRefusal::OtherLimits); // FOLD-F6

@@ -356,10 +356,10 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
         | Condition::Capacity(_)
         | Condition::Expression { .. } => false,
     };
-    if (policy.for_each.is_some() || policy.over.is_some()) && rules == Rules::One {
+    if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
         return Err("this cluster has rules 1, which know no `for_each` and no `over`");
     }
-    if is_newer && rules == Rules::One {
+    if is_newer && !rules.has_tunable_detectors() {
         return Err("this cluster has rules 1, which know no `outlier`, `frozen` or `sensitivity`");
     }
     Ok(())

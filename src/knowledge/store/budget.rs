@@ -23,7 +23,7 @@ impl Budget {
     /// The budget under these rules, with the limit that an operator has set.
     #[must_use]
     pub fn new(rules: Rules, max_gb: Option<NonZeroU32>) -> Self {
-        let may_pack = rules >= Rules::Two;
+        let may_pack = rules.packs_large_windows();
         let gb = max_gb.map(NonZeroU32::get).or(may_pack.then_some(DEFAULT_GB));
         Self { may_pack, most_bytes: gb.map(|gb| i64::from(gb) * 1_000_000_000) }
     }

@@ -62,7 +62,7 @@ impl<'a> Labels<'a> {
             _ if value.is_empty() => return,
             NAME => self.name = value,
             JOB => self.job = Some(value),
-            _ if rules >= Rules::Two && REPLICA.contains(&name) => {} // REMOTE-6
+            _ if rules.drops_prometheus_replica_labels() && REPLICA.contains(&name) => {} // REMOTE-6
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}
             _ => self.attributes.push((name, value)),
         }

@@ -14,7 +14,6 @@ use crate::{
         },
         merge::CountedReports,
         refusal::ReportRefusal,
-        rules::Rules,
     },
     types::{ReplicaIndex, UnixMillis, WindowIndex},
 };
@@ -27,7 +26,7 @@ impl State {
     }
 
     pub(super) fn has_conduct(&self) -> bool {
-        self.genesis.rules >= Rules::Two
+        self.genesis.rules.tracks_conduct()
     }
 
     pub(super) fn take_statement(&mut self, statement: &ConductStatement, changes: &mut Vec<Change>) {

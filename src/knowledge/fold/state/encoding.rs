@@ -15,19 +15,10 @@ use crate::{
     types::{Committee, CycleNumber, Digest, Epoch, PublicKey},
 };
 
-/// The form of these bytes. `cycle::tests` holds the digest of a sample of it: when that changes, so must this number. That of rules 1
-/// is released and never changes.
-const fn version(rules: Rules) -> u32 {
-    match rules {
-        Rules::One => 10,
-        Rules::Two => 17,
-    }
-}
-
 /// The rules by which a state is written.
 pub(super) fn rules_of(bytes: &[u8]) -> Option<Rules> {
     let number = u32::from_le_bytes(*bytes.first_chunk()?);
-    [Rules::One, Rules::Two].into_iter().find(|rules| version(*rules) == number)
+    (1..).map_while(Rules::numbered).find(|rules| rules.state_version() == number)
 }
 
 /// Which states can be restored here.
@@ -44,7 +35,7 @@ impl Founding {
     fn of(genesis: Digest, rules: Rules, committee: &Committee) -> Self {
         let keys: Vec<PublicKey> = committee.iter().map(|(_, key)| *key).collect();
         Self {
-            version: version(rules),
+            version: rules.state_version(),
             cluster: committee.cluster(),
             epoch: committee.epoch(),
             committee: Digest::of_value(&keys),
@@ -57,12 +48,12 @@ impl Founding {
 impl BorshSerialize for State {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         Founding::of(self.founding, self.genesis.rules, &self.committee).serialize(writer)?;
-        if self.genesis.rules >= Rules::Two {
+        if self.genesis.rules.reconfigures_within_an_epoch() {
             let Genesis { parameters, targets, sources, .. } = &self.genesis;
             (parameters, targets, sources, &self.spans).serialize(writer)?;
         }
         self.genesis.declared().serialize(writer)?;
-        if self.genesis.rules >= Rules::Two {
+        if self.genesis.rules.reports_carry_a_selection() {
             self.selections.serialize(writer)?;
         }
         (&self.agreed, &self.windows, &self.memories, self.cycle).serialize(writer)?;
@@ -85,12 +76,12 @@ impl State {
         let founded =
             || (genesis.parameters, genesis.targets.clone(), genesis.sources.clone(), Spans::default());
         let (parameters, targets, sources, spans) =
-            if genesis.rules >= Rules::Two { read(bytes)? } else { founded() };
+            if genesis.rules.reconfigures_within_an_epoch() { read(bytes)? } else { founded() };
         let policies: Vec<_> = read(bytes)?;
         let genesis = Genesis::new(genesis.rules, parameters, targets, sources).with_policies(&policies)?;
         genesis.check()?;
         let mut selections = Selections::new(&genesis);
-        if genesis.rules >= Rules::Two {
+        if genesis.rules.reports_carry_a_selection() {
             selections.restore(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
         }
         let (agreed, windows, memories, cycle): (AgreedTime, OpenWindows, Vec<IndicatorMemory>, CycleNumber) =
@@ -99,7 +90,7 @@ impl State {
         let targets = Targets::restore(bytes, &genesis, || former.iter().chain([committee]).rev())?;
         let evidence: EvidenceLog = read(bytes)?;
         let size = committee.size();
-        let conduct = if genesis.rules >= Rules::Two { read(bytes)? } else { Conduct::new(size) };
+        let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { Conduct::new(size) };
         let checks = [
             (agreed.fits(size), "its times are not those of the committee"),
             (windows.fits(size), "its open windows are not those of the committee"),

@@ -8,7 +8,6 @@ use crate::{
             EvidenceClaim, EvidenceError, Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
         },
         refusal::EvidenceRefusal,
-        rules::Rules,
     },
     types::Evidence,
 };
@@ -16,7 +15,7 @@ use crate::{
 impl State {
     pub(super) fn take_evidence(&mut self, evidence: Evidence, place: u16, changes: &mut Vec<Change>) {
         let offender = evidence.offender();
-        let place = (self.genesis.rules >= Rules::Two).then_some(place); // FOLD-V5
+        let place = self.genesis.rules.evidence_names_the_false_signature().then_some(place); // FOLD-V5
         match self.judge_at(evidence, place) {
             Ok(verified) => {
                 self.evidence.log(&verified, self.agreed.now());

@@ -4,7 +4,7 @@
 
 use super::State;
 use crate::{
-    knowledge::{change::Change, rules::Rules},
+    knowledge::change::Change,
     types::{HeadNumber, Shard},
 };
 
@@ -17,7 +17,7 @@ impl State {
     ) -> Option<(Shard, HeadNumber)> {
         self.agreed.now()?;
         let number = self.targets.next_head(shard)?;
-        if self.genesis.rules >= Rules::Two {
+        if self.genesis.rules.derives_heads_per_block() {
             self.owed_heads.insert(shard); // FOLD-H3
         } else {
             changes.extend(self.head(shard));
