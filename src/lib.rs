@@ -19,11 +19,11 @@ pub mod types;
 #[cfg(feature = "service")]
 pub mod agent;
 #[cfg(feature = "service")]
+pub mod api;
+#[cfg(feature = "service")]
 pub mod bench;
 #[cfg(feature = "service")]
 pub mod cli;
-#[cfg(feature = "service")]
-pub mod client;
 #[cfg(feature = "service")]
 pub mod config;
 #[cfg(feature = "service")]
@@ -38,3 +38,6 @@ pub mod process;
 pub mod relay;
 #[cfg(feature = "service")]
 pub mod replica;
+
+#[cfg(feature = "service")]
+pub use api::client;

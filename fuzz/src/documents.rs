@@ -3,6 +3,7 @@
 //! Invariant: a document that is taken reads back from its canonical bytes as itself.
 
 use quorate::{
+    api::{Heads, Plans, status::StatusSnapshot},
     execute::agent::AgentState,
     knowledge::{
         certified::{Certified, QuorumDocument},
@@ -12,10 +13,8 @@ use quorate::{
         receipt::{RECEIPT_TYPE, VerifiedReceipt, claimed_target},
         root::{ROOT_TYPE, VerifiedRoot},
     },
-    replica::status::StatusSnapshot,
     types::{Envelope, Epoch, PublicKey, Signature, from_strict_json},
 };
-use serde::{Deserialize, Serialize};
 
 use crate::world::{WORLD, sealed};
 
@@ -96,14 +95,6 @@ fn certified<T: QuorumDocument + Clone + PartialEq + std::fmt::Debug>(
 
 /// What replicas answer to agents and to people's tools, and what an agent keeps.
 pub fn answers(bytes: &[u8]) {
-    #[derive(Serialize, Deserialize)]
-    struct Heads {
-        heads: Vec<Envelope>,
-    }
-    #[derive(Serialize, Deserialize)]
-    struct Plans {
-        plans: Vec<Envelope>,
-    }
     let committee = WORLD.committee();
     // Each is taken or refused; that none of them panics is what counts.
     if let Ok(Heads { heads }) = from_strict_json(bytes) {

@@ -19,11 +19,12 @@ use axum::{
     body::Bytes,
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode},
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use super::fault::{Fault, FaultKind};
 use crate::{
+    api::{Heads, Plans},
     execute::feed::{AGENT_HEADER, HEADS_HEADER, TARGET_HEADER},
     http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
     process::{
@@ -222,16 +223,6 @@ impl HeadQuestions {
             }
         }
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct Heads {
-    heads: Vec<Envelope>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Plans {
-    plans: Vec<Envelope>,
 }
 
 impl Replicas {

@@ -14,10 +14,10 @@ use super::{
     words::write_table,
 };
 use crate::{
+    api::status::{DrillReport, Pace},
     config::parse_span,
     knowledge::conduct::{Drill, DrillEnd, Motion, Overview, Trouble},
     process::lifecycle::asked_to_end,
-    replica::status::{DrillReport, Pace},
     types::{Digest, Millis, ReplicaIndex, span_text},
 };
 

@@ -19,9 +19,9 @@ use super::{
     runtime::wait_for,
 };
 use crate::{
+    api::{ProvenOffences, status::EvidenceStatus},
     http::client::HttpClient,
     knowledge::evidence::{EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES, VerifiedEvidence},
-    replica::{api::ProvenOffences, status::EvidenceStatus},
     types::{Digest, Epoch, KeyId, Utc},
 };
 

@@ -22,7 +22,7 @@ use super::{
     runtime::wait_for,
 };
 use crate::{
-    client::Surroundings,
+    api::client::Surroundings,
     config::{ReplicaFlags, draft::Draft, key_file::read_secret_key, span_text},
     knowledge::{
         conduct::Standby,

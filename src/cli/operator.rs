@@ -15,7 +15,11 @@ use super::{
     words::word,
 };
 use crate::{
-    client::{AwaitingPlan, Committed, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot},
+    api::{
+        Outcome, ServedPolicies,
+        client::{AwaitingPlan, Committed, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot},
+        status::{StatusSnapshot, StopStatus},
+    },
     config::key_file::read_secret_key,
     knowledge::{
         certified::Certified,
@@ -26,10 +30,6 @@ use crate::{
         root::{Operator, Roots, VerifiedRoot},
     },
     process::clock::wall_clock,
-    replica::{
-        api::{Outcome, ServedPolicies},
-        status::{StatusSnapshot, StopStatus},
-    },
     types::{Digest, HeadNumber, Height, Millis, SecretKey, Shard, TargetId, UnixMillis, Utc},
 };
 

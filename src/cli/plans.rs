@@ -16,6 +16,10 @@ use super::{
     words::{Awaited, because, word},
 };
 use crate::{
+    api::{
+        Heads, Plans,
+        status::{AwaitedApprovals, StopStatus, TargetStatus},
+    },
     execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER},
     http::client::HttpClient,
     knowledge::{
@@ -25,7 +29,6 @@ use crate::{
         plan::{DesiredState, Plan},
         root::VerifiedRoot,
     },
-    replica::status::{AwaitedApprovals, StopStatus, TargetStatus},
     types::{
         CycleNumber, Digest, Envelope, HeadNumber, MAX_ENVELOPE_BYTES, TargetId, UnixMillis, Utc,
         from_strict_json,
@@ -120,11 +123,6 @@ async fn targets(client: &HttpClient, url: &str) -> Result<Vec<TargetStatus>, Fa
     Ok(said.targets)
 }
 
-#[derive(Deserialize)]
-struct Heads {
-    heads: Vec<Envelope>,
-}
-
 /// The newest head of every shard.
 async fn heads(client: &HttpClient, url: &str, root: Option<&VerifiedRoot>) -> Result<Vec<Head>, Failure> {
     let address = format!("{url}/v1/heads");
@@ -146,11 +144,6 @@ async fn read_answer<T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     serde_json::from_slice(&ask(client, address, body_bytes).await?)
         .map_err(|error| Failure::failed(anyhow::anyhow!("{address}: not what was asked for: {error}")))
-}
-
-#[derive(Deserialize)]
-struct Plans {
-    plans: Vec<Envelope>,
 }
 
 /// The newest envelopes of a target, oldest first.
@@ -322,6 +315,10 @@ impl fmt::Display for Line {
 mod tests {
     use super::{Arguments, Line, TargetLine, run};
     use crate::{
+        api::{
+            status::{StatusSnapshot, StopStatus, TargetStatus},
+            testing::snapshot,
+        },
         cli::{ClientFlags, ExitCode, output::Output},
         knowledge::{
             fixtures::{
@@ -330,7 +327,6 @@ mod tests {
             head::{HEAD_TYPE, Mode},
             plan::{PLAN_TYPE, Plan},
         },
-        replica::status::{StatusSnapshot, StopStatus, TargetStatus, tests::snapshot},
         types::{CycleNumber, Digest, Envelope},
     };
     use axum::{Json, Router, extract::RawQuery, routing::get};

@@ -14,6 +14,7 @@ use super::{
     output::Output,
 };
 use crate::{
+    api::ServedPolicies,
     config::{PolicyDiff, PolicyFile, coverage::Coverage},
     knowledge::{
         fold::wanted_digest,
@@ -26,7 +27,6 @@ use crate::{
         times_change::TimesChange,
     },
     process::clock::wall_clock,
-    replica::api::ServedPolicies,
     types::{Digest, UnixMillis, Utc},
 };
 

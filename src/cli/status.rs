@@ -18,7 +18,7 @@ use self::{
     table::Table,
 };
 use super::{ClientFlags, ExitCode, Failure, cluster::DEV_REPLICAS, output::Output};
-use crate::{process::clock::Stopwatch, replica::status::StatusSnapshot, types::Millis};
+use crate::{api::status::StatusSnapshot, process::clock::Stopwatch, types::Millis};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -143,15 +143,18 @@ impl<'a> Record<'a> {
 mod tests {
     use super::{Edges, Line, Record, Table, answers::works, verdict};
     use crate::{
+        api::{
+            status::{
+                AdviceStatus, AlarmKind, CheckpointStatus, GapStatus, HinderedPolicyStatus, NotReady,
+                NotReadyReason, RecordStatus, StandingStatus, StatusSnapshot, Working,
+            },
+            testing::snapshot,
+        },
         cli::ExitCode,
         http::entrance::Expiry,
         knowledge::plan::DesiredState,
         plan::{Decision, PlanningReport, PolicyReport, Quiet},
         process::{edge::EdgeState, edges::EdgeStatus},
-        replica::status::{
-            AdviceStatus, AlarmKind, CheckpointStatus, GapStatus, HinderedPolicyStatus, NotReady,
-            NotReadyReason, RecordStatus, StandingStatus, StatusSnapshot, Working, tests::snapshot,
-        },
         types::{CycleNumber, Digest, Height, UnixMillis},
     };
 

@@ -5,8 +5,8 @@
 use std::fmt;
 
 use crate::{
+    api::status::AwaitedApprovals,
     knowledge::{head::Mode, plan::Reason},
-    replica::status::AwaitedApprovals,
     types::{Millis, Utc},
 };
 

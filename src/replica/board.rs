@@ -424,6 +424,10 @@ mod tests {
 
     use super::{Board, lag, store_reason};
     use crate::{
+        api::{
+            status::{NotReadyReason, StoreState, StoreStatus},
+            testing::snapshot,
+        },
         knowledge::{
             change::ClosedWindow,
             finding::{Finding, Symptom},
@@ -431,7 +435,6 @@ mod tests {
             snapshot::Finality,
             store::StoreTrouble,
         },
-        replica::status::{NotReadyReason, StoreState, StoreStatus, tests::snapshot},
         types::{CycleNumber, KeyId, Millis, Quantity, UnixMillis, WindowIndex},
     };
 

@@ -10,36 +10,19 @@ use axum::{
     middleware::{Next, from_fn},
     response::IntoResponse as _,
 };
-use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 
-use super::pace::{BEFORE_A_DRILL, Pace, PaceLog};
+use super::pace::{BEFORE_A_DRILL, PaceLog};
 use crate::{
+    api::status::{DrillReport, Pace},
     consensus::{task::Hindrance, transport::LinksStatus},
     knowledge::conduct::{DrillRecord, Trouble},
-    types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis},
+    types::{CommitteeSize, Millis, ReplicaIndex, UnixMillis},
 };
 
 /// A peer has failed when nothing came from it for two windows and this long: it sends its report in each.
 const SILENCE_BEYOND_WINDOWS: Millis = Millis::from_secs(3);
-
-/// What one replica has measured of a drill.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct DrillReport {
-    /// SHA-256 of the request that began the drill.
-    pub request: Digest,
-    /// Whether the figures are final.
-    pub is_over: bool,
-    /// Why this replica ended its trouble early, by itself.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended_for: Option<String>,
-    /// The five minutes before, as far as this replica ran.
-    pub before: Pace,
-    /// The drill.
-    pub during: Pace,
-}
 
 /// A drill that this replica saw begin.
 #[derive(Debug)]

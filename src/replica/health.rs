@@ -8,7 +8,7 @@ use axum::{Json, Router, extract::State, http::StatusCode, routing::get};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::status::{NotReady, StatusSnapshot};
+use crate::api::status::{NotReady, StatusSnapshot};
 
 /// `GET /livez` and `GET /readyz`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
@@ -68,9 +68,12 @@ mod tests {
     use tower::ServiceExt as _;
 
     use super::router;
-    use crate::replica::{
-        api::testing::described,
-        status::{NotReady, NotReadyReason, StatusSnapshot, tests::snapshot},
+    use crate::{
+        api::{
+            status::{NotReady, NotReadyReason, StatusSnapshot},
+            testing::snapshot,
+        },
+        replica::api::testing::described,
     };
 
     async fn ask(status: &watch::Receiver<StatusSnapshot>, path: &str) -> (StatusCode, Value) {

@@ -32,13 +32,11 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use super::{
-    api::RefusedDocuments,
-    status::{
+use super::api::RefusedDocuments;
+use crate::{
+    api::status::{
         AwaitedApprovals, NotReadyReason, RecordStatus, StatusSnapshot, StoreState, TargetStatus, Working,
     },
-};
-use crate::{
     consensus::task::ConsensusStatus,
     http::entrance::{EntranceMetrics, encode_expiries},
     knowledge::{

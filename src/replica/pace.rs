@@ -2,7 +2,6 @@
 //!
 //! It decides nothing. Invariant: it keeps a bounded number of seconds, and of times in each.
 
-use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
@@ -10,6 +9,7 @@ use std::{
 
 use super::trend::median;
 use crate::{
+    api::status::Pace,
     consensus::{Block, Command},
     knowledge::conduct::LONGEST_DRILL,
     types::{Digest, Millis, UnixMillis},
@@ -23,26 +23,6 @@ const KEPT: Millis = LONGEST_DRILL.plus(BEFORE_A_DRILL.times(2));
 
 /// How many times of a kind are kept of one second, and how many own commands are timed at once.
 const MAX_TIMES: usize = 64;
-
-/// What a replica saw in a span of time. A time is absent where nothing of its kind happened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Pace {
-    /// How long the span is.
-    pub seconds: u64,
-    /// How many commands were committed.
-    pub commands: u64,
-    /// The 99th percentile from the submission of an own command to its commit.
-    pub commit_p99_ms: Option<Millis>,
-    /// The median from a window's end until its control cycle had run.
-    pub cycle_ms: Option<Millis>,
-    /// The median from a window's end until its plan was logged.
-    pub plan_ms: Option<Millis>,
-    /// How many plans were logged.
-    pub plans: u64,
-    /// How many were certified and came too late to be logged.
-    pub plans_lost: u64,
-}
 
 #[derive(Debug, Default)]
 struct Second {

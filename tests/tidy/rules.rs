@@ -51,7 +51,7 @@ pub(crate) const IO: &[&str] = &[
     "src/agent/",
     "src/bench/",
     "src/cli/",
-    "src/client/",
+    "src/api/",
     "src/config/",
     "src/consensus/journal/direct.rs",
     "src/consensus/journal/files.rs",

@@ -15,14 +15,13 @@ use super::{
     source::PlanName,
 };
 use crate::{
-    client::AwaitingPlan,
+    api::{client::AwaitingPlan, status::AwaitedApprovals},
     knowledge::{
         operator_request::OperatorAction,
         plan::Plan,
         policy::Risk,
         root::{Operator, Operators},
     },
-    replica::status::AwaitedApprovals,
     types::{Digest, Utc},
 };
 

@@ -12,6 +12,7 @@ use std::{
 
 use crate::{
     analyze::series::Method,
+    api::{SeriesList, ServedPolicies, ServedSeries},
     cli::{ClientFlags, ExitCode, Failure, ask::ask, output::Output},
     config::{
         Completion, PolicyFile, attribute_text,
@@ -26,7 +27,6 @@ use crate::{
         rules::Rules,
         selection::SeriesLookup,
     },
-    replica::api::{SeriesList, ServedPolicies, ServedSeries},
     types::Millis,
 };
 

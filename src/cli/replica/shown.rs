@@ -6,11 +6,11 @@ use serde::Serialize;
 use std::{collections::BTreeSet, fmt};
 
 use crate::{
+    api::status::StatusSnapshot,
     cli::words::write_table,
     knowledge::conduct::{
         Case, Offence, OpenMotion, Overview, Reach, ReplicaSummary, Response, VerifiedCase, listed,
     },
-    replica::status::StatusSnapshot,
     types::{Millis, ReplicaIndex, UnixMillis, Utc, span_text},
 };
 

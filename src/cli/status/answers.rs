@@ -7,10 +7,10 @@ use std::{collections::BTreeSet, time::Duration};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
+    api::status::{StatusSnapshot, Working},
     cli::{ExitCode, exit::Failure},
     http::client::{Bounds, HttpClient},
     process::{causes::with_causes, edges::EdgeStatus},
-    replica::status::{StatusSnapshot, Working},
     types::TargetId,
 };
 

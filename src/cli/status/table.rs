@@ -6,17 +6,15 @@ use std::{collections::BTreeMap, fmt};
 
 use super::answers::{Line, works};
 use crate::{
+    api::status::{
+        AdviceStatus, EvidenceStatus, FindingStatus, GapStatus, HinderedPolicyStatus, NotReady,
+        PoliciesStatus, PolicySignatureStatus, RecordStatus, RefusedStatus, SourceStatus, StandingStatus,
+        StatusSnapshot, StopStatus, StoreState, TargetStatus,
+    },
     cli::words::{Awaited, word, write_table},
     http::entrance::Expiry,
     knowledge::{conduct::ThreatLevel, head::Mode},
-    replica::{
-        seen,
-        status::{
-            AdviceStatus, EvidenceStatus, FindingStatus, GapStatus, HinderedPolicyStatus, NotReady,
-            PoliciesStatus, PolicySignatureStatus, RecordStatus, RefusedStatus, SourceStatus, StandingStatus,
-            StatusSnapshot, StopStatus, StoreState, TargetStatus,
-        },
-    },
+    replica::seen,
     types::{Digest, Millis, UnixMillis, Utc},
 };
 

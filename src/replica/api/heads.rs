@@ -8,14 +8,15 @@ use axum::{
     http::{HeaderMap, HeaderValue},
     routing::get,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{AgentApi, ApiError, news};
 use crate::{
+    api::Heads,
     execute::feed::{AGENT_HEADER, HEADS_HEADER},
     knowledge::head::Head,
     process::clock::wall_clock,
-    types::{Envelope, HeadNumber, Shard},
+    types::{HeadNumber, Shard},
 };
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -45,13 +46,6 @@ struct Parameters {
     after: Option<u64>,
     /// How many seconds to wait for one, at most 30.
     wait: Option<u64>,
-}
-
-/// Heads in the order of their shards; none when there is no news.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-struct Heads {
-    heads: Vec<Envelope>,
 }
 
 async fn heads(

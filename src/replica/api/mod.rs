@@ -41,14 +41,16 @@ use crate::{
     types::{Committee, SecretKey},
 };
 
+pub use crate::api::{
+    HeadMark, Outcome, ProvenOffences, RequestOutcome, SeriesList, ServedPolicies, ServedSeries,
+};
 pub use heard::HeardAgents;
-pub use offences::ProvenOffences;
 pub use openapi::OPENAPI;
-pub use policies::{InForce, ServedPolicies};
+pub use policies::InForce;
 pub use refused::{DocumentKind, RefusedDocuments, Stage};
-pub use request_log::{HeadMark, Outcome, RequestLog, RequestOutcome};
+pub use request_log::RequestLog;
 pub use roots::ClosedEpoch;
-pub use series::{KnownSeries, SeriesList, ServedSeries};
+pub use series::KnownSeries;
 pub use submissions::{Submission, Submissions, Submitter, queues};
 pub use waiting::Waiting;
 

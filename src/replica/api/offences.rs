@@ -10,16 +10,15 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError};
 use crate::{
+    api::{ProvenOffences, status::EvidenceStatus},
     knowledge::{
         evidence::{EVIDENCE_TYPE, VerifiedEvidence},
         fold::Proven,
     },
-    replica::status::EvidenceStatus,
     types::Digest,
 };
 
@@ -41,14 +40,6 @@ pub(super) fn describe(document: &mut super::Description) {
             "The proof; `quorate evidence verify` checks it",
         )
         .refuses(&[(400, "The digest is malformed"), (404, "No such proof is logged")]);
-}
-
-/// What is proven, by replica and kind.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct ProvenOffences {
-    /// One a proof.
-    pub evidence: Vec<EvidenceStatus>,
 }
 
 async fn list(State(api): State<AgentApi>) -> Json<ProvenOffences> {

@@ -18,10 +18,9 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
-use super::{
-    AgentApi, ApiError, DocumentKind, LONGEST_WAIT_SECONDS, RequestOutcome, Stage, request_log::OUTCOMES_KEPT,
-};
+use super::{AgentApi, ApiError, DocumentKind, LONGEST_WAIT_SECONDS, Stage, request_log::OUTCOMES_KEPT};
 use crate::{
+    api::RequestOutcome,
     knowledge::{
         command::ControlCommand,
         operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorRequestError, VerifiedOperatorRequest},

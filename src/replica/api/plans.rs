@@ -5,10 +5,13 @@ use axum::{
     extract::{Query, State, rejection::QueryRejection},
     routing::get,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{AgentApi, ApiError, news};
-use crate::types::{CycleNumber, Envelope, TargetId};
+use crate::{
+    api::Plans,
+    types::{CycleNumber, TargetId},
+};
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/plans", get(plans))
@@ -33,13 +36,6 @@ struct Parameters {
     after: Option<u64>,
     /// How many seconds to wait for one, at most 30.
     wait: Option<u64>,
-}
-
-/// Plans, oldest first; none when there is no news. A client that wants more asks again after the last.
-#[derive(Serialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-struct Plans {
-    plans: Vec<Envelope>,
 }
 
 async fn plans(

@@ -4,22 +4,14 @@
 //! Invariant: the text that is served gives exactly the genesis with the policies in force.
 
 use axum::{Json, Router, extract::State, routing::get};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 use super::AgentApi;
-use crate::{config::policy_text, knowledge::genesis::Genesis, replica::status::PoliciesStatus};
-
-/// What is served of them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct ServedPolicies {
-    /// Which are in force, and who wants others.
-    #[serde(flatten)]
-    pub status: PoliciesStatus,
-    /// The policy file of the genesis with the policies in force.
-    pub text: String,
-}
+use crate::{
+    api::{ServedPolicies, status::PoliciesStatus},
+    config::policy_text,
+    knowledge::genesis::Genesis,
+};
 
 /// A genesis with the policies in force, and its text, which is made once.
 #[derive(Clone, Debug)]

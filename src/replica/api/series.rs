@@ -12,8 +12,7 @@ use axum::{
     routing::get,
 };
 use hyper::body::Frame;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::Pin,
@@ -23,14 +22,14 @@ use std::{
 
 use super::AgentApi;
 use crate::{
+    api::ServedSeries,
     knowledge::{
         change::ClosedWindow,
-        observation::{AttributeValue, Attributes, SeriesKey},
+        observation::{AttributeValue, SeriesKey},
         policy::Statistic,
-        rules::Rules,
     },
     monitor::{MetricKind, UnselectedSeries},
-    types::{Millis, SourceId, WindowIndex},
+    types::{Millis, WindowIndex},
 };
 
 /// How many unselected series are written at once: a request holds no more of them in memory.
@@ -101,44 +100,14 @@ impl KnownSeries {
     }
 }
 
-/// A series, as a policy can name it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct ServedSeries {
-    /// The engine that posts it.
-    pub source: SourceId,
-    /// The metric's name.
-    pub name: String,
-    /// Its attributes and those of its resource; left out are those that no policy can name: numbers with a fraction, lists
-    /// and maps.
-    pub attributes: Map<String, Value>,
-    /// The statistics that it has, by their names in policy files.
-    pub statistics: Vec<String>,
-    /// How long the last two windows with samples lie apart, once there were two.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub apart_ms: Option<u64>,
-}
-
-impl ServedSeries {
-    fn of(key: &SeriesKey, known: &Known, window: Millis) -> Self {
-        // Where both have one of a name, the series' own stands.
-        let attributes = key.resource.iter().chain(&key.attributes);
-        let attributes = attributes.filter_map(|(name, value)| Some((name.clone(), json(value)?))).collect();
-        let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
-        let apart = known.before.map(|before| known.last.close(window).since(before.close(window)));
-        let (source, name) = (key.source.clone(), key.name.clone());
-        Self { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
-    }
-
-    /// The identity with which selectors are compared.
-    #[must_use]
-    pub fn key(&self) -> SeriesKey {
-        let attributes: Attributes = (self.attributes.iter())
-            .filter_map(|(name, value)| Some((name.clone(), attribute(value)?)))
-            .collect();
-        let (source, name) = (self.source.clone(), self.name.clone());
-        SeriesKey { source, name, attributes, resource: Attributes::new() }
-    }
+fn served_series(key: &SeriesKey, known: &Known, window: Millis) -> ServedSeries {
+    // Where both have one of a name, the series' own stands.
+    let attributes = key.resource.iter().chain(&key.attributes);
+    let attributes = attributes.filter_map(|(name, value)| Some((name.clone(), json(value)?))).collect();
+    let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
+    let apart = known.before.map(|before| known.last.close(window).since(before.close(window)));
+    let (source, name) = (key.source.clone(), key.name.clone());
+    ServedSeries { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
 }
 
 fn json(value: &AttributeValue) -> Option<Value> {
@@ -150,28 +119,6 @@ fn json(value: &AttributeValue) -> Option<Value> {
     }
 }
 
-fn attribute(value: &Value) -> Option<AttributeValue> {
-    let text = value.as_str().map(|text| AttributeValue::Text(text.to_owned()));
-    text.or_else(|| value.as_bool().map(AttributeValue::Bool))
-        .or_else(|| value.as_i64().map(AttributeValue::Integer))
-}
-
-/// What is served.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct SeriesList {
-    /// By which rules the cluster compares their attributes with those that a policy names.
-    #[serde(default = "first_rules")]
-    pub rules: u32,
-    /// The reported series, sorted by source and name, then those that no policy or target names.
-    pub series: Vec<ServedSeries>,
-}
-
-/// A replica that does not say them knows no others.
-const fn first_rules() -> u32 {
-    Rules::One.number()
-}
-
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/series", get(answer))
 }
@@ -179,7 +126,7 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     let operation = document.get("/v1/series", "Series that were posted lately");
-    operation.json::<SeriesList>(200, "The series, as a policy can name them");
+    operation.json::<crate::api::SeriesList>(200, "The series, as a policy can name them");
 }
 
 async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
@@ -192,7 +139,7 @@ async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], Body::new(pieces))
 }
 
-/// A [`SeriesList`] that is written as it is sent: whole, that of a fleet takes more memory than the rest of the replica.
+/// A [`SeriesList`](crate::api::SeriesList) that is written as it is sent: whole, that of a fleet takes more memory than the rest of the replica.
 struct Pieces {
     known: Arc<KnownSeries>,
     rules: u32,
@@ -207,13 +154,11 @@ impl Pieces {
     fn piece(&mut self, from: usize) -> serde_json::Result<Bytes> {
         let (KnownSeries { reported, unselected }, window) = (&*self.known, self.window);
         let end = unselected.len().min(from + SERIES_A_PIECE);
-        let first = reported
-            .iter()
-            .take_while(|_| from == 0)
-            .map(|(key, known)| ServedSeries::of(key, known, window));
+        let first =
+            reported.iter().take_while(|_| from == 0).map(|(key, known)| served_series(key, known, window));
         let others = unselected[from..end].iter().filter_map(|series| {
             let key = Some(series.key()).filter(|key| !reported.contains_key(key))?;
-            Some(ServedSeries::of(&key, &Known::unselected(series, window), window))
+            Some(served_series(&key, &Known::unselected(series, window), window))
         });
         let mut piece = Vec::new();
         if from == 0 {
@@ -249,15 +194,14 @@ impl HttpBody for Pieces {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{
-        Arc, Body, Known, KnownSeries, Millis, Pieces, Rules, SERIES_A_PIECE, SeriesList, ServedSeries,
-        Statistic,
-    };
+    use super::{Arc, Body, Known, KnownSeries, Millis, Pieces, SERIES_A_PIECE, Statistic, served_series};
     use crate::{
+        api::SeriesList,
         knowledge::{
             change::ClosedWindow,
             genesis::Parameters,
             observation::{AttributeValue, SeriesKey},
+            rules::Rules,
             selection::SeriesSelection,
             snapshot::Finality,
         },
@@ -336,7 +280,7 @@ mod tests {
     fn a_served_series_has_what_a_policy_can_name() {
         let statistics = [Statistic::Mean, Statistic::Last].into();
         let known = Known { last: WindowIndex::new(7), before: Some(WindowIndex::new(1)), statistics };
-        let served = ServedSeries::of(&key("queue"), &known, Millis::from_secs(10));
+        let served = served_series(&key("queue"), &known, Millis::from_secs(10));
         let text = serde_json::to_string(&served).expect("it has a JSON form");
         let expected = r#"{"source":"engine","name":"queue","attributes":{"pool":"a","shard":3},"statistics":["last","mean"],"apart_ms":60000}"#;
         assert_eq!(text, expected);

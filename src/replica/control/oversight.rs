@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::endorsements::Endorsements;
 use crate::{
+    api::status::{DrillReport, Vital},
     consensus::{
         Caution,
         task::{ConsensusRequest, ConsensusStatus},
@@ -21,9 +22,9 @@ use crate::{
     },
     process::clock::Stopwatch,
     replica::{
-        drill::{DrillReport, LocalDrill},
+        drill::LocalDrill,
         pace::PaceLog,
-        vitals::{Measured, Vital, Vitals},
+        vitals::{Measured, Vitals},
     },
     types::{CycleNumber, Millis, ReplicaIndex, UnixMillis},
 };

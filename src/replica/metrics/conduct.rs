@@ -10,8 +10,8 @@ use std::fmt;
 use strum::VariantArray as _;
 
 use crate::{
+    api::status::{StatusSnapshot, Vital},
     knowledge::conduct::{Overview, Response},
-    replica::status::{StatusSnapshot, Vital},
 };
 
 /// A gauge's labels and its value.

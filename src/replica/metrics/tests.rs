@@ -11,6 +11,10 @@ use tower::ServiceExt as _;
 
 use super::{By, Metrics, Of, Sources, router};
 use crate::{
+    api::{
+        status::{AlarmKind, HinderedPolicyStatus, Margin, RecordStatus, Vital, VitalKind},
+        testing::snapshot,
+    },
     consensus::task::ConsensusStatus,
     http::entrance::EntranceMetrics,
     knowledge::conduct::{
@@ -21,10 +25,7 @@ use crate::{
         refusal::{PlanRefusal, ReportRefusal},
     },
     monitor::{Reason, Tally, task::MonitorCounters},
-    replica::{
-        api::{DocumentKind, RefusedDocuments, Stage},
-        status::{AlarmKind, HinderedPolicyStatus, Margin, RecordStatus, Vital, VitalKind, tests::snapshot},
-    },
+    replica::api::{DocumentKind, RefusedDocuments, Stage},
     types::{Height, Millis, ReplicaIndex, UnixMillis},
 };
 

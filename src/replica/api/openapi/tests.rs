@@ -13,6 +13,7 @@ use tower::ServiceExt as _;
 
 use super::{describe::Description, telemetry};
 use crate::{
+    api::testing::snapshot,
     execute::feed::Feed,
     http::entrance::EntranceMetrics,
     knowledge::fixtures::verified_root,
@@ -22,7 +23,7 @@ use crate::{
         health,
         metrics::{self, Metrics, Sources},
         running::{routes, start_monitor},
-        status::{self, tests::snapshot},
+        status,
     },
 };
 

@@ -52,7 +52,8 @@ pub struct TargetStatus {
 
 impl TargetStatus {
     /// A target of the genesis, before its first plan.
-    pub(in crate::replica) fn without_plan(target: &Target) -> Self {
+    #[must_use]
+    pub fn without_plan(target: &Target) -> Self {
         Self {
             target: target.id.clone(),
             seq: CycleNumber::ZERO,

@@ -7,11 +7,11 @@ use tokio::time::Instant;
 
 use super::{Handed, OperatorClient, OperatorClientError, agreed, post, words};
 use crate::{
+    api::status::StatusSnapshot,
     knowledge::{
         conduct::{Overview, VerifiedCase},
         root::VerifiedRoot,
     },
-    replica::status::StatusSnapshot,
     types::{Envelope, KeyId, ReplicaIndex},
 };
 

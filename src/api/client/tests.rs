@@ -18,16 +18,17 @@ use serde_json::{Value, json};
 
 use super::{Handed, OperatorClient, OperatorClientError};
 use crate::{
+    api::{
+        ServedPolicies,
+        status::{PoliciesStatus, StatusSnapshot, StopStatus},
+        testing::snapshot,
+    },
     http::client::HttpClient,
     knowledge::{
         fixtures::{committee, operator_keys, owner_keys, root, seal, target, verified_root},
         head::Mode,
         operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
         root::{ROOT_TYPE, Root},
-    },
-    replica::{
-        api::ServedPolicies,
-        status::{PoliciesStatus, StatusSnapshot, StopStatus, tests::snapshot},
     },
     types::{Digest, Envelope, Epoch, UnixMillis},
 };

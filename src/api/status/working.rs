@@ -141,8 +141,11 @@ impl NotReadyReason {
 mod tests {
     use super::Working;
     use crate::{
+        api::{
+            status::{NotReady, NotReadyReason, StatusSnapshot},
+            testing::snapshot,
+        },
         knowledge::genesis::Parameters,
-        replica::status::{NotReady, NotReadyReason, StatusSnapshot, tests::snapshot},
         types::{Millis, UnixMillis},
     };
 

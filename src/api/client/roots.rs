@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use super::{Handed, OperatorClient, OperatorClientError, agreed, post, times, words};
 use crate::{
+    api::status::{PeerStatus, StatusSnapshot},
     http::client::HttpAnswer,
     knowledge::{
         refusal::RootRefusal,
         root::{Roots, VerifiedRoot},
     },
-    replica::status::{PeerStatus, StatusSnapshot},
     types::{Digest, Envelope, TargetId},
 };
 

@@ -22,6 +22,10 @@ use serde::Deserialize;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
 use crate::{
+    api::{
+        HeadMark, Heads, Outcome, Plans, RequestOutcome, ServedPolicies,
+        status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
+    },
     http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
     knowledge::{
         certified::Certified,
@@ -31,10 +35,6 @@ use crate::{
         root::{Roots, VerifiedRoot},
     },
     process::{edge::EdgeLimits, edges::SharedEdge},
-    replica::{
-        api::{HeadMark, Outcome, RequestOutcome, ServedPolicies},
-        status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
-    },
     types::{CycleNumber, Digest, Envelope, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json},
 };
 
@@ -677,20 +677,12 @@ fn words_of(answer: &HttpAnswer) -> String {
 }
 
 fn heads_in(answer: &HttpAnswer, root: &VerifiedRoot) -> Vec<Certified<Head>> {
-    #[derive(Deserialize, serde::Serialize)]
-    struct Heads {
-        heads: Vec<Envelope>,
-    }
     let Ok(Heads { heads }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = heads.into_iter().map(|head| Certified::verify_envelope(head, root.committee()));
     verified.filter_map(Result::ok).collect()
 }
 
 fn plans_in(answer: &HttpAnswer, roots: &Roots) -> Vec<Certified<Plan>> {
-    #[derive(Deserialize, serde::Serialize)]
-    struct Plans {
-        plans: Vec<Envelope>,
-    }
     let Ok(Plans { plans }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = |plan: Envelope| Certified::verify_of_any(&plan.to_json(), roots.committees());
     plans.into_iter().map(verified).filter_map(Result::ok).collect()

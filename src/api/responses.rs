@@ -1,0 +1,43 @@
+//! The responses of `GET /v1/heads`, `/v1/plans`, `/v1/policies` and `/v1/evidence`.
+
+use serde::{Deserialize, Serialize};
+
+use super::status::{EvidenceStatus, PoliciesStatus};
+use crate::types::Envelope;
+
+/// Heads in the order of their shards; none when there is no news.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Heads {
+    /// The signed heads, not yet verified.
+    #[cfg_attr(test, schemars(description = ""))]
+    pub heads: Vec<Envelope>,
+}
+
+/// Plans, oldest first; none when there is no news. A client that wants more asks again after the last.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Plans {
+    /// The signed plans, not yet verified.
+    #[cfg_attr(test, schemars(description = ""))]
+    pub plans: Vec<Envelope>,
+}
+
+/// What is served of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ServedPolicies {
+    /// Which are in force, and who wants others.
+    #[serde(flatten)]
+    pub status: PoliciesStatus,
+    /// The policy file of the genesis with the policies in force.
+    pub text: String,
+}
+
+/// What is proven, by replica and kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ProvenOffences {
+    /// One a proof.
+    pub evidence: Vec<EvidenceStatus>,
+}
