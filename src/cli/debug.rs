@@ -10,9 +10,8 @@ use std::{
 
 use serde::Serialize;
 
-use super::{
-    ClientFlags, ExitCode, Failure, ask::ask, cluster::DEV_REPLICAS, output::Output, runtime::wait_for,
-};
+use super::{ClientFlags, ExitCode, Failure, cluster::DEV_REPLICAS, output::Output, runtime::wait_for};
+use crate::api::client::ReplicaClient;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -122,12 +121,11 @@ async fn bundle(arguments: BundleArguments, output: Output) -> Result<ExitCode, 
     }
     let mut missing = Vec::new();
     for (place, replica) in replicas.iter().enumerate() {
+        let replica = ReplicaClient::new(client.clone(), replica);
         for (path, file) in QUESTIONS {
-            let address = format!("{}{path}", replica.trim_end_matches('/'));
-            match ask(&client, &address, ANSWER_BYTES).await {
+            match replica.get(path, ANSWER_BYTES).await {
                 Ok(answer) => put(format!("replica-{place}-{file}"), &answer)?,
-                Err(Failure::Told { error, .. }) => missing.push(format!("{address}: {error}")),
-                Err(closed @ Failure::OutputClosed) => return Err(closed),
+                Err(error) => missing.push(format!("{}{path}: {error}", replica.url())),
             }
         }
     }

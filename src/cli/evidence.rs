@@ -13,14 +13,12 @@ use serde::Serialize;
 
 use super::{
     ClientFlags, ExitCode, Failure,
-    ask::ask,
     cluster::{DEV_REPLICAS, one_replica, read_root},
     output::Output,
     runtime::wait_for,
 };
 use crate::{
-    api::{ProvenOffences, status::EvidenceStatus},
-    http::client::HttpClient,
+    api::{client::ReplicaClient, status::EvidenceStatus},
     knowledge::evidence::{EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES, VerifiedEvidence},
     types::{Digest, Epoch, KeyId, Utc},
 };
@@ -35,9 +33,6 @@ Evidence proves that a replica's key signed what an honest replica with its jour
 may belong to a liar, be in use twice, or have lost its journal: docs/security.md says how to tell.
 
 Exit codes: 0 done, 1 the replica does not answer or a file cannot be read, 4 the file proves nothing.";
-
-/// A committee of a hundred has at most some thousand lines of 250 bytes.
-const LIST_BYTES: usize = 1024 * 1024;
 
 /// Show and verify what is proven of replicas that broke a rule
 #[derive(Debug, clap::Args)]
@@ -107,11 +102,7 @@ fn verify(arguments: &VerifyArguments, output: Output) -> Result<ExitCode, Failu
 }
 
 async fn list(arguments: AskArguments, output: Output) -> Result<ExitCode, Failure> {
-    let (client, url) = arguments.reach()?;
-    let address = format!("{url}/v1/evidence");
-    let body = ask(&client, &address, LIST_BYTES).await?;
-    let said: ProvenOffences = serde_json::from_slice(&body)
-        .map_err(|error| Failure::failed(anyhow::anyhow!("{address}: not a list of evidence: {error}")))?;
+    let said = arguments.client()?.offences().await?;
     for status in &said.evidence {
         output.event(&Line(status))?;
     }
@@ -123,19 +114,14 @@ async fn list(arguments: AskArguments, output: Output) -> Result<ExitCode, Failu
 
 /// The exact bytes that the replica serves: a later change of one would be seen.
 async fn show(arguments: ShowArguments, output: Output) -> Result<ExitCode, Failure> {
-    let (client, url) = arguments.ask.reach()?;
-    let address = format!("{url}/v1/evidence/{}", arguments.digest);
-    let body = ask(&client, &address, MAX_EVIDENCE_DOCUMENT_BYTES).await?;
-    let document = String::from_utf8(body)
-        .map_err(|_| Failure::failed(anyhow::anyhow!("{address}: the answer is not text")))?;
+    let document = arguments.ask.client()?.evidence(arguments.digest).await?;
     output.document(&document)?;
     Ok(ExitCode::Done)
 }
 
 impl AskArguments {
-    fn reach(&self) -> Result<(HttpClient, &str), Failure> {
-        let client = self.reach.client(std::slice::from_ref(&self.replica))?;
-        Ok((client, self.replica.trim_end_matches('/')))
+    fn client(&self) -> Result<ReplicaClient, Failure> {
+        self.reach.replica(&self.replica)
     }
 }
 

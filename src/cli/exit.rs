@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::output::OutputError;
-use crate::process::causes::with_causes;
+use crate::{api::client::ReplicaClientError, process::causes::with_causes};
 
 /// What the process tells its caller. The numbers are part of the interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +111,12 @@ impl From<OutputError> for Failure {
             OutputError::Closed => Self::OutputClosed,
             OutputError::Failed(_) | OutputError::Unencodable(_) => Self::failed(error),
         }
+    }
+}
+
+impl From<ReplicaClientError> for Failure {
+    fn from(error: ReplicaClientError) -> Self {
+        Self::failed(error)
     }
 }
 

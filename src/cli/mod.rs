@@ -7,7 +7,6 @@
 pub mod agent;
 pub mod analyze;
 pub mod api;
-mod ask;
 pub mod backtest;
 pub mod bench;
 mod close;

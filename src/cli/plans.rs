@@ -3,36 +3,29 @@
 //! It shows and decides nothing. Invariant: with `--root`, a plan or mode that the root's replicas did not certify
 //! is never shown.
 
-use std::{collections::VecDeque, fmt, path::PathBuf};
+use std::{fmt, path::PathBuf};
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::Serialize;
 
 use super::{
     ClientFlags, ExitCode, Failure,
-    ask::ask,
     cluster::{DEV_REPLICAS, one_replica, read_root, target},
     output::Output,
-    status,
     words::{Awaited, because, word},
 };
 use crate::{
     api::{
-        Heads, Plans,
+        client::ReplicaClient,
         status::{AwaitedApprovals, StopStatus, TargetStatus},
     },
-    execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER},
-    http::client::HttpClient,
+    execute::feed::PLANS_KEPT_PER_TARGET,
     knowledge::{
         certified::Certified,
-        genesis::{MAX_INSTANCES, MAX_POLICIES},
         head::{Head, Mode},
         plan::{DesiredState, Plan},
         root::VerifiedRoot,
     },
-    types::{
-        CycleNumber, Digest, Envelope, HeadNumber, MAX_ENVELOPE_BYTES, TargetId, UnixMillis, Utc,
-        from_strict_json,
-    },
+    types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMillis, Utc, from_strict_json},
 };
 
 const EXAMPLES: &str = "\
@@ -49,12 +42,6 @@ replica's word; `quorate status` shows it for all replicas.
 Without --root nothing is verified: a replica could show what it likes. `quorate verify` checks one plan.
 
 Exit codes: 0 done, 1 the replica does not answer, 4 with --root: a plan or a head is not certified.";
-
-/// What an advice with its signatures takes at most of an answer: a plan has some 3 KiB.
-const ADVICE_BYTES: usize = 16 * 1024;
-
-/// The heads of a hundred shards of the largest size.
-const HEADS_BYTES: usize = 16 * 1024 * 1024;
 
 /// List the logged plans that a replica serves
 #[derive(Debug, clap::Args)]
@@ -82,16 +69,16 @@ pub struct Arguments {
 /// [`Failure`] with code 1 when the replica does not answer, and 4 when a plan does not verify.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let root = arguments.root.as_deref().map(read_root).transpose()?;
-    let client = arguments.reach.client(std::slice::from_ref(&arguments.replica))?;
-    let url = arguments.replica.trim_end_matches('/');
-    let mut targets = targets(&client, url).await?;
+    let replica = arguments.reach.replica(&arguments.replica)?;
+    let url = replica.url();
+    let mut targets = replica.status().await?.targets;
     if let Some(wanted) = &arguments.target {
         targets.retain(|status| status.target == *wanted);
         if targets.is_empty() {
             return Err(Failure::failed(anyhow::anyhow!("{url} knows no target {wanted}")));
         }
     }
-    let heads = heads(&client, url, root.as_ref()).await?;
+    let heads = heads(&replica, root.as_ref()).await?;
     let mut shown = 0;
     for status in &targets {
         let target = &status.target;
@@ -100,7 +87,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
         }
-        for envelope in newest(&client, url, target, arguments.limit.into()).await? {
+        for envelope in replica.plans(target, arguments.limit.into()).await? {
             let line = Line::of(envelope, root.as_ref())?;
             if line.plan.target != *target {
                 return Err(Failure::refused(anyhow::anyhow!(
@@ -118,83 +105,26 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     Ok(ExitCode::Done)
 }
 
-async fn targets(client: &HttpClient, url: &str) -> Result<Vec<TargetStatus>, Failure> {
-    let said = status::ask(client, url).await.map_err(|error| Failure::failed(anyhow::anyhow!(error)))?;
-    Ok(said.targets)
-}
-
 /// The newest head of every shard.
-async fn heads(client: &HttpClient, url: &str, root: Option<&VerifiedRoot>) -> Result<Vec<Head>, Failure> {
-    let address = format!("{url}/v1/heads");
-    let Heads { heads } = read_answer(client, &address, HEADS_BYTES).await?;
+async fn heads(replica: &ReplicaClient, root: Option<&VerifiedRoot>) -> Result<Vec<Head>, Failure> {
+    let (url, heads) = (replica.url(), replica.heads().await?);
     let head = |envelope: Envelope| match root {
         Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee())
             .map(|certified| certified.document().clone())
             .map_err(Failure::refused),
         None => from_strict_json(envelope.unverified_body())
-            .map_err(|error| Failure::failed(anyhow::anyhow!("{address}: not a head: {error}"))),
+            .map_err(|error| Failure::failed(anyhow::anyhow!("{url}/v1/heads: not a head: {error}"))),
     };
     heads.into_iter().map(head).collect()
 }
 
-async fn read_answer<T: DeserializeOwned>(
-    client: &HttpClient,
-    address: &str,
-    body_bytes: usize,
-) -> Result<T, Failure> {
-    serde_json::from_slice(&ask(client, address, body_bytes).await?)
-        .map_err(|error| Failure::failed(anyhow::anyhow!("{address}: not what was asked for: {error}")))
-}
-
-/// The newest envelopes of a target, oldest first.
-async fn newest(
-    client: &HttpClient,
-    url: &str,
-    target: &TargetId,
-    most: usize,
-) -> Result<VecDeque<Envelope>, Failure> {
-    let mut found = VecDeque::new();
-    let mut after = CycleNumber::ZERO;
-    // A replica keeps no more, so one that goes on answering is not believed.
-    for _ in 0..=PLANS_KEPT_PER_TARGET.div_ceil(PLANS_PER_ANSWER) {
-        let address = format!("{url}/v1/plans?target={target}&after={after}");
-        let malformed = |error: String| Failure::failed(anyhow::anyhow!("{address}: not plans: {error}"));
-        let Plans { plans } = read_answer(client, &address, PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES).await?;
-        let Some(last) = plans.last() else { break };
-        after = body(last).map_err(malformed)?.seq;
-        found.extend(plans);
-        found.drain(..found.len().saturating_sub(most));
-    }
-    Ok(found)
-}
-
 /// Every plan that a replica serves, as it serves them.
-pub(super) async fn served(client: &HttpClient, url: &str) -> Result<Vec<Envelope>, Failure> {
+pub(super) async fn served(replica: &ReplicaClient) -> Result<Vec<Envelope>, Failure> {
     let mut all = Vec::new();
-    for status in targets(client, url).await?.iter().filter(|status| status.seq > CycleNumber::ZERO) {
-        all.extend(newest(client, url, &status.target, PLANS_KEPT_PER_TARGET).await?);
+    for status in replica.status().await?.targets.iter().filter(|status| status.seq > CycleNumber::ZERO) {
+        all.extend(replica.plans(&status.target, PLANS_KEPT_PER_TARGET).await?);
     }
     Ok(all)
-}
-
-/// The newest advice of every policy in shadow, as a replica serves it.
-pub(super) async fn advised(client: &HttpClient, url: &str) -> Result<Vec<Envelope>, Failure> {
-    #[derive(Deserialize)]
-    struct AdviceList {
-        advice: Vec<OfPolicy>,
-    }
-    #[derive(Deserialize)]
-    struct OfPolicy {
-        envelope: Envelope,
-    }
-    let answer: AdviceList =
-        read_answer(client, &format!("{url}/v1/advice"), (MAX_POLICIES + MAX_INSTANCES) * ADVICE_BYTES)
-            .await?;
-    Ok(answer.advice.into_iter().map(|of| of.envelope).collect())
-}
-
-fn body(envelope: &Envelope) -> Result<Plan, String> {
-    from_strict_json(envelope.unverified_body()).map_err(|error| error.to_string())
 }
 
 /// A target's mode, and who stopped it.
@@ -276,7 +206,7 @@ impl Line {
                 envelope: certified.envelope().clone(),
             });
         }
-        let plan = body(&envelope)
+        let plan = from_strict_json(envelope.unverified_body())
             .map_err(|error| Failure::failed(anyhow::anyhow!("the replica serves no plan: {error}")))?;
         Ok(Self {
             plan,

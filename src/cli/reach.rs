@@ -6,7 +6,10 @@
 use std::path::PathBuf;
 
 use super::Failure;
-use crate::http::client::{ClientSettings, HttpClient, HttpError};
+use crate::{
+    api::client::ReplicaClient,
+    http::client::{ClientSettings, HttpClient, HttpError},
+};
 
 /// Flags of every command that sends requests
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -41,6 +44,11 @@ impl ClientFlags {
             client.check(address).map_err(|error: HttpError| Failure::usage(error))?;
         }
         Ok(client)
+    }
+
+    /// Creates a client for one replica. Fails as [`Self::client`] does.
+    pub(super) fn replica(&self, url: &str) -> Result<ReplicaClient, Failure> {
+        Ok(ReplicaClient::new(self.client(&[url.to_owned()])?, url))
     }
 }
 

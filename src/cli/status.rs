@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-pub(super) use self::answers::ask;
 use self::{
     answers::{Line, Neighbour, ask_all, ask_neighbour, verdict},
     edges::Edges,

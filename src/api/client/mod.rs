@@ -1,15 +1,17 @@
-//! What an operator's command does with the replicas: it reads what is in force, hands a signed request to all of them, hears
-//! what became of it, and waits for the certified heads that tell of it.
+//! Clients for the replica API. [`ReplicaClient`] reads from one replica. [`OperatorClient`] reads what is in force from all
+//! replicas, submits a signed request to them, and waits for its outcome and for the certified heads that show it.
 //!
-//! It decides nothing and trusts no single replica: what is in force and an outcome are believed when f+1 replicas say the
+//! [`OperatorClient`] trusts no single replica: what is in force and an outcome are believed when f+1 replicas say the
 //! same (or all that were given, when they are fewer), a head only under the root, and a root that nobody pinned when more
 //! than half of the given replicas serve it. Each replica is asked for itself, so one that is silent, slow or lies holds up
 //! no answer that the others agree on. Invariant: every wait ends at the deadline.
 
 mod conduct;
 mod roots;
+mod single;
 
 pub use roots::Surroundings;
+pub use single::{ReplicaClient, ReplicaClientError};
 
 use std::{
     collections::{BTreeMap, BTreeSet},

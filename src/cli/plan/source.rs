@@ -10,7 +10,6 @@ use std::{
 
 use super::super::{
     ClientFlags, ExitCode, Failure,
-    ask::ask,
     cluster::{DEV_REPLICAS, one_replica},
     evidence::read,
     output::{Output, is_stdout},
@@ -147,9 +146,9 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
         .name
         .clone()
         .ok_or_else(|| Failure::usage(anyhow::anyhow!("which plan? Name one, or give --bundle FILE")))?;
-    let client = source.reach.client(std::slice::from_ref(&source.replica))?;
-    let url = source.replica.trim_end_matches('/');
-    let (plans, advice) = (plans::served(&client, url).await?, plans::advised(&client, url).await?);
+    let replica = source.reach.replica(&source.replica)?;
+    let url = replica.url();
+    let (plans, advice) = (plans::served(&replica).await?, replica.advice().await?);
     let mut meant = Vec::new();
     // An advice's body is the plan that it advises.
     for envelope in plans.into_iter().chain(advice) {
@@ -173,7 +172,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
                 .next("give more digits of the digest"));
         }
     };
-    let bytes = ask(&client, &format!("{url}/v1/bundles/{}", plan.evidence), MAX_BUNDLE_BYTES).await?;
+    let bytes = replica.bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {
         let told = anyhow::anyhow!("{url} serves other bytes than those that the plan names as its evidence");
         return Err(Failure::refused(told).next("ask another replica, and look into this one"));

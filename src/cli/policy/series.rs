@@ -3,7 +3,7 @@
 //! Without a replica it asks nobody. Invariant: an unknown series is a warning and no error: an engine may not have posted it
 //! yet.
 
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -12,14 +12,13 @@ use std::{
 
 use crate::{
     analyze::series::Method,
-    api::{SeriesList, ServedPolicies, ServedSeries},
-    cli::{ClientFlags, ExitCode, Failure, ask::ask, output::Output},
+    api::{ServedPolicies, ServedSeries},
+    cli::{ClientFlags, ExitCode, Failure, output::Output},
     config::{
         Completion, PolicyFile, attribute_text,
         coverage::{Coverage, Covered},
         did_you_mean,
     },
-    http::client::HttpClient,
     knowledge::{
         genesis::{Genesis, some_names},
         observation::SeriesKey,
@@ -30,8 +29,6 @@ use crate::{
     types::Millis,
 };
 
-/// A million series, selected or not.
-const ANSWER_BYTES: usize = 256 * 1024 * 1024;
 /// How many series are listed for one instance: a DAG has one for each of its tasks.
 const SERIES_TOLD: usize = 20;
 /// For how many targets it is said why their series are missing.
@@ -58,11 +55,11 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     let genesis = file.outline();
     let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
     if let Some(replica) = &arguments.replica {
-        let client = arguments.reach.client(std::slice::from_ref(replica))?;
+        let client = arguments.reach.replica(replica)?;
         if !genesis.templates().is_empty() {
-            in_force = Some(served_genesis(&get(&client, replica, "policies").await?)?);
+            in_force = Some(served_genesis(&client.policies().await?)?);
         }
-        let list: SeriesList = get(&client, replica, "series").await?;
+        let list = client.series().await?;
         // Of rules that this program does not know, the newest that it knows are the nearest.
         let rules = Rules::numbered(list.rules).unwrap_or(Rules::NEWEST);
         let posted: Vec<Posted> = list.series.into_iter().map(Posted::from).collect();
@@ -95,13 +92,6 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
 pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
     let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::failed)?;
     text.genesis(&Completion::default()).map_err(Failure::failed)
-}
-
-async fn get<T: DeserializeOwned>(client: &HttpClient, replica: &str, what: &str) -> Result<T, Failure> {
-    let address = format!("{}/v1/{what}", replica.trim_end_matches('/'));
-    let answer = ask(client, &address, ANSWER_BYTES).await?;
-    serde_json::from_slice(&answer)
-        .map_err(|error| Failure::failed(anyhow::Error::new(error).context(address)))
 }
 
 /// What speaks against a policy, or against the instances of a template. What holds of many is said once.

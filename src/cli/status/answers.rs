@@ -2,29 +2,26 @@
 //!
 //! A replica's word is unsigned, so nothing is decided on it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    api::status::{StatusSnapshot, Working},
+    api::{
+        client::ReplicaClient,
+        status::{StatusSnapshot, Working},
+    },
     cli::{ExitCode, exit::Failure},
-    http::client::{Bounds, HttpClient},
+    http::client::HttpClient,
     process::{causes::with_causes, edges::EdgeStatus},
     types::TargetId,
 };
 
-/// A replica that takes longer is as good as gone for whoever looks.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A snapshot is bounded by committee and targets: some hundreds of bytes each.
-const ANSWER_BYTES: usize = 64 * 1024 * 1024;
-
 pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<Vec<Line>, Failure> {
     let ask_one = |url: &String| {
-        let (client, url) = (client.clone(), url.clone());
+        let (replica, url) = (ReplicaClient::new(client.clone(), url), url.clone());
         tokio::spawn(async move {
-            let said = ask(&client, &url).await;
+            let said = replica.status().await.map_err(|error| with_causes(&error));
             Line { url, said }
         })
     };
@@ -34,14 +31,6 @@ pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<
         lines.push(task.await.map_err(Failure::failed)?);
     }
     Ok(lines)
-}
-
-/// What one replica says of itself.
-///
-/// # Errors
-/// Why it said nothing, in a line.
-pub(crate) async fn ask(client: &HttpClient, url: &str) -> Result<StatusSnapshot, String> {
-    status_at(client, url).await
 }
 
 /// What a relay or an agent says of its edges.
@@ -58,18 +47,7 @@ pub(super) struct Neighbour {
 /// # Errors
 /// Why it said nothing, in a line.
 pub(super) async fn ask_neighbour(client: &HttpClient, url: &str) -> Result<Neighbour, String> {
-    status_at(client, url).await
-}
-
-async fn status_at<T: DeserializeOwned>(client: &HttpClient, url: &str) -> Result<T, String> {
-    let bounds = Bounds { timeout: ANSWER_TIMEOUT, body_bytes: ANSWER_BYTES };
-    let address = format!("{}/v1/status", url.trim_end_matches('/'));
-    let answer = client.get(&address, bounds).await.map_err(|error| with_causes(&error))?;
-    if !answer.status.is_success() {
-        let said: String = String::from_utf8_lossy(&answer.body).chars().take(200).collect();
-        return Err(format!("{address} answers {}: {said}", answer.status));
-    }
-    serde_json::from_slice(&answer.body).map_err(|error| format!("{address}: not a status: {error}"))
+    ReplicaClient::new(client.clone(), url).status_as().await.map_err(|error| with_causes(&error))
 }
 
 pub(super) struct Line {

@@ -139,7 +139,8 @@ async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], Body::new(pieces))
 }
 
-/// A [`SeriesList`](crate::api::SeriesList) that is written as it is sent: whole, that of a fleet takes more memory than the rest of the replica.
+/// A [`SeriesList`](crate::api::SeriesList) that is serialized while it is sent. A fleet's complete list would take more memory
+/// than the rest of the replica.
 struct Pieces {
     known: Arc<KnownSeries>,
     rules: u32,

@@ -1,0 +1,201 @@
+//! Read requests to a single replica.
+//!
+//! Responses are not verified; the caller checks signatures. Invariant: every request has a timeout and a size limit.
+
+use std::{collections::VecDeque, fmt, time::Duration};
+
+use axum::http::StatusCode;
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::{
+    api::{Heads, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot},
+    execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER},
+    http::client::{Bounds, HttpClient, HttpError},
+    knowledge::{
+        evidence::MAX_EVIDENCE_DOCUMENT_BYTES,
+        genesis::{MAX_INSTANCES, MAX_POLICIES},
+        plan::Plan,
+    },
+    plan::MAX_BUNDLE_BYTES,
+    types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, TargetId, from_strict_json},
+};
+
+/// An operator is waiting for the response, so a slower replica counts as down.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A status has a few hundred bytes for each replica and target.
+const STATUS_BYTES: usize = 64 * 1024 * 1024;
+/// Enough for a million series.
+const SERIES_BYTES: usize = 256 * 1024 * 1024;
+/// The limit for one signed advice. A plan has about 3 KiB.
+const ADVICE_BYTES: usize = 16 * 1024;
+/// A committee of 100 has at most a few thousand entries of 250 bytes.
+const OFFENCES_BYTES: usize = 1024 * 1024;
+
+const UNEXPECTED: &str = "not what was asked for: ";
+
+/// A client for one replica, without retries. Use [`OperatorClient`](super::OperatorClient) when replicas must agree.
+#[derive(Clone, Debug)]
+pub struct ReplicaClient {
+    client: HttpClient,
+    url: String,
+}
+
+/// A failed request of a [`ReplicaClient`].
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicaClientError {
+    /// No complete response arrived within the limits.
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    /// The response has an error status.
+    #[error("{address} answers {status}: {body}")]
+    Status {
+        /// The requested URL.
+        address: String,
+        /// The HTTP status.
+        status: StatusCode,
+        /// The start of the response body.
+        body: String,
+    },
+    /// The response body cannot be parsed.
+    #[error("{address}: {problem}")]
+    Malformed {
+        /// The requested URL.
+        address: String,
+        /// The parse error.
+        problem: String,
+    },
+}
+
+impl ReplicaClient {
+    /// Creates a client for the replica at `url`.
+    #[must_use]
+    pub fn new(client: HttpClient, url: &str) -> Self {
+        Self { client, url: url.trim_end_matches('/').to_owned() }
+    }
+
+    /// Returns the replica's URL without a trailing slash.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Fetches the replica's status.
+    pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
+        self.status_as().await
+    }
+
+    /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
+    pub async fn status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
+        let path = "/v1/status";
+        let body = self.fetch(path, STATUS_BYTES, 200).await?;
+        serde_json::from_slice(&body).map_err(|error| self.malformed(path, "not a status: ", &error))
+    }
+
+    /// Fetches the newest head of every shard.
+    pub async fn heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
+        let Heads { heads } = self.json("/v1/heads", super::ANSWER_BYTES, UNEXPECTED).await?;
+        Ok(heads)
+    }
+
+    /// Fetches the newest `limit` plans of a target, oldest first.
+    pub async fn plans(
+        &self,
+        target: &TargetId,
+        limit: usize,
+    ) -> Result<VecDeque<Envelope>, ReplicaClientError> {
+        let mut found = VecDeque::new();
+        let mut after = CycleNumber::ZERO;
+        // An honest replica keeps no more pages than this, and a faulty one could serve pages forever.
+        for _ in 0..=PLANS_KEPT_PER_TARGET.div_ceil(PLANS_PER_ANSWER) {
+            let path = format!("/v1/plans?target={target}&after={after}");
+            let Plans { plans } = self.json(&path, PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES, UNEXPECTED).await?;
+            let Some(last) = plans.last() else { break };
+            let last = from_strict_json::<Plan>(last.unverified_body());
+            after = last.map_err(|error| self.malformed(&path, "not plans: ", &error))?.seq;
+            found.extend(plans);
+            found.drain(..found.len().saturating_sub(limit));
+        }
+        Ok(found)
+    }
+
+    /// Fetches the newest advice of every policy in shadow mode.
+    pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
+        #[derive(Deserialize)]
+        struct AdviceList {
+            advice: Vec<OfPolicy>,
+        }
+        #[derive(Deserialize)]
+        struct OfPolicy {
+            envelope: Envelope,
+        }
+        let limit = (MAX_POLICIES + MAX_INSTANCES) * ADVICE_BYTES;
+        let AdviceList { advice } = self.json("/v1/advice", limit, UNEXPECTED).await?;
+        Ok(advice.into_iter().map(|entry| entry.envelope).collect())
+    }
+
+    /// Fetches the bytes of an evidence bundle.
+    pub async fn bundle(&self, digest: Digest) -> Result<Vec<u8>, ReplicaClientError> {
+        self.get(&format!("/v1/bundles/{digest}"), MAX_BUNDLE_BYTES).await
+    }
+
+    /// Fetches the policies in force.
+    pub async fn policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
+        self.json("/v1/policies", SERIES_BYTES, "").await
+    }
+
+    /// Fetches the series that the replica has received recently.
+    pub async fn series(&self) -> Result<SeriesList, ReplicaClientError> {
+        self.json("/v1/series", SERIES_BYTES, "").await
+    }
+
+    /// Fetches the list of proven offences.
+    pub async fn offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
+        self.json("/v1/evidence", OFFENCES_BYTES, "not a list of evidence: ").await
+    }
+
+    /// Fetches the proof of one offence, exactly as the replica serves it.
+    pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
+        let path = format!("/v1/evidence/{digest}");
+        let body = self.get(&path, MAX_EVIDENCE_DOCUMENT_BYTES).await?;
+        String::from_utf8(body).map_err(|_| self.malformed(&path, "", &"the answer is not text"))
+    }
+
+    /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.
+    pub async fn get(&self, path: &str, body_bytes: usize) -> Result<Vec<u8>, ReplicaClientError> {
+        self.fetch(path, body_bytes, 300).await
+    }
+
+    /// Sends the request. An error quotes the first `quoted_chars` characters of the response.
+    async fn fetch(
+        &self,
+        path: &str,
+        body_bytes: usize,
+        quoted_chars: usize,
+    ) -> Result<Vec<u8>, ReplicaClientError> {
+        let address = format!("{}{path}", self.url);
+        let answer = self.client.get(&address, Bounds { timeout: TIMEOUT, body_bytes }).await?;
+        if answer.status.is_success() {
+            return Ok(answer.body.to_vec());
+        }
+        let body = String::from_utf8_lossy(&answer.body).chars().take(quoted_chars).collect();
+        Err(ReplicaClientError::Status { address, status: answer.status, body })
+    }
+
+    /// Fetches and parses a JSON body. A parse error starts with `prefix`.
+    async fn json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body_bytes: usize,
+        prefix: &str,
+    ) -> Result<T, ReplicaClientError> {
+        let body = self.get(path, body_bytes).await?;
+        serde_json::from_slice(&body).map_err(|error| self.malformed(path, prefix, &error))
+    }
+
+    fn malformed(&self, path: &str, prefix: &str, error: &dyn fmt::Display) -> ReplicaClientError {
+        ReplicaClientError::Malformed {
+            address: format!("{}{path}", self.url),
+            problem: format!("{prefix}{error}"),
+        }
+    }
+}
