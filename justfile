@@ -66,6 +66,11 @@ alerts:
     promtool check rules dashboards/alerts.yml
     promtool test rules dashboards/alerts.test.yml
 
+# Lints Python with ruff and checks its types with mypy, except the files in scripts/python/exempt.txt
+python:
+    scripts/setup python
+    scripts/python/check
+
 # Licences, duplicate crates and sources: nothing new where the files that decide them are those of `deny.sha256`
 deny:
     #!/usr/bin/env bash
