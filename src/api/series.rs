@@ -60,5 +60,5 @@ pub struct SeriesList {
 
 /// A replica that does not say them knows no others.
 const fn first_rules() -> u32 {
-    Rules::One.number()
+    Rules::OLDEST.number()
 }
