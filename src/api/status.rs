@@ -29,7 +29,7 @@ use crate::{
     http::entrance::Expiry,
     knowledge::{
         conduct::Overview, evidence::EvidenceKind, finding::Finding, fold::Proven, genesis::Genesis,
-        store::StoreTrouble,
+        StoreTrouble,
     },
     process::edges::EdgeStatus,
     types::{

@@ -33,5 +33,8 @@ pub mod snapshot;
 pub mod source_owners;
 #[cfg(feature = "service")]
 pub mod store;
+mod store_trouble;
 pub mod target_list;
 pub mod times_change;
+
+pub use store_trouble::StoreTrouble;

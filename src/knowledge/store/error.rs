@@ -4,7 +4,7 @@
 use sqlx::{migrate::MigrateError, postgres::PgDatabaseError};
 use std::time::Duration;
 
-use super::trouble::StoreTrouble;
+use super::{StoreTrouble, trouble::classify};
 use crate::types::{Digest, Epoch, Height, ReplicaIndex};
 
 /// A statement that did not succeed.
@@ -134,9 +134,9 @@ impl ConnectError {
     pub fn trouble(&self) -> StoreTrouble {
         match self {
             Self::TimedOut(_) => StoreTrouble::Timeout,
-            Self::Unreachable(error) | Self::Refused(error) | Self::Pooler(error) => StoreTrouble::of(error),
+            Self::Unreachable(error) | Self::Refused(error) | Self::Pooler(error) => classify(error),
             Self::Migrate(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) => {
-                StoreTrouble::of(error)
+                classify(error)
             }
             Self::Statement(error) => error.trouble(),
             Self::Url(_)
@@ -158,7 +158,7 @@ impl ConnectError {
         if refusal.is_some_and(|refusal| refusal.routine().is_none()) {
             // Postgres names the routine that refuses.
             Self::Pooler(error)
-        } else if StoreTrouble::of(&error).passes() {
+        } else if classify(&error).passes() {
             Self::Unreachable(error)
         } else {
             Self::Refused(error)
@@ -296,14 +296,14 @@ impl StatementError {
     #[must_use]
     pub fn trouble(&self) -> StoreTrouble {
         match self {
-            Self::Unavailable { source, .. } | Self::Refused { source, .. } => StoreTrouble::of(source),
+            Self::Unavailable { source, .. } | Self::Refused { source, .. } => classify(source),
         }
     }
 
     /// For `map_err` on a statement for this table.
     pub(super) fn on(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| {
-            if StoreTrouble::of(&source).passes() {
+            if classify(&source).passes() {
                 Self::Unavailable { table, source }
             } else {
                 Self::Refused { table, source }

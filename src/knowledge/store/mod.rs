@@ -29,4 +29,4 @@ pub use error::{ApplyError, ConnectError, CorruptRow, ReadError, RecordHeadError
 pub use gaps::StoreBase;
 pub use newest::NewestDocuments;
 pub use retention::{AHEAD_DAYS, Swept};
-pub use trouble::StoreTrouble;
+pub use super::StoreTrouble;
