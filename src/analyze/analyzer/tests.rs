@@ -440,15 +440,18 @@ proptest! {
     }
 
     #[test]
-    fn windows_of_any_number_and_length_never_panic(
+    fn findings_name_their_window_for_any_window_number_and_length(
         window in any::<u64>(), now in any::<u64>(), length in any::<u64>(), reading in any_reading(),
     ) {
         let mut genesis = genesis(&[threshold(Side::Above, 3, 1, 5), Condition::Absence { after_milli_intervals: u32::MAX }]);
         genesis.parameters.window = Millis::new(length);
         let mut analyzer = Analyzer::new(&genesis);
-        let _ = analyzer.advance(&closed_at(window, vec![reading, reading]), UnixMillis::new(now));
-        let _ = analyzer.pass_gap(WindowIndex::new(window), UnixMillis::new(now));
-        let _ = analyzer.advance(&closed_at(window, vec![reading]), UnixMillis::new(now));
+        let mut findings = analyzer.advance(&closed_at(window, vec![reading, reading]), UnixMillis::new(now));
+        findings.push(analyzer.pass_gap(WindowIndex::new(window), UnixMillis::new(now)));
+        findings.extend(analyzer.advance(&closed_at(window, vec![reading]), UnixMillis::new(now)));
+        for finding in findings {
+            prop_assert_eq!(finding.window, WindowIndex::new(window));
+        }
     }
 }
 

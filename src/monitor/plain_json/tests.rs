@@ -242,11 +242,15 @@ proptest! {
 
     #[test]
     fn any_text_is_read_or_refused(text in "[\\PC\\n]{0,200}", at in any::<prop::sample::Index>(), new in any::<u8>()) {
-        let _ = read(&text);
+        let may_be_valid = text.contains(['{', '[']) || text.trim().is_empty();
+        prop_assert!(read(&text).is_err() || may_be_valid, "accepted text without an object or a list");
         let good = br#"{"source":"s","samples":[{"name":"m","at_ms":1,"value":1,"kind":"gauge","attributes":{"a":"b"}}]}"#;
         let mut changed = good.to_vec();
         let at = at.index(changed.len());
         changed[at] = new;
-        let _ = decode(&changed, None, MAX_DECOMPRESSED_BYTES);
+        match decode(&changed, None, MAX_DECOMPRESSED_BYTES) {
+            Ok(batch) => prop_assert!(points(&batch).len() <= 1, "one changed byte added a point"),
+            Err(error) => prop_assert_ne!(new, good[at], "the unchanged body was refused: {}", error),
+        }
     }
 }

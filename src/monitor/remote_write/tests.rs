@@ -559,7 +559,11 @@ proptest! {
         let labels = [("__name__", "m_total"), ("dag", "load"), ("job", "etl")];
         let mut plain = body(vec![series(&labels, &[(1.0, 5)]); 2]);
         let at = at.index(plain.len());
-        plain[at] = new;
-        let _ = decoded(&plain);
+        let old = std::mem::replace(&mut plain[at], new);
+        match decoded(&plain) {
+            // A changed tag can turn each of the six labels into a sample, but cannot add a field.
+            Ok(batch) => prop_assert!(points(&batch).len() <= 8, "more points than the body has fields"),
+            Err(error) => prop_assert_ne!(new, old, "the unchanged body was refused: {}", error),
+        }
     }
 }

@@ -132,11 +132,21 @@ fn a_stage_never_ends_before_it_starts() {
 }
 
 #[tokio::test]
-async fn a_collector_that_is_down_costs_spans_and_nothing_else() {
-    let exporter = export::start("http://127.0.0.1:9", "r0").expect("the address is valid");
+async fn a_failing_collector_is_marked_down_and_does_not_block_recording() {
+    // The collector answers 404 on this path.
+    let (address, _requests) = collector().await;
+    let exporter = export::start(&format!("{address}/missing"), "r0").expect("the address is valid");
     let tracer = CycleTracer::new(Some(exporter.clone()));
+    assert!(!exporter.edge().is_away());
+    // More spans than the queue holds. The export task shares this thread, so a `record` that waited would deadlock.
     for cycle in 0..5_000 {
         tracer.record(Digest::ZERO, CycleNumber::new(cycle), stage("cycle", 1, 2));
     }
+    let marked_down = tokio::time::timeout(Duration::from_secs(60), async {
+        while !exporter.edge().is_away() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    assert!(marked_down.await.is_ok(), "the failed export did not open the circuit breaker");
     exporter.shutdown().await;
 }
