@@ -1,10 +1,13 @@
-//! Golden digests: recorded inputs through the production monitors, fold, analysis, planning and certificates, to the same
+//! Golden digests: recorded and generated inputs through the production monitors, fold, analysis, planning and certificates, to the same
 //! bytes on every machine and however the program was compiled. `just determinism` runs this at every level of
 //! optimisation; the simulator's package runs it in its release build. Invariant: it needs nothing but the pure library.
 //!
 //! A digest holds every plan that was logged, every finding, and the replicated state at the end. It changes when one of their
-//! encodings does, or a rule; then the new one stands in the failure's text. Those of rules 1 are released and never change. Whoever
+//! encodings does, or a rule; its transcript in `tests/transcripts/` shows how. Those of rules 1 are released and never change. Whoever
 //! changes what the state or a detector remembers raises the `version` in `knowledge::fold::state::encoding` as well.
+
+#[path = "support/transcript.rs"]
+mod transcript;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,7 @@ use quorate::{
         protocol::{Attribute, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
     },
     knowledge::{
+        finding::Finding,
         genesis::{Genesis, Parameters},
         observation::{AttributeValue, Attributes},
         plan::OnStale,
@@ -29,7 +33,6 @@ use quorate::{
 const WINDOW: Millis = Millis::from_secs(10);
 
 const AIRFLOW: &str = include_str!("determinism/airflow.csv");
-const LATENCY: &str = include_str!("determinism/latency.csv");
 
 /// A recording that answers every order with the next window's samples, several times over.
 struct Recording {
@@ -52,6 +55,32 @@ impl Recording {
     fn rise(&self, column: usize) -> f64 {
         self.rows.iter().filter_map(|row| row[column]).fold(0.0, f64::max)
     }
+}
+
+/// Generates 4,000 windows of a noisy latency near 45 ms, with two spikes, a dip, a level shift and an outage.
+///
+/// The arithmetic is in whole microseconds, so the input is the same on every machine.
+fn generated_latency() -> Recording {
+    let mut state = 1_u64;
+    let mut noise = || {
+        // Knuth's MMIX linear congruential generator.
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        u32::try_from(state >> 33).expect("it has 31 bits") % 3_000
+    };
+    let row = |window: u32| {
+        let usual = 40_000 + 7 * (window % 288).abs_diff(144) + noise() + noise() + noise();
+        let micros = match window {
+            900 => usual * 2,
+            1_400..1_403 => usual / 2,
+            2_000..2_600 => usual + 15_000,
+            3_200..3_203 => usual * 4,
+            3_700..3_720 => 0,
+            _ => usual,
+        };
+        vec![Some(f64::from(micros) / 1_000.0)]
+    };
+    let rows = (0..4_000).map(row).collect();
+    Recording { columns: vec![column("gauge request.latency")], rows, next: 0, times: 1 }
 }
 
 /// A column's header: kind, name, and an attribute where there is one.
@@ -188,44 +217,90 @@ fn latency() -> Genesis {
     ])
 }
 
-/// What a recording came to under these rules: plans, findings, and the digest of all.
-fn outcome(rules: Rules, genesis: Genesis, mut recording: Recording, replicas: usize) -> String {
+/// A readable log of a backtest: every plan, and the start and end of every finding.
+#[derive(Default)]
+struct Log {
+    lines: Vec<String>,
+    /// The latest finding for each policy and symptom of the previous cycle.
+    active: BTreeMap<(String, &'static str), String>,
+}
+
+impl Log {
+    fn push(&mut self, at: Millis, text: &str) {
+        self.lines.push(format!("{:>6} s  {text}", at.as_millis() / 1_000));
+    }
+
+    fn update_findings(&mut self, at: Millis, findings: &[Finding]) {
+        let mut previous = std::mem::take(&mut self.active);
+        for finding in findings {
+            let policy = finding.policy.as_deref().unwrap_or("(no policy)");
+            let key = (policy.to_owned(), finding.symptom.as_str());
+            if previous.remove(&key).is_none() {
+                self.push(at, &format!("start {policy}: {finding}"));
+            }
+            self.active.insert(key, finding.to_string());
+        }
+        for ((policy, _), last) in previous {
+            self.push(at, &format!("end   {policy}: last {last}"));
+        }
+    }
+}
+
+/// Runs a backtest and compares it with its transcript. Returns the totals of plans and findings, and the digest.
+fn check(
+    name: &str,
+    rules: Rules,
+    genesis: Genesis,
+    mut recording: Recording,
+    replicas: usize,
+) -> (String, String) {
     let genesis = &Genesis { rules, ..genesis };
     let settings = Settings { replicas, step: WINDOW, at_most: Millis::from_secs(1_000_000) };
-    let mut findings: BTreeMap<&str, u32> = BTreeMap::new();
-    let mut told = Digest::ZERO;
-    let mut watch = |event: Event<'_>| {
-        if let Event::Decided(_, decided) = event {
+    let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+    let mut findings_digest = Digest::ZERO;
+    let mut log = Log::default();
+    let mut watch = |event: Event<'_>| match event {
+        Event::Decided(at, decided) => {
             for finding in &decided.findings {
-                *findings.entry(finding.symptom.as_str()).or_default() += 1;
+                *counts.entry(finding.symptom.as_str()).or_default() += 1;
             }
-            told = Digest::of_value(&(told, &decided.findings));
+            findings_digest = Digest::of_value(&(findings_digest, &decided.findings));
+            log.update_findings(at, &decided.findings);
         }
+        Event::Logged(at, plan) => {
+            log.push(at, &format!("plan  {}: {} (rollback: {})", plan.target, plan.desired, plan.rollback));
+        }
+        Event::Answered(..) => {}
     };
     let finished =
         backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are sound");
-    let digest = Digest::of_value(&(told, finished.digest)).to_string();
-    let findings: Vec<String> =
-        findings.iter().map(|(symptom, count)| format!("{count} {symptom}")).collect();
-    format!("{} plans; {}; {}", finished.plans, findings.join(", "), &digest[..23])
+    let digest = Digest::of_value(&(findings_digest, finished.digest)).to_string()[..23].to_owned();
+    let counts: Vec<String> = counts.iter().map(|(symptom, count)| format!("{count} {symptom}")).collect();
+    let totals = format!("{} plans; {}", finished.plans, counts.join(", "));
+    log.lines.push(totals.clone());
+    transcript::assert_matches(&format!("{name}-rules-{}", rules.number()), &log.lines, &digest);
+    (totals, digest)
 }
 
 #[test]
 fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
+    // The digests are also pinned here, where `just references` cannot rewrite them.
     let pinned = [(Rules::One, "7bc3b9e16af893c8a16622f"), (Rules::Two, "7620ca4a79930a7d916dda5")];
-    for (rules, digest) in pinned {
-        let found = outcome(rules, airflow(), Recording::of(AIRFLOW, 12), 4);
-        assert_eq!(found, format!("18 plans; 48 absence, 271 burn-rate, 264 threshold; {digest}"), "{rules}");
+    for (rules, expected) in pinned {
+        let (totals, digest) = check("airflow", rules, airflow(), Recording::of(AIRFLOW, 12), 4);
+        assert_eq!(totals, "18 plans; 48 absence, 271 burn-rate, 264 threshold", "{rules}");
+        assert_eq!(digest, expected, "{rules}");
     }
 }
 
 #[test]
 fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
-    let pinned = [
-        (Rules::One, "5 plans; 3 holt, 8 novelty, 3 range; 6fcbe45af60e6a55face41b"),
-        (Rules::Two, "5 plans; 8 novelty, 20 outlier; 9608e287f46a892aaed8f5f"),
-    ];
-    for (rules, expected) in pinned {
-        assert_eq!(outcome(rules, latency(), Recording::of(LATENCY, 1), 1), expected, "{rules}");
+    let symptoms: [(Rules, &[&str]); 2] =
+        [(Rules::One, &["holt", "novelty", "range"]), (Rules::Two, &["novelty", "outlier"])];
+    for (rules, expected) in symptoms {
+        let (totals, _) = check("latency", rules, latency(), generated_latency(), 1);
+        // An input that triggers nothing would leave the detectors and the planner out of the digest.
+        assert!(expected.iter().all(|symptom| totals.contains(symptom)), "{rules}: {totals}");
+        assert!(!totals.starts_with("0 plans"), "{rules}: {totals}");
     }
 }

@@ -9,9 +9,13 @@ mod expressions;
 mod fleet;
 #[cfg(feature = "service")]
 mod instances;
+#[path = "../../tests/support/outline.rs"]
+mod outline;
 mod policies;
 mod retries;
 mod rollbacks;
+#[path = "../../tests/support/transcript.rs"]
+mod transcript;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -571,6 +575,9 @@ fn the_form_of_a_snapshot_has_its_own_version() {
         let analysis = borsh::to_vec(&cycle.analyzer).expect("in memory");
         assert!(snapshot.ends_with(&analysis));
         let form = (version, Digest::of(&analysis).to_string());
+        let mut lines = vec![format!("version {version}, {} bytes", analysis.len())];
+        lines.extend(outline::outline(&cycle.analyzer));
+        transcript::assert_matches(&format!("snapshot-rules-{}", rules.number()), &lines, &form.1);
         assert_eq!(
             form,
             (pinned_version, digest.to_owned()),

@@ -1,5 +1,10 @@
 //! States that are written down and read back.
 
+#[path = "../../../../tests/support/outline.rs"]
+mod outline;
+#[path = "../../../../tests/support/transcript.rs"]
+mod transcript;
+
 use super::{
     operators::{agent_number, bind, resume, revoke, stop, unbind},
     policies::change,
@@ -218,6 +223,9 @@ fn the_form_of_a_state_has_its_own_version() {
     let bytes = written(&replicas.state);
     let version = u32::from_le_bytes(bytes[..4].try_into().expect("it begins with its version"));
     let form = (version, Digest::of(&bytes[FOUNDING_BYTES..]).to_string());
+    let mut lines = vec![format!("version {version}, {} bytes", bytes.len())];
+    lines.extend(outline::outline(&replicas.state));
+    transcript::assert_matches("state-rules-2", &lines, &form.1);
     assert_eq!(
         form,
         (17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785".to_owned()),
