@@ -182,9 +182,32 @@ fuzz-seeds:
 bench-fleet *flags:
     cargo run --locked --release -- bench fleet {{flags}}
 
-# Writes docs/openapi.json, docs/metrics.md, the table of docs/conduct.md and the list of all messages anew, after what they show has changed
+# Scores the detectors on Microsoft's Cloud Monitoring Dataset; docs/detectors.md says where to get it
+detectors-on-services directory:
+    QUORATE_SERVICES={{quote(join(invocation_directory(), directory))}} cargo test --locked --lib -- --ignored --nocapture later_incidents_of_real_services
+
+# Scores the detectors on the Numenta Anomaly Benchmark; docs/detectors.md says where to get it
+detectors-on-nab directory scorer *flags:
+    cargo build --locked --release
+    scripts/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
+
+# Compares the shipped scaling policy with other rules on the Azure LLM inference traces; docs/backtest.md says where to get them
+scaling-on-traces directory:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    export QUORATE_TRACES={{quote(join(invocation_directory(), directory))}}
+    for trace in code conv; do
+        cargo run --locked --release --quiet -- backtest --policy examples/policies/scaling.toml --plant queue \
+            --arrivals "$QUORATE_TRACES/AzureLLMInferenceTrace_$trace.csv" \
+            --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare --tracking-target 50,70,80,90
+    done
+    cargo test --locked --test scaling -- --ignored on_real_traces
+
+# Rewrites docs/openapi.json, docs/metrics.md, the table of docs/conduct.md, the list of all messages and tests/transcripts
 references:
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- has_its_own_version
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --test determinism
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- every_message
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --profile sim -p quorate-sim --test conduct
 

@@ -1,10 +1,9 @@
-//! The shipped scaling policy over real arrivals: what it costs and how it serves, beside what others cost. Everything
+//! The shipped scaling policy over generated and real arrivals: what it costs and how it serves, beside what others cost. Everything
 //! is on virtual time, so the figures are the same on every machine.
 #![cfg(feature = "service")]
 
-use std::{io::Read, path::Path, sync::Arc};
+use std::{env, fs, path::Path, sync::Arc};
 
-use flate2::read::GzDecoder;
 use quorate::{
     backtest::{
         Ended, OWNER, Settings, agent_key,
@@ -20,6 +19,10 @@ use quorate::{
 
 /// What four replicas scale: the first five minutes, with a burst after idle ones.
 const SHORT_MS: u64 = 5 * 60 * 1000;
+
+const BURSTS: &[u8] = include_bytes!("../examples/traces/bursts.csv");
+const STEADY: &[u8] = include_bytes!("../examples/traces/steady.csv");
+
 const INITIAL: u32 = 5;
 const BOUNDS: (u32, u32) = (1, 200);
 
@@ -34,16 +37,12 @@ fn genesis() -> Genesis {
     file.genesis(&completion).expect("every target is complete")
 }
 
-fn arrivals(name: &str) -> Arc<[Job]> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/traces").join(name);
-    let packed = std::fs::read(path).expect("the trace is in the repository");
-    let mut table = Vec::new();
-    GzDecoder::new(packed.as_slice()).read_to_end(&mut table).expect("it is gzip");
+fn arrivals(table: &[u8]) -> Arc<[Job]> {
     let work = Work {
         base_us: 0,
         per: vec![("ContextTokens".to_owned(), 500), ("GeneratedTokens".to_owned(), 30_000)],
     };
-    parse(&table, &work).expect("the trace is sound").into()
+    parse(table, &work).expect("the trace is sound").into()
 }
 
 fn world(jobs: Arc<[Job]>) -> World {
@@ -70,26 +69,40 @@ fn shipped(world: &World, replicas: usize) -> Measured {
     }
 }
 
+fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
+    let world = world(arrivals(table));
+    let own = shipped(&world, 1);
+    assert_eq!(own.account.violation_minutes, 0, "{trace}");
+    for percent in [70, 80, 90] {
+        let mut rule = TargetTracking::new(percent, INITIAL, BOUNDS);
+        let other = world.measure(INITIAL, &mut rule);
+        assert!(other.is_done);
+        assert!(other.account.violation_minutes > 0, "{trace}, {percent} %");
+        let (cost, others) = (own.account.worker_ms, other.account.worker_ms);
+        assert!(cost < others, "{trace}, {percent} %: {cost} is not less than {others}");
+    }
+}
+
 #[test]
-fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_each_trace() {
-    for trace in ["azure-llm-2023-code.csv.gz", "azure-llm-2023-conv.csv.gz"] {
-        let world = world(arrivals(trace));
-        let own = shipped(&world, 1);
-        assert_eq!(own.account.violation_minutes, 0, "{trace}");
-        for percent in [70, 80, 90] {
-            let mut rule = TargetTracking::new(percent, INITIAL, BOUNDS);
-            let other = world.measure(INITIAL, &mut rule);
-            assert!(other.is_done);
-            assert!(other.account.violation_minutes > 0, "{trace}, {percent} %");
-            let (cost, others) = (own.account.worker_ms, other.account.worker_ms);
-            assert!(cost < others, "{trace}, {percent} %: {cost} is not less than {others}");
-        }
+fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_generated_traces() {
+    assert_beats_target_tracking("bursts.csv", BURSTS);
+    assert_beats_target_tracking("steady.csv", STEADY);
+}
+
+#[test]
+#[ignore = "needs a public data set: `just scaling-on-traces DIRECTORY`"]
+fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_real_traces() {
+    let directory = env::var_os("QUORATE_TRACES").expect("QUORATE_TRACES names the data set's directory");
+    for trace in ["AzureLLMInferenceTrace_code.csv", "AzureLLMInferenceTrace_conv.csv"] {
+        let path = Path::new(&directory).join(trace);
+        let table = fs::read(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        assert_beats_target_tracking(trace, &table);
     }
 }
 
 #[test]
 fn four_replicas_scale_as_one_does() {
-    let mut world = world(arrivals("azure-llm-2023-code.csv.gz"));
+    let mut world = world(arrivals(BURSTS));
     world.jobs = world.jobs.iter().copied().filter(|job| job.at_ms < SHORT_MS).collect();
     let (one, four) = (shipped(&world, 1), shipped(&world, 4));
     assert_eq!((one.is_done, four.is_done), (true, true));

@@ -45,7 +45,7 @@ Examples:
   quorate backtest --policy POLICY.toml --plant 'python3 examples/plants/drain.py'
       the loop against a plant of your own (docs/backtest.md: the lines that are exchanged)
   quorate backtest --policy examples/policies/scaling.toml --plant queue \\
-      --arrivals examples/traces/azure-llm-2023-code.csv.gz \\
+      --arrivals examples/traces/bursts.csv \\
       --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare
       the built-in queue, and the same under other rules, in one table
 

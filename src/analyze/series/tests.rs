@@ -1,7 +1,6 @@
 //! The detectors' tests: each as a table of what it is shown and when it finds something; then what holds for
 //! all of them.
 
-#[cfg(feature = "service")]
 mod services;
 
 use super::{

@@ -1,11 +1,27 @@
-//! How the detectors do on labelled series of real services: the figures of docs/detectors.md.
+//! Detector accuracy on labelled series of generated and real services: the figures of docs/detectors.md.
 //!
-//! Every second series, by name, is for choosing constants; the figures are those of the others. An event is a run of labels with gaps of at
-//! most three samples, and an alarm the first of findings in a row. It belongs to an event if it lies in it, or three samples beside it.
+//! An event is a run of labels with gaps of at most three samples, and an alarm is the first of consecutive findings. An alarm belongs to
+//! an event if it is inside the event or within three samples of it.
 
-use std::io::Read as _;
+use std::{env, fs, path::Path};
 
-use super::{Clean, CleanSeries, Detector, Quantity, Sample, UnixMillis, detector, number};
+use super::{Clean, CleanSeries, Detector, Quantity, Sample, detector, number};
+use crate::tables::Table;
+
+/// The series of Microsoft's Cloud Monitoring Dataset that are scored. Twelve others were used to choose constants.
+const HELD_OUT: [&str; 11] = [
+    "application-crash-rate-1/app1-02.csv",
+    "application-crash-rate-1/app1-04.csv",
+    "application-crash-rate-2/app2-02.csv",
+    "application-crash-rate-2/app2-04.csv",
+    "consumer-purchase-rate/purchase-01.csv",
+    "consumer-purchase-rate/purchase-03.csv",
+    "data-ingress-rate/ingress-03.csv",
+    "middle-tier-api-dependency-latency/outbound-02.csv",
+    "middle-tier-api-dependency-latency/outbound-04.csv",
+    "middle-tier-api-dependency-latency/outbound-06.csv",
+    "middle-tier-api-dependency-latency/outbound-08.csv",
+];
 
 struct Labelled {
     samples: Vec<Sample>,
@@ -13,33 +29,26 @@ struct Labelled {
     events: Vec<(usize, usize)>,
 }
 
-fn services() -> Vec<Labelled> {
-    let packed = include_bytes!("../../../../tests/data/services.csv.gz");
-    let mut table = String::new();
-    flate2::read::GzDecoder::new(&packed[..]).read_to_string(&mut table).expect("it is a packed table");
-    let mut all: Vec<Labelled> = Vec::new();
-    for row in table.lines().skip(1) {
-        let [name, second, value, label] = row.splitn(4, ',').collect::<Vec<_>>()[..] else {
-            panic!("{row}")
-        };
-        if !name.is_empty() {
-            all.push(Labelled { samples: Vec::new(), events: Vec::new() });
-        }
-        // No sample was measured.
-        if value.is_empty() {
-            continue;
-        }
-        let Labelled { samples, events } = all.last_mut().expect("the first row has a name");
-        if label == "1" {
+/// Reads a file with the columns `TimeStamp,Value,Label`.
+fn read_series(path: &Path) -> Labelled {
+    let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+    let table = Table::parse(&bytes, &["Value", "Label"], &[]).expect("it is a CSV file");
+    let [value, label] = ["Value", "Label"].map(|name| table.column(name).expect("the column exists"));
+    let mut samples = Vec::new();
+    let mut events: Vec<(usize, usize)> = Vec::new();
+    for row in table.rows() {
+        let row = row.expect("the row is valid");
+        let Some(value) = row.cell(value).filter(|value| !value.is_empty()) else { continue };
+        if row.cell(label) == Some("1") {
             match events.last_mut().filter(|(_, last)| samples.len() - *last <= 3) {
                 Some((_, last)) => *last = samples.len(),
                 None => events.push((samples.len(), samples.len())),
             }
         }
-        let at = UnixMillis::new(1000 * second.parse::<u64>().expect("seconds"));
+        let (_, at) = row.time().expect("the row has a time");
         samples.push(Sample { at, value: number(value.parse().expect("a number")) });
     }
-    all
+    Labelled { samples, events }
 }
 
 /// Of the events after each series' first one: how many there are, and how many are found; then the alarms, and how many are false. What
@@ -66,13 +75,17 @@ fn figures(mut detector: impl FnMut() -> Detector, services: &[Labelled]) -> [us
 }
 
 #[test]
+#[ignore = "needs a public data set: `just detectors-on-services DIRECTORY`"]
 fn later_incidents_of_real_services_are_found_as_often_as_the_docs_say() {
-    let held_out: Vec<Labelled> = services().into_iter().skip(1).step_by(2).collect();
+    let directory = env::var_os("QUORATE_SERVICES").expect("QUORATE_SERVICES names the data set's directory");
+    let held_out = HELD_OUT.map(|name| read_series(&Path::new(&directory).join(name)));
     assert_eq!(held_out.iter().map(|service| service.samples.len()).sum::<usize>(), 24_866);
     for (name, expected) in
         [("incidents", [30, 11, 36, 16]), ("outlier", [30, 18, 51, 17]), ("level-shift", [30, 1, 15, 14])]
     {
-        assert_eq!(figures(|| detector(name), &held_out), expected, "{name}");
+        let measured @ [later, found, alarms, wrong] = figures(|| detector(name), &held_out);
+        println!("{name}: {found} of {later} later incidents found, {wrong} of {alarms} alarms false");
+        assert_eq!(measured, expected, "{name}");
     }
 }
 
