@@ -28,8 +28,8 @@ pub use working::Working;
 use crate::{
     http::entrance::Expiry,
     knowledge::{
-        conduct::Overview, evidence::EvidenceKind, finding::Finding, fold::Proven, genesis::Genesis,
-        StoreTrouble,
+        StoreTrouble, conduct::Overview, evidence::EvidenceKind, finding::Finding, fold::Proven,
+        genesis::Genesis,
     },
     process::edges::EdgeStatus,
     types::{

@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+const LOG_TARGET: &str = "quorate::bench::folder";
+
 /// A folder that goes, with all that is in it, when it is dropped.
 #[derive(Debug)]
 pub struct TemporaryFolder(PathBuf);
@@ -43,7 +45,10 @@ impl TemporaryFolder {
 impl Drop for TemporaryFolder {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "the bench's folder is left");
+            tracing::warn!(
+                target: LOG_TARGET,
+                path = %self.0.display(), %error, "the bench's folder is left"
+            );
         }
     }
 }

@@ -30,6 +30,8 @@ use crate::{
     types::Millis,
 };
 
+const LOG_TARGET: &str = "quorate::cli::relay";
+
 const EXAMPLES: &str = "\
 Examples:
   quorate relay --to http://127.0.0.1:8101 --to http://127.0.0.1:8102 --to http://127.0.0.1:8103
@@ -161,18 +163,22 @@ fn warn_of(recovery: &Recovery) {
     if recovery.torn_bytes > 0 {
         let bytes = recovery.torn_bytes;
         tracing::info!(
+            target: LOG_TARGET,
             bytes,
             "an unfinished write at the queue's end was cut off; nothing in it was acknowledged"
         );
     }
     for damage in &recovery.damage {
-        tracing::warn!(%damage, "the queue is damaged; what can be read is sent");
+        tracing::warn!(target: LOG_TARGET, %damage, "the queue is damaged; what can be read is sent");
     }
     if !recovery.damage.is_empty() {
-        tracing::warn!(bodies = recovery.lost_bodies, "bodies are lost to damage");
+        tracing::warn!(target: LOG_TARGET, bodies = recovery.lost_bodies, "bodies are lost to damage");
     }
     for (replica, bodies) in &recovery.forgotten {
-        tracing::warn!(replica, bodies, "the replica is no longer named; dropped what was waiting for it");
+        tracing::warn!(
+            target: LOG_TARGET,
+            replica, bodies, "the replica is no longer named; dropped what was waiting for it"
+        );
     }
 }
 

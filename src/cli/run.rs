@@ -13,6 +13,8 @@ use crate::{
     replica::{Participation, Replica, ReplicaError, StoreStartError},
 };
 
+const LOG_TARGET: &str = "quorate::cli::run";
+
 const EXAMPLES: &str = "\
 Examples:
   quorate run --config replicas/r0/replica.toml
@@ -48,7 +50,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     })
     .map_err(Failure::configuration)?;
     for warning in config.warnings() {
-        tracing::warn!("{warning}");
+        tracing::warn!(target: LOG_TARGET, "{warning}");
     }
     let mut end = std::pin::pin!(asked_to_end());
     let membership = match participation {
@@ -105,10 +107,16 @@ fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
     match ReplicaConfig::resolve(flags.clone()) {
         Ok(now) => match running.differences(&now).as_slice() {
             [] => {}
-            changed => tracing::warn!("restart this replica to use what has changed: {}", changed.join(", ")),
+            changed => tracing::warn!(
+                target: LOG_TARGET,
+                "restart this replica to use what has changed: {}", changed.join(", ")
+            ),
         },
         Err(error) => {
-            tracing::error!("the changed configuration would be refused at a restart: {error}");
+            tracing::error!(
+                target: LOG_TARGET,
+                "the changed configuration would be refused at a restart: {error}"
+            );
         }
     }
 }

@@ -40,6 +40,8 @@ use crate::{
     types::{ConductCounter, ConductCounts, Millis, ReplicaIndex},
 };
 
+const LOG_TARGET: &str = "quorate::consensus::task";
+
 /// How many inputs are taken before their outputs are carried out together, with one sync.
 const ROUND_INPUTS: usize = 256;
 
@@ -274,7 +276,10 @@ impl<D: Disk> Task<D> {
         let count = self.status.rejected.entry((from, kind)).or_default();
         *count += 1;
         if *count == 1 {
-            tracing::warn!(peer = %from, kind, why, "refused a peer's message; further ones of the kind are only counted");
+            tracing::warn!(
+                target: LOG_TARGET,
+                peer = %from, kind, why, "refused a peer's message; further ones of the kind are only counted"
+            );
         }
     }
 
@@ -384,7 +389,7 @@ impl<D: Disk> Task<D> {
         }
         for command in commands {
             if let Err(error) = self.submit(Share::Own, command.clone()) {
-                tracing::warn!(%error, "an own command waits outside");
+                tracing::warn!(target: LOG_TARGET, %error, "an own command waits outside");
                 self.overflow.keep(command);
             }
         }
@@ -441,7 +446,10 @@ impl<D: Disk> Task<D> {
                     self.send(Some(to), message);
                 }
             }
-            Err(error) => tracing::error!(%error, "a peer cannot be answered from the journal"),
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %error, "a peer cannot be answered from the journal"
+            ),
         }
     }
 
@@ -453,7 +461,10 @@ impl<D: Disk> Task<D> {
     ) -> Result<(), JournalError> {
         let height = checkpoint.height();
         if !self.history.stable(checkpoint.clone(), restated)? {
-            tracing::warn!(%height, "the journal has no base at this checkpoint; the next one may have");
+            tracing::warn!(
+                target: LOG_TARGET,
+                %height, "the journal has no base at this checkpoint; the next one may have"
+            );
         }
         self.leaving.push(Leaving::Event(Event::Stable(checkpoint.clone())));
         if !reload {
@@ -464,8 +475,14 @@ impl<D: Disk> Task<D> {
                 self.begin_at(checkpoint, snapshot);
                 self.input(None, Input::Reloaded(height));
             }
-            Ok(None) => tracing::warn!(%height, "the certified state is not here; the next one may be"),
-            Err(error) => tracing::error!(%error, "the certified state cannot be read from the journal"),
+            Ok(None) => tracing::warn!(
+                target: LOG_TARGET,
+                %height, "the certified state is not here; the next one may be"
+            ),
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %error, "the certified state cannot be read from the journal"
+            ),
         }
         Ok(())
     }
@@ -479,7 +496,10 @@ impl<D: Disk> Task<D> {
     ) -> Result<(), JournalError> {
         if !self.history.install(checkpoint.clone(), &snapshot, restated)? {
             let height = checkpoint.height().number();
-            tracing::error!(height, "the journal has no base at the installed checkpoint");
+            tracing::error!(
+                target: LOG_TARGET,
+                height, "the journal has no base at the installed checkpoint"
+            );
         }
         self.begin_at(checkpoint, snapshot);
         Ok(())
@@ -494,7 +514,10 @@ impl<D: Disk> Task<D> {
                 let again = above.into_iter().map(|committed| Leaving::Event(Event::Committed(committed)));
                 self.leaving.extend(again);
             }
-            Err(error) => tracing::error!(%error, "committed blocks cannot be read from the journal"),
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %error, "committed blocks cannot be read from the journal"
+            ),
         }
     }
 
@@ -602,7 +625,7 @@ impl<D: Disk> Task<D> {
             }
         };
         if let Err(error) = sent {
-            tracing::error!(%error, "a frame was not sent");
+            tracing::error!(target: LOG_TARGET, %error, "a frame was not sent");
         }
     }
 
@@ -620,7 +643,10 @@ impl<D: Disk> Task<D> {
         if let Some((times, error)) = self.history.failed_removals()
             && *times > self.status.failed_removals
         {
-            tracing::warn!(times, %error, "the next checkpoint tries again to remove what is old");
+            tracing::warn!(
+                target: LOG_TARGET,
+                times, %error, "the next checkpoint tries again to remove what is old"
+            );
             self.status.failed_removals = *times;
         }
     }
@@ -631,7 +657,10 @@ impl<D: Disk> Task<D> {
             return;
         }
         if self.status.key_in_use.is_empty() {
-            tracing::error!(?tellers, "another process has this replica's key: nothing is signed any more");
+            tracing::error!(
+                target: LOG_TARGET,
+                ?tellers, "another process has this replica's key: nothing is signed any more"
+            );
             self.input(None, Input::KeyInUse);
         }
         self.status.key_in_use = tellers;

@@ -17,6 +17,8 @@ use tokio::{
 use super::{folder::open_log, leftovers::FOLDER_VARIABLE};
 use crate::process::lifecycle::END_WITH_PARENT;
 
+const LOG_TARGET: &str = "quorate::dev::child";
+
 /// What the names of this program's variables begin with. They are for one process, never for every child of a
 /// cluster: one data folder for all replicas would be the end of all but one.
 const OWN_VARIABLES: &str = "QUORATE_";
@@ -135,7 +137,7 @@ impl Child {
     pub(super) async fn end(mut self) {
         drop(self.process.stdin.take());
         if tokio::time::timeout(END_TIMEOUT, self.process.wait()).await.is_err() {
-            tracing::warn!(child = self.name, "does not end and is killed");
+            tracing::warn!(target: LOG_TARGET, child = self.name, "does not end and is killed");
             // Only a child that has just ended cannot be killed.
             let _ = self.process.kill().await;
         }

@@ -37,6 +37,8 @@ use crate::{
     types::{Digest, ReplicaIndex, TargetId},
 };
 
+const LOG_TARGET: &str = "quorate::dev::cluster";
+
 /// The policy file that a cluster gets when none is named: the one of the recorded incident.
 const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml");
 
@@ -465,7 +467,7 @@ impl DevCluster {
         if let Some(postgres) = self.postgres.take() {
             show(Shown::Step("stopping Postgres".to_owned()));
             if let Err(error) = postgres.stop().await {
-                tracing::warn!(%error, "Postgres did not stop in order");
+                tracing::warn!(target: LOG_TARGET, %error, "Postgres did not stop in order");
             }
         }
     }

@@ -17,6 +17,8 @@ use tokio::sync::watch;
 
 use crate::process::secret_file::{SecretFileError, open_secret};
 
+const LOG_TARGET: &str = "quorate::http::reload";
+
 /// How soon a change is in use.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -53,10 +55,13 @@ where
             known = seen;
             match load() {
                 Ok(newest) => {
-                    tracing::info!("the new {what} is in use");
+                    tracing::info!(target: LOG_TARGET, "the new {what} is in use");
                     sender.send_replace(newest);
                 }
-                Err(error) => tracing::error!("the last good {what} stays in use: {error}"),
+                Err(error) => tracing::error!(
+                    target: LOG_TARGET,
+                    "the last good {what} stays in use: {error}"
+                ),
             }
         }
     });

@@ -47,6 +47,8 @@ pub use super::places::SpeaksFor;
 
 pub use self::{decoding::QUICK_BYTES, reading::BODY_TIMEOUT};
 
+const LOG_TARGET: &str = "quorate::monitor::door";
+
 /// The most bytes of one speaker's bodies that are in memory before they are decoded: sixteen of the largest.
 pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
 
@@ -311,13 +313,19 @@ impl Door {
             IngestAnswer::Taken(..) => &self.counters.taken,
             IngestAnswer::Refused { status, why, .. } => {
                 if self.told_refused.is_due(self.monitor.now()) {
-                    tracing::warn!(status = status.as_u16(), why, "a telemetry request is refused");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        status = status.as_u16(), why, "a telemetry request is refused"
+                    );
                 }
                 &self.counters.refused
             }
             IngestAnswer::Overloaded(_) => {
                 if self.told_overloaded.is_due(self.monitor.now()) {
-                    tracing::warn!("more telemetry comes than can be taken; requests are turned away");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "more telemetry comes than can be taken; requests are turned away"
+                    );
                 }
                 &self.counters.overloaded
             }

@@ -19,6 +19,8 @@ use crate::{
     types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex},
 };
 
+const LOG_TARGET: &str = "quorate::monitor::lineage";
+
 /// Where events are posted. Both take one event or a list.
 pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"];
 
@@ -171,7 +173,7 @@ impl Lineage {
         }
         for hazard in &measured.witnesses {
             let witness = hazard.to_string().replace("\n  ", "; ");
-            tracing::warn!(witness, is_partial, "lineage shows a hazard");
+            tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage shows a hazard");
         }
         measured.gauges.push(Gauge {
             name: "lineage.partial",
@@ -209,13 +211,14 @@ impl Analysis {
 
     fn tell(&mut self, flaws: Flaws, is_partial: bool) {
         for flawed in flaws.iter().filter(|flawed| self.flaws.count(flawed.flaw) == 0) {
-            tracing::warn!(%flawed, "lineage events have a flaw");
+            tracing::warn!(target: LOG_TARGET, %flawed, "lineage events have a flaw");
         }
         match (self.was_partial, is_partial) {
             (false, true) => tracing::warn!(
+                target: LOG_TARGET,
                 "lineage events may be missing; this replica reports no hazard series meanwhile"
             ),
-            (true, false) => tracing::info!("lineage is complete again"),
+            (true, false) => tracing::info!(target: LOG_TARGET, "lineage is complete again"),
             (false, false) | (true, true) => {}
         }
         (self.flaws, self.was_partial) = (flaws, is_partial);

@@ -29,6 +29,8 @@ use crate::{
     types::{Millis, SourceId, UnixMillis, WindowIndex},
 };
 
+const LOG_TARGET: &str = "quorate::monitor::task";
+
 /// The most batches of one speaker that wait for the monitor: at some hundred microseconds each, a tenth of a second.
 pub const MAX_QUEUED_BATCHES: usize = 1_024;
 
@@ -406,6 +408,7 @@ impl Told {
         if refused > self.refused_points && self.refused.is_due(now) {
             self.refused_points = refused;
             tracing::warn!(
+                target: LOG_TARGET,
                 source,
                 reasons = counts.refused_in_words(),
                 "telemetry does not count; since the start"
@@ -413,6 +416,7 @@ impl Told {
         }
         if counts.unheard && self.unheard.is_due(now) {
             tracing::warn!(
+                target: LOG_TARGET,
                 source,
                 "a relay that carries it is away or behind, so its silence does not count"
             );
@@ -420,6 +424,7 @@ impl Told {
         let left_out = counts.left_out;
         if left_out > 0 && self.left_out.is_due(now) {
             tracing::warn!(
+                target: LOG_TARGET,
                 source,
                 left_out,
                 "a report leaves series out, for lack of room, or because one name has two kinds; no policy sees them"

@@ -15,6 +15,8 @@ use tokio::{
     sync::watch,
 };
 
+const LOG_TARGET: &str = "quorate::process::lifecycle";
+
 /// Set for processes that `quorate dev` starts: they end when their standard input does, so that none is left
 /// however their parent ends.
 pub const END_WITH_PARENT: &str = "QUORATE_END_WITH_PARENT";
@@ -51,6 +53,7 @@ pub fn end_requests() -> watch::Receiver<Asked> {
         loop {
             asked_to_reload(&mut hangups).await;
             tracing::info!(
+                target: LOG_TARGET,
                 "a new certificate and new tokens are in use within a second of their change; everything else needs a restart"
             );
         }
@@ -85,7 +88,10 @@ pub fn tell_ready() {
 
 fn tell_supervisor(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!(%error, "cannot tell the supervisor how this process is; check NOTIFY_SOCKET");
+        tracing::warn!(
+            target: LOG_TARGET,
+            %error, "cannot tell the supervisor how this process is; check NOTIFY_SOCKET"
+        );
     }
 }
 

@@ -36,6 +36,8 @@ use crate::{
     types::{Millis, UnixMillis},
 };
 
+const LOG_TARGET: &str = "quorate::relay::kafka";
+
 /// How long brokers may take to answer a question.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long records that are known to be there may take.
@@ -249,6 +251,7 @@ impl Reader {
             };
             if !self.edge.is_away() {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     topic = self.topic.settings.name,
                     trouble,
                     "cannot read the Kafka topic; trying again"
@@ -290,6 +293,7 @@ impl Reader {
             if let Some(attempt) = attempt.take() {
                 attempt.answered();
                 tracing::info!(
+                    target: LOG_TARGET,
                     topic = self.topic.settings.name,
                     partitions = partitions.len(),
                     "reading the Kafka topic"
@@ -380,7 +384,10 @@ impl Reader {
         self.carried.miss(None, wall_clock());
         self.skipped += 1;
         if self.skipped.is_power_of_two() {
-            tracing::warn!(so_far = self.skipped, why, "skipped a record of the Kafka topic");
+            tracing::warn!(
+                target: LOG_TARGET,
+                so_far = self.skipped, why, "skipped a record of the Kafka topic"
+            );
         }
     }
 }

@@ -21,6 +21,8 @@ use crate::{
     types::UnixMillis,
 };
 
+const LOG_TARGET: &str = "quorate::relay::keeper";
+
 /// How many requests wait for the keeper: those of all lanes, and bodies within the door's own bound.
 const MAX_WAITING: usize = 4_096;
 
@@ -301,13 +303,19 @@ impl<D: Disk> Turns<D> {
         self.stalled.store(false, Relaxed);
         let before = self.status.send_replace(self.queue.status());
         match (&before.broken, &self.status.borrow().broken) {
-            (None, Some(error)) => tracing::warn!(%error, "the queue cannot be written; the door refuses"),
-            (Some(_), None) => tracing::info!("the queue is written again"),
+            (None, Some(error)) => tracing::warn!(
+                target: LOG_TARGET,
+                %error, "the queue cannot be written; the door refuses"
+            ),
+            (Some(_), None) => tracing::info!(target: LOG_TARGET, "the queue is written again"),
             (None, None) | (Some(_), Some(_)) => {}
         }
         let damage = self.status.borrow().unreadable.clone();
         if let Some(damage) = damage.filter(|damage| before.unreadable.as_ref() != Some(damage)) {
-            tracing::warn!(%damage, "a part of the queue is given up; what was in it is lost, and counted as damage");
+            tracing::warn!(
+                target: LOG_TARGET,
+                %damage, "a part of the queue is given up; what was in it is lost, and counted as damage"
+            );
         }
         let durable = self.queue.durable();
         self.durable.send_if_modified(|known| std::mem::replace(known, durable) != durable);

@@ -42,6 +42,8 @@ use crate::{
     types::Millis,
 };
 
+const LOG_TARGET: &str = "quorate::relay::lane";
+
 /// How many bodies are on their way to one replica at once, and how soon one that is away is tried again. A replica's door asks for
 /// longer than exporters wait, so that these go on with their work at once; here what was acknowledged waits for its window, which
 /// closes soon.
@@ -196,7 +198,7 @@ impl Lane {
                     Err(KeepError::Ended) => return,
                     Err(error) => {
                         let replica = &self.parts.replica.name;
-                        tracing::warn!(replica, %error, "the queue cannot be read");
+                        tracing::warn!(target: LOG_TARGET, replica, %error, "the queue cannot be read");
                         self.next_read = Instant::now() + UNREADABLE_PAUSE;
                     }
                 }
@@ -386,10 +388,13 @@ impl Lane {
                 self.announced.reach = Reach::Up;
                 return;
             }
-            Reach::Up => tracing::info!(replica, address, "the replica answers again"),
+            Reach::Up => tracing::info!(target: LOG_TARGET, replica, address, "the replica answers again"),
             Reach::Away => {
                 let why = view.trouble.unwrap_or_default();
-                tracing::warn!(replica, address, why, "the replica is away; its bodies wait in the queue");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    replica, address, why, "the replica is away; its bodies wait in the queue"
+                );
             }
         }
         self.announced = Announced { reach: view.reach, at: Some(Stopwatch::start()) };

@@ -57,6 +57,8 @@ use crate::{
     types::{Height, ReplicaIndex, WindowIndex},
 };
 
+const LOG_TARGET: &str = "quorate::replica::control";
+
 /// What the journal gave back above the state that the cycle has, and the database of what was served.
 #[derive(Debug, Default)]
 pub(super) struct Remembered {
@@ -149,11 +151,14 @@ impl Control {
         }
     }
 
-    #[tracing::instrument(name = "replay", skip_all, fields(blocks = recovered.blocks.len()))]
+    #[tracing::instrument(
+        target = LOG_TARGET,
+        name = "replay", skip_all, fields(blocks = recovered.blocks.len())
+    )]
     async fn replay(&mut self, recovered: Remembered) {
         let Remembered { base, seals, blocks, torn, served, reported } = recovered;
         if let Some(torn) = torn {
-            tracing::warn!(?torn, "a torn tail of the journal was cut off");
+            tracing::warn!(target: LOG_TARGET, ?torn, "a torn tail of the journal was cut off");
         }
         seals.into_iter().for_each(|seal| self.cycle.restore(seal));
         if base.is_none() && self.cycle.state().committee().origin().is_some() {
@@ -217,10 +222,13 @@ impl Control {
         self.board.sources(&self.windows.sources());
         self.published.unselected(self.windows.unselected());
         if !self.gate.may_report() {
-            tracing::debug!(%window, "not reported: the clock is off, the journal was lost, or the state is still to come");
+            tracing::debug!(
+                target: LOG_TARGET,
+                %window, "not reported: the clock is off, the journal was lost, or the state is still to come"
+            );
             return;
         }
-        tracing::debug!(%window, series = summary.series.len(), ?unseen, "reporting");
+        tracing::debug!(target: LOG_TARGET, %window, series = summary.series.len(), ?unseen, "reporting");
         let now = clock::wall_clock();
         self.times.reported(window, now);
         if unseen.is_empty() {
@@ -373,7 +381,10 @@ impl Control {
         let (height, certified) = (certified.height(), certified.checkpoint().state.root());
         let own = own.root();
         let detail = format!("at height {height} a quorum certified the state {certified}; here it is {own}");
-        tracing::error!(%height, %certified, %own, "this replica's state is not the certified one");
+        tracing::error!(
+            target: LOG_TARGET,
+            %height, %certified, %own, "this replica's state is not the certified one"
+        );
         self.gate.diverge(height);
         self.board.diverged(detail.clone(), self.me, clock::wall_clock());
         self.events.diverged(detail);
@@ -386,7 +397,7 @@ impl Control {
         if let Err(error) = self.cycle.install(&snapshot.to_bytes()) {
             return Err(Ended::Unreadable(height, error));
         }
-        tracing::info!(%height, %state, "going on from a certified state");
+        tracing::info!(target: LOG_TARGET, %height, %state, "going on from a certified state");
         self.installed = height;
         self.gate.state_installed();
         self.restored();

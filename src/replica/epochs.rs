@@ -30,6 +30,8 @@ use crate::{
     types::{Epoch, Height, PublicKey, SecretKey},
 };
 
+const LOG_TARGET: &str = "quorate::replica::epochs";
+
 /// What a replica knows of its cluster's epochs.
 #[derive(Clone, Debug)]
 pub struct Epochs {
@@ -218,7 +220,10 @@ impl Epochs {
         let old = begun.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
         let Some(folder) = old.map(|old| self.journal(old)).filter(|folder| folder.exists()) else { return };
         if let Err(error) = fs::remove_dir_all(&folder) {
-            tracing::warn!(%error, folder = %folder.display(), "the journal of an earlier epoch can be removed by hand");
+            tracing::warn!(
+                target: LOG_TARGET,
+                %error, folder = %folder.display(), "the journal of an earlier epoch can be removed by hand"
+            );
         }
     }
 }

@@ -14,6 +14,8 @@ use crate::{
     process::{clock::wall_clock, durable::replace_private_file},
 };
 
+const LOG_TARGET: &str = "quorate::replica::lineage_file";
+
 const FILE: &str = "lineage";
 
 /// How much a crash may lose.
@@ -35,7 +37,10 @@ impl LineageFile {
         };
         let lineage = fs::read(&path).and_then(restore).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), %error, "saved lineage cannot be read; runs that are open now go unseen");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    path = %path.display(), %error, "saved lineage cannot be read; runs that are open now go unseen"
+                );
             }
             Lineage::default()
         });
@@ -75,7 +80,10 @@ async fn save(lineage: &Lineage, path: &Path, saved: Saved, worked_before: bool)
     let write = move || {
         let written = lineage.save(saved).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));
         if let (Err(error), true) = (&written, worked_before) {
-            tracing::warn!(path = %path.display(), %error, "lineage cannot be saved; a restart would forget open runs");
+            tracing::warn!(
+                target: LOG_TARGET,
+                path = %path.display(), %error, "lineage cannot be saved; a restart would forget open runs"
+            );
         }
         written.is_ok()
     };

@@ -18,6 +18,8 @@ use crate::{
     types::{Envelope, Epoch, Height, PublicKey, ReplicaIndex, SecretKey, from_strict_json},
 };
 
+const LOG_TARGET: &str = "quorate::replica::membership";
+
 /// How long a replica whose epoch has not begun waits before it asks again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -168,7 +170,10 @@ impl Appointment {
                     Err(error) => {
                         if told.is_none() {
                             told = Some(error.to_string());
-                            tracing::info!(%error, "waiting for the epoch that this replica takes part in");
+                            tracing::info!(
+                                target: LOG_TARGET,
+                                %error, "waiting for the epoch that this replica takes part in"
+                            );
                         }
                         continue;
                     }
@@ -177,7 +182,7 @@ impl Appointment {
                     Some(Ok(())) => is_news = true,
                     // It is a liar's, and another one says better.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {
-                        tracing::warn!(%error, peer = address, "refused");
+                        tracing::warn!(target: LOG_TARGET, %error, peer = address, "refused");
                     }
                     Some(Err(error)) => return Err(error),
                     None => {}

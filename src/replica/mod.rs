@@ -39,6 +39,8 @@ use self::{
 };
 use crate::{config::ReplicaConfig, cycle::EndingError, process::telemetry::CycleTracer};
 
+const LOG_TARGET: &str = "quorate::replica";
+
 /// How many events wait for whoever watches: a finding and a plan for each target of a fleet. More are missed.
 const EVENT_QUEUE: usize = 32_768;
 
@@ -99,7 +101,10 @@ impl Replica {
                         Err(error)
                     }
                     Err(error @ ReplicaError::Ending { .. }) => {
-                        tracing::warn!(%error, "a peer of a later epoch does not prove it");
+                        tracing::warn!(
+                            target: LOG_TARGET,
+                            %error, "a peer of a later epoch does not prove it"
+                        );
                         Ok(())
                     }
                     Err(error) => Err(error),

@@ -55,6 +55,8 @@ use crate::{
     types::{Height, View},
 };
 
+const LOG_TARGET: &str = "quorate::replica::running";
+
 /// How long a task that is ending may take to say why.
 const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -262,7 +264,10 @@ impl Running {
         end(self.consensus).await;
         self.links.shutdown().await;
         if tokio::time::timeout(std::time::Duration::from_secs(5), end(self.store)).await.is_err() {
-            tracing::warn!("the store was not finished in time; the rest follows at the next start");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the store was not finished in time; the rest follows at the next start"
+            );
         }
     }
 }
@@ -355,6 +360,7 @@ fn warn_of_interval(parameters: &Parameters) {
     let checkpoint_interval = parameters.checkpoint_interval;
     if checkpoint_interval < LEAST_CHECKPOINT_INTERVAL {
         tracing::warn!(
+            target: LOG_TARGET,
             checkpoint_interval,
             "under steady load this cluster certifies no state, and its journals grow until the load pauses: give its \
              next epoch a checkpoint_interval of at least {LEAST_CHECKPOINT_INTERVAL}"
@@ -373,7 +379,10 @@ async fn recall(writer: &mut Writer, roots: &Roots) -> Recalled {
             bundles: bundles.into_iter().map(Arc::from).collect(),
         },
         Err(error) => {
-            tracing::warn!(error = %with_causes(&error), "older plans are served by the database alone");
+            tracing::warn!(
+                target: LOG_TARGET,
+                error = %with_causes(&error), "older plans are served by the database alone"
+            );
             Recalled::default()
         }
     }

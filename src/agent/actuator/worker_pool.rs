@@ -38,6 +38,8 @@ use crate::{
     types::{TargetId, UnixMillis},
 };
 
+const LOG_TARGET: &str = "quorate::agent::actuator::worker_pool";
+
 /// Jobs beyond this are turned away: a queue that long has no meaning for anybody any more.
 const LONGEST_QUEUE: u64 = 100_000;
 /// One agent asks at a time.
@@ -319,8 +321,14 @@ async fn export(client: &HttpClient, address: &str, request: ExportMetricsServic
     let url = format!("{}/v1/metrics", address.trim_end_matches('/'));
     match client.post(&url, "application/x-protobuf", request.encode_to_vec(), EXPORT_BOUNDS).await {
         Ok(answer) if answer.status.is_success() => {}
-        Ok(answer) => tracing::warn!(%url, status = %answer.status, "the worker pool's metrics were refused"),
-        Err(error) => tracing::warn!(%url, %error, "the worker pool's metrics were not taken"),
+        Ok(answer) => tracing::warn!(
+            target: LOG_TARGET,
+            %url, status = %answer.status, "the worker pool's metrics were refused"
+        ),
+        Err(error) => tracing::warn!(
+            target: LOG_TARGET,
+            %url, %error, "the worker pool's metrics were not taken"
+        ),
     }
 }
 

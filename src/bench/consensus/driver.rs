@@ -21,6 +21,8 @@ use crate::{
     types::Protocol,
 };
 
+const LOG_TARGET: &str = "quorate::bench::consensus::driver";
+
 /// How long before anything is measured: connections, caches and the journal's first segment settle.
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -293,7 +295,7 @@ impl Replica {
         let Self { mut process, orders, .. } = self;
         drop(orders);
         if tokio::time::timeout(ANSWER_TIMEOUT, process.wait()).await.is_err() {
-            tracing::warn!(place = self.place, "a replica does not end and is killed");
+            tracing::warn!(target: LOG_TARGET, place = self.place, "a replica does not end and is killed");
         }
     }
 }

@@ -21,6 +21,8 @@ use crate::{
     types::TargetId,
 };
 
+const LOG_TARGET: &str = "quorate::cli::agent::actuator";
+
 /// What changes the target
 #[derive(Debug, clap::Args)]
 pub(super) struct ActuatorArguments {
@@ -246,7 +248,10 @@ pub(super) fn reachable(checked: Result<(), ActuatorError>) -> Result<(), Failur
         }
         Err(error) => {
             let error = with_causes(&error);
-            tracing::warn!("{error}; the agent starts all the same and tries again with each plan");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{error}; the agent starts all the same and tries again with each plan"
+            );
             Ok(())
         }
     }

@@ -19,6 +19,8 @@ use crate::{
     replica::ReplicaEvent,
 };
 
+const LOG_TARGET: &str = "quorate::cli::dev::show";
+
 /// How many things that were told once are remembered.
 const REMEMBERED: usize = 4_096;
 
@@ -142,7 +144,7 @@ impl Screen {
         {
             line.push(b'\n');
             if let Err(error) = self.events.write_all(&line) {
-                tracing::warn!(%error, "an event was not kept");
+                tracing::warn!(target: LOG_TARGET, %error, "an event was not kept");
             }
         }
     }

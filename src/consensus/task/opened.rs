@@ -14,6 +14,8 @@ use crate::{
     types::{Height, Millis, ReplicaIndex, View},
 };
 
+const LOG_TARGET: &str = "quorate::consensus::task::opened";
+
 /// Why a replica's consensus cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -76,7 +78,10 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
             match open(config.clone(), folder, salt) {
                 Ok((Opened { history, .. }, _)) => past = Some(history),
                 Err(error) => {
-                    tracing::warn!(%error, "the journal of the epoch before cannot be read");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        %error, "the journal of the epoch before cannot be read"
+                    );
                     return;
                 }
             }

@@ -22,6 +22,8 @@ use super::{
 };
 use crate::types::{Committee, Epoch, PublicKey, ReplicaIndex, UnixMillis};
 
+const LOG_TARGET: &str = "quorate::consensus::transport::shared";
+
 /// What a replica knows of earlier epochs.
 #[derive(Clone, Debug, Default)]
 pub struct Past {
@@ -125,7 +127,10 @@ impl Peer {
                 (status.peer, status.returned_processes)
             };
             if times == 1 {
-                tracing::warn!(peer = %place, "link: two processes connect with this peer's key in turn");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    peer = %place, "link: two processes connect with this peer's key in turn"
+                );
             }
         }
         before
@@ -141,7 +146,7 @@ impl Peer {
             status.peer
         };
         *lock(&self.told) = None;
-        tracing::info!(peer = %place, "link: connected");
+        tracing::info!(target: LOG_TARGET, peer = %place, "link: connected");
     }
 
     /// Records why a connection ended. The log tells it once, not at every try.
@@ -158,7 +163,7 @@ impl Peer {
         let mut told = lock(&self.told);
         let is_news = told.as_ref().is_none_or(|(old, when)| *old != text && when.elapsed() > LOG_INTERVAL);
         if is_news {
-            tracing::warn!(peer = %place, "link: {text}");
+            tracing::warn!(target: LOG_TARGET, peer = %place, "link: {text}");
             *told = Some((text, Instant::now()));
         }
     }

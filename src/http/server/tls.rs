@@ -29,6 +29,8 @@ use crate::{
     types::{UnixMillis, Utc},
 };
 
+const LOG_TARGET: &str = "quorate::http::server::tls";
+
 /// Where certificate and key are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
@@ -112,7 +114,10 @@ impl Tls {
             let expired = expired.map(|at| TlsError::Expired { path: files.certificate.clone(), at });
             match expired {
                 Some(error) if has_one.load(Relaxed) => return Err(error),
-                Some(error) => tracing::error!("{error}: clients will refuse it; put a new one in its place"),
+                Some(error) => tracing::error!(
+                    target: LOG_TARGET,
+                    "{error}: clients will refuse it; put a new one in its place"
+                ),
                 None => {}
             }
             has_one.store(true, Relaxed);

@@ -20,6 +20,8 @@ use crate::{
     types::{Digest, Height, Millis, ReplicaIndex, UnixMillis, View},
 };
 
+const LOG_TARGET: &str = "quorate::knowledge::store::apply";
+
 /// What consensus says of a committed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockHeader {
@@ -74,7 +76,10 @@ impl Writer {
     /// # Errors
     /// [`ApplyError`]: nothing is stored then. Its [`trouble`](ApplyError::trouble) says whether the same blocks may be stored
     /// later, over another connection.
-    #[tracing::instrument(name = "store blocks", skip_all, fields(blocks = blocks.len()))]
+    #[tracing::instrument(
+        target = LOG_TARGET,
+        name = "store blocks", skip_all, fields(blocks = blocks.len())
+    )]
     pub async fn apply_all(
         &mut self,
         blocks: &[&AppliedBlock],

@@ -18,6 +18,8 @@ use crate::{
     types::{Digest, Height, UnixMillis, View},
 };
 
+const LOG_TARGET: &str = "quorate::knowledge::store::gaps";
+
 /// A checkpoint to go on from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreBase {
@@ -38,7 +40,10 @@ impl Writer {
     ///
     /// # Errors
     /// As [`Self::apply_all`].
-    #[tracing::instrument(name = "begin at a checkpoint", skip_all, fields(height = %base.height))]
+    #[tracing::instrument(
+        target = LOG_TARGET,
+        name = "begin at a checkpoint", skip_all, fields(height = %base.height)
+    )]
     pub async fn begin_at(&mut self, base: &StoreBase, signed: View) -> Result<ApplyOutcome, ApplyError> {
         tokio::time::timeout(APPLY_TIMEOUT, self.begin_in_time(base, signed))
             .await

@@ -21,6 +21,7 @@ mod trouble;
 mod values;
 mod windows;
 
+pub use super::StoreTrouble;
 pub use applied::{AppliedHeight, LogGap};
 pub use apply::{AppliedBlock, ApplyOutcome, BlockHeader};
 pub use budget::Budget;
@@ -29,4 +30,3 @@ pub use error::{ApplyError, ConnectError, CorruptRow, ReadError, RecordHeadError
 pub use gaps::StoreBase;
 pub use newest::NewestDocuments;
 pub use retention::{AHEAD_DAYS, Swept};
-pub use super::StoreTrouble;

@@ -20,6 +20,8 @@ use super::{
 };
 use crate::types::{Millis, UnixMillis};
 
+const LOG_TARGET: &str = "quorate::knowledge::store::retention";
+
 /// How many days after agreed time's own have their partitions already: one, so that midnight finds them there.
 pub const AHEAD_DAYS: u32 = 1;
 
@@ -68,7 +70,7 @@ impl Writer {
     /// [`ApplyError::Statement`] when the server refused, for one because somebody reads an old day for longer
     /// than a lock is waited for: the connection is as good as before. [`ApplyError::TimedOut`] when it says
     /// nothing. What was begun is finished by a later sweep.
-    #[tracing::instrument(name = "sweep days", skip_all)]
+    #[tracing::instrument(target = LOG_TARGET, name = "sweep days", skip_all)]
     pub async fn sweep(&mut self, keep_days: NonZeroU32, now: UnixMillis) -> Result<Swept, ApplyError> {
         in_time(self.make_days(now)).await?;
         let mut oldest = now.minus(DAY.times(u64::from(keep_days.get())));
@@ -109,11 +111,13 @@ impl Writer {
         let day = day.filter(|day| day.plus(DAY) <= now);
         if day.is_some() {
             tracing::info!(
+                target: LOG_TARGET,
                 bytes = found.bytes,
                 "the database is near database_max_gb: dropping its oldest day"
             );
         } else {
             tracing::warn!(
+                target: LOG_TARGET,
                 bytes = found.bytes,
                 "the database is near or above database_max_gb and has no old day left to drop: raise it, or archive \
                  evidence_bundles"

@@ -23,6 +23,8 @@ use crate::{
     types::Millis,
 };
 
+const LOG_TARGET: &str = "quorate::process::telemetry::export";
+
 /// How soon a collector is tried again that is away. What is to be delivered meanwhile is dropped, as a full queue would be.
 const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 1,
@@ -128,9 +130,12 @@ impl Exporter {
             tokio::task::spawn_blocking(move || self.processor.shutdown_with_timeout(SHUTDOWN_TIMEOUT));
         match tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await {
             Ok(Ok(Ok(()))) => {}
-            Ok(Ok(Err(error))) => tracing::warn!(%error, "the last spans were not delivered"),
-            Ok(Err(error)) => tracing::warn!(%error, "the last spans were not delivered"),
-            Err(_) => tracing::warn!("the last spans were not delivered in time"),
+            Ok(Ok(Err(error))) => tracing::warn!(
+                target: LOG_TARGET,
+                %error, "the last spans were not delivered"
+            ),
+            Ok(Err(error)) => tracing::warn!(target: LOG_TARGET, %error, "the last spans were not delivered"),
+            Err(_) => tracing::warn!(target: LOG_TARGET, "the last spans were not delivered in time"),
         }
     }
 }
@@ -151,10 +156,13 @@ impl<E: SpanExporter> SpanExporter for Outage<E> {
         if let Err(error) = &result {
             attempt.failed(error, None);
             if !was_away {
-                tracing::warn!(collector = self.collector, %error, "traces are not delivered");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    collector = self.collector, %error, "traces are not delivered"
+                );
             }
         } else if attempt.answered() {
-            tracing::info!(collector = self.collector, "traces are delivered again");
+            tracing::info!(target: LOG_TARGET, collector = self.collector, "traces are delivered again");
         }
         result
     }

@@ -29,6 +29,8 @@ use crate::{
     types::{Digest, EnvelopeError},
 };
 
+const LOG_TARGET: &str = "quorate::replica::api::operator_requests";
+
 pub(super) fn router() -> Router<AgentApi> {
     let requests = post(receive).layer(DefaultBodyLimit::max(MAX_TARGET_CHANGE_BYTES));
     Router::new()
@@ -70,7 +72,7 @@ struct Queued {
     status: &'static str,
 }
 
-#[tracing::instrument(name = "operator request", skip_all)]
+#[tracing::instrument(target = LOG_TARGET, name = "operator request", skip_all)]
 async fn receive(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,

@@ -23,6 +23,8 @@ use crate::{
     types::{EnvelopeError, MAX_ENVELOPE_BYTES, TargetId},
 };
 
+const LOG_TARGET: &str = "quorate::replica::api::receipts";
+
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/receipts", post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
 }
@@ -50,7 +52,7 @@ struct Queued {
     status: &'static str,
 }
 
-#[tracing::instrument(name = "receipt", skip_all)]
+#[tracing::instrument(target = LOG_TARGET, name = "receipt", skip_all)]
 async fn receive(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,

@@ -32,6 +32,8 @@ use crate::{
     types::{Committee, Digest, Envelope, Epoch, KeyId, MAX_ENVELOPE_BYTES},
 };
 
+const LOG_TARGET: &str = "quorate::replica::api::roots";
+
 pub(super) fn router() -> Router<AgentApi> {
     let next = post(receive).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES));
     Router::new().route("/v1/roots", next).route("/v1/roots/{epoch}", get(root))
@@ -105,7 +107,7 @@ impl ClosedEpoch {
     }
 }
 
-#[tracing::instrument(name = "root", skip_all)]
+#[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
 async fn receive(
     State(api): State<AgentApi>,
     body: Result<Bytes, BytesRejection>,

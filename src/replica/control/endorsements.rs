@@ -14,6 +14,8 @@ use crate::{
     types::{Height, ReplicaIndex},
 };
 
+const LOG_TARGET: &str = "quorate::replica::control::endorsements";
+
 /// What one step of the cycle led to.
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
@@ -34,7 +36,7 @@ impl Leaving {
     pub(super) fn submit(&mut self, command: EncodedCommand) {
         match Command::new(command.head, command.body) {
             Ok(command) => self.commands.push(command),
-            Err(error) => tracing::error!(%error, "a command is too large to be ordered"),
+            Err(error) => tracing::error!(target: LOG_TARGET, %error, "a command is too large to be ordered"),
         }
     }
 
@@ -102,14 +104,17 @@ impl Endorsements {
                 self.request(ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends }).await;
             }
             Err(error) => {
-                tracing::error!(%height, %error, "there is no checkpoint: the journal is not pruned");
+                tracing::error!(
+                    target: LOG_TARGET,
+                    %height, %error, "there is no checkpoint: the journal is not pruned"
+                );
             }
         }
     }
 
     pub(super) async fn request(&self, request: ConsensusRequest) {
         if self.0.send(request).await.is_err() {
-            tracing::error!("consensus is gone");
+            tracing::error!(target: LOG_TARGET, "consensus is gone");
         }
     }
 }

@@ -22,6 +22,8 @@ use crate::{
     types::{Committee, CycleNumber, Digest, Height, KeyId, Millis, ReplicaIndex},
 };
 
+const LOG_TARGET: &str = "quorate::replica::control::events";
+
 pub(super) struct Events {
     /// This replica's name.
     replica: String,
@@ -152,19 +154,28 @@ impl Events {
                         fact: (**fact).clone(),
                     });
                 }
-                Change::ReportRefused { replica, why } => tracing::debug!(%replica, ?why, "a report is void"),
-                Change::PlanRefused { plan, why } => tracing::debug!(?plan, ?why, "a plan is not logged"),
+                Change::ReportRefused { replica, why } => tracing::debug!(
+                    target: LOG_TARGET,
+                    %replica, ?why, "a report is void"
+                ),
+                Change::PlanRefused { plan, why } => tracing::debug!(
+                    target: LOG_TARGET,
+                    ?plan, ?why, "a plan is not logged"
+                ),
                 Change::ReceiptRefused { target, why } => {
-                    tracing::warn!(?target, ?why, "a receipt changes nothing");
+                    tracing::warn!(target: LOG_TARGET, ?target, ?why, "a receipt changes nothing");
                 }
                 Change::EpochEnded(next) => self.push(ReplicaEvent::EpochEnded {
                     replica: self.replica.clone(),
                     next: next.committee().epoch(),
                     replicas: next.committee().size().replicas(),
                 }),
-                Change::RootRefused(why) => tracing::warn!(%why, "a root begins no epoch"),
+                Change::RootRefused(why) => tracing::warn!(
+                    target: LOG_TARGET,
+                    %why, "a root begins no epoch"
+                ),
                 Change::EvidenceRefused { offender, why } => {
-                    tracing::debug!(%offender, %why, "evidence changes nothing");
+                    tracing::debug!(target: LOG_TARGET, %offender, %why, "evidence changes nothing");
                 }
                 // The status tells it.
                 Change::AdviceScored { .. }
@@ -215,7 +226,7 @@ impl Events {
     }
 
     fn request_refused(&mut self, request: Option<&(Digest, String)>, why: &OperatorRefusal) {
-        tracing::warn!(?request, %why, "an operator's request changes nothing");
+        tracing::warn!(target: LOG_TARGET, ?request, %why, "an operator's request changes nothing");
         if let Some((digest, operator)) = request {
             self.push(ReplicaEvent::OperatorRequestRefused {
                 replica: self.replica.clone(),
@@ -249,6 +260,7 @@ impl Events {
 
 /// Says in the logs and in a span of its own what is proven of a replica.
 #[tracing::instrument(
+    target = LOG_TARGET,
     name = "evidence",
     skip_all,
     fields(
@@ -260,5 +272,8 @@ impl Events {
 )]
 fn trace_evidence(evidence: &VerifiedEvidence) {
     let (offender, kind) = (evidence.offender(), evidence.kind().as_str());
-    tracing::warn!(%offender, kind, about = %evidence.slot(), "a replica is proven to have broken a rule");
+    tracing::warn!(
+        target: LOG_TARGET,
+        %offender, kind, about = %evidence.slot(), "a replica is proven to have broken a rule"
+    );
 }

@@ -29,6 +29,8 @@ use crate::{
     types::{CycleNumber, Millis, ReplicaIndex, UnixMillis},
 };
 
+const LOG_TARGET: &str = "quorate::replica::control::oversight";
+
 pub(super) struct Oversight {
     me: ReplicaIndex,
     /// As consensus was told last.
@@ -100,7 +102,10 @@ impl Oversight {
         );
         let trouble = drill.trouble();
         if self.trouble.borrow().as_ref() != trouble {
-            tracing::warn!(?trouble, ended_for = ?drill.report().ended_for, "a drill begins or ends here");
+            tracing::warn!(
+                target: LOG_TARGET,
+                ?trouble, ended_for = ?drill.report().ended_for, "a drill begins or ends here"
+            );
             self.trouble.send_replace(trouble.cloned());
             consensus.request(ConsensusRequest::Hinder(drill.hindrance(state.committee().size()))).await;
         }

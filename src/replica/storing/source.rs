@@ -14,6 +14,8 @@ use crate::{
     consensus::task::ConsensusRequest, cycle::CycleConfig, knowledge::store::StoreBase, types::Height,
 };
 
+const LOG_TARGET: &str = "quorate::replica::storing::source";
+
 /// What comes above a stored height.
 #[derive(Debug)]
 pub(super) enum Next {
@@ -62,7 +64,10 @@ impl Source {
             match self.catch_up(stored).await {
                 Ok(Next::Blocks(blocks)) if blocks.is_empty() => {}
                 Ok(next) => return Ok(next),
-                Err(error) => tracing::warn!(%error, "the epoch before is not stored to its end"),
+                Err(error) => tracing::warn!(
+                    target: LOG_TARGET,
+                    %error, "the epoch before is not stored to its end"
+                ),
             }
         }
         if self.former.take().is_some() {
@@ -71,7 +76,7 @@ impl Source {
         // STORE-2
         if let Some(blocks) = self.queue.after(stored, self.most) {
             if self.follower.take().is_some() {
-                tracing::info!(%stored, "the store has caught up with the control loop");
+                tracing::info!(target: LOG_TARGET, %stored, "the store has caught up with the control loop");
             }
             return Ok(Next::Blocks(blocks));
         }
@@ -93,7 +98,7 @@ impl Source {
                 Err(error) => return Err(error),
             }
         }
-        tracing::info!(%stored, "the store catches up from the journal");
+        tracing::info!(target: LOG_TARGET, %stored, "the store catches up from the journal");
         let (follower, missing) = Follower::begin(config, &journal, stored).await?;
         let follower = self.follower.insert(follower);
         match missing {

@@ -36,6 +36,8 @@ use crate::{
     types::{Height, Millis, UnixMillis},
 };
 
+const LOG_TARGET: &str = "quorate::replica::storing::task";
+
 /// How many certified heads wait for Postgres: some ten minutes of them. What finds no room is not recorded; the next
 /// head says all that it said, and the feed serves it all the same.
 const HEAD_QUEUE: usize = 64;
@@ -229,7 +231,10 @@ impl StoreTask {
         self.progress.send_modify(|progress| {
             let state = StoreState::Trouble(trouble);
             if progress.state != state {
-                tracing::warn!(state = trouble.as_str(), failure = words, "blocks are not stored");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    state = trouble.as_str(), failure = words, "blocks are not stored"
+                );
             }
             progress.retries += 1;
             progress.state = state;
@@ -288,7 +293,10 @@ impl StoreTask {
         let signed = self.consensus.borrow().signed;
         let begun = writer.begin_at(base, signed).await;
         begun.map_err(|error| Failure::of(error.trouble(), &error))?;
-        tracing::warn!(first = %gap.first, last = %gap.last, "blocks that the journal no longer holds are not stored");
+        tracing::warn!(
+            target: LOG_TARGET,
+            first = %gap.first, last = %gap.last, "blocks that the journal no longer holds are not stored"
+        );
         self.show(writer);
         Ok(())
     }
@@ -335,7 +343,7 @@ impl StoreTask {
         self.progress.send_if_modified(|progress| {
             let recovers = progress.state != StoreState::Storing;
             if recovers && progress.failure.is_some() {
-                tracing::info!(applied = %progress.applied, "blocks are stored again");
+                tracing::info!(target: LOG_TARGET, applied = %progress.applied, "blocks are stored again");
             }
             progress.state = StoreState::Storing;
             progress.failure = None;
@@ -365,13 +373,16 @@ impl StoreTask {
         match swept {
             Ok(Swept { dropped, has_more }) => {
                 if dropped > 0 {
-                    tracing::info!(tables = dropped, "dropped days older than are kept");
+                    tracing::info!(target: LOG_TARGET, tables = dropped, "dropped days older than are kept");
                     self.progress.send_modify(|progress| progress.tables_dropped += dropped);
                 }
                 Ok(has_more)
             }
             Err(error @ ApplyError::Statement(_)) if error.trouble() != StoreTrouble::Unreachable => {
-                tracing::warn!(error = %with_causes(&error), "old days are dropped later");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    error = %with_causes(&error), "old days are dropped later"
+                );
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)
             }
@@ -386,7 +397,10 @@ async fn record(writer: &mut Writer, head: &Certified<Head>) -> Result<(), Failu
         Some(trouble) => Err(Failure::of(trouble, &error)),
         // It is superseded by the next one.
         None => {
-            tracing::warn!(error = %with_causes(&error), "a certified head was not recorded");
+            tracing::warn!(
+                target: LOG_TARGET,
+                error = %with_causes(&error), "a certified head was not recorded"
+            );
             Ok(())
         }
     }

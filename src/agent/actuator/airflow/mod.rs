@@ -46,6 +46,8 @@ use crate::{
     types::{Millis, UnixMillis, Utc},
 };
 
+const LOG_TARGET: &str = "quorate::agent::actuator::airflow";
+
 /// What holds the password when no file does.
 pub const PASSWORD_VARIABLE: &str = "QUORATE_AIRFLOW_PASSWORD";
 /// Its PATCH takes `slots` alone.
@@ -187,6 +189,7 @@ impl Airflow {
                 let (PoolAnswer { include_deferred, .. }, _) = self.pool(name).await?;
                 if include_deferred {
                     tracing::info!(
+                        target: LOG_TARGET,
                         pool = name,
                         "this pool counts deferred tasks: where the policy file's target has `seen`, \
                          airflow.pool.deferred_slots belongs to it"
@@ -206,6 +209,7 @@ impl Airflow {
     pub async fn check_kind(&self) -> Result<(), ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
+                target: LOG_TARGET,
                 dag = %id,
                 "pausing this DAG freezes its running work too: running tasks finish, and nothing after them \
                  starts"
@@ -226,7 +230,7 @@ impl Airflow {
                 problem,
             });
         }
-        tracing::warn!("this is Airflow {version}, and {tried}");
+        tracing::warn!(target: LOG_TARGET, "this is Airflow {version}, and {tried}");
         Ok(())
     }
 

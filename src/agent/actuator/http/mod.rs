@@ -33,6 +33,8 @@ use crate::{
     types::{Digest, ShortName, Utc},
 };
 
+const LOG_TARGET: &str = "quorate::agent::actuator::http";
+
 /// Reads and sets a target by the requests of a file.
 #[derive(Clone, Debug)]
 pub struct Http {
@@ -98,7 +100,10 @@ impl Http {
         let answer =
             self.client.send(request.method.clone(), &url, headers, body, bounds).await.map_err(no_answer)?;
         if request.was_done_before(answer.status) {
-            tracing::info!(url = shown, status = %answer.status, "the engine says that this was done before");
+            tracing::info!(
+                target: LOG_TARGET,
+                url = shown, status = %answer.status, "the engine says that this was done before"
+            );
         }
         if request.is_success(answer.status) {
             Ok((answer, values.secrets))
