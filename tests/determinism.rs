@@ -295,12 +295,12 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
 
 #[test]
 fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
-    let symptoms: [(Rules, &[&str]); 2] =
-        [(Rules::One, &["holt", "novelty", "range"]), (Rules::Two, &["novelty", "outlier"])];
-    for (rules, expected) in symptoms {
-        let (totals, _) = check("latency", rules, latency(), generated_latency(), 1);
-        // An input that triggers nothing would leave the detectors and the planner out of the digest.
-        assert!(expected.iter().all(|symptom| totals.contains(symptom)), "{rules}: {totals}");
-        assert!(!totals.starts_with("0 plans"), "{rules}: {totals}");
+    let pinned = [
+        (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
+        (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
+    ];
+    for (rules, totals, digest) in pinned {
+        let found = check("latency", rules, latency(), generated_latency(), 1);
+        assert_eq!(found, (totals.to_owned(), digest.to_owned()), "{rules}");
     }
 }
