@@ -6,8 +6,8 @@
 
 #[expect(dead_code, reason = "these tests need a part of it")]
 mod harness;
-#[path = "support/openapi.rs"]
-mod openapi;
+
+use quorate::http::openapi_check as openapi;
 
 use std::{
     fs::{self, File},

@@ -214,43 +214,17 @@ impl Collector for Figures {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use axum::{body::Body, http::Request};
-    use http_body_util::BodyExt as _;
-    use tower::ServiceExt as _;
+pub(crate) mod testing;
 
-    use super::Insight;
+#[cfg(test)]
+mod tests {
+    use super::testing::{ask, insight};
     use crate::{
         agent::event::Event,
-        http::entrance::EntranceMetrics,
         knowledge::{fixtures::target, plan::DesiredState},
-        process::{edge::EdgeLimits, edges::SharedEdge},
-        types::{CycleNumber, Millis},
+        process::edges::SharedEdge,
+        types::CycleNumber,
     };
-
-    const LIMITS: EdgeLimits = EdgeLimits {
-        at_once: 1,
-        first: Millis::from_secs(60),
-        longest: Millis::from_secs(60),
-        longest_asked: Millis::ZERO,
-    };
-
-    /// An agent that needs two of three replicas.
-    pub(crate) fn insight() -> Insight {
-        let edge = |name: &str| SharedEdge::new(name, LIMITS);
-        let insight = Insight::new(Some(target()), 2, ["r0", "r1", "r2"].map(edge).into());
-        insight.add(target(), edge("engine"));
-        insight
-    }
-
-    pub(crate) async fn ask(insight: &Insight, path: &str) -> (u16, String) {
-        let request = Request::get(path).body(Body::empty()).expect("a valid request");
-        let answer = insight.routes(EntranceMetrics::default()).oneshot(request).await;
-        let answer = answer.expect("a router does not fail");
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.expect("it is in memory").to_bytes();
-        (status, String::from_utf8(body.to_vec()).expect("it is text"))
-    }
 
     #[tokio::test]
     async fn an_agent_is_ready_while_enough_replicas_and_its_target_answer() {

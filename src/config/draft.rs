@@ -15,10 +15,10 @@ pub use closings::NoRecovery;
 use closings::{ClosedText, recovery};
 
 use super::{
+    duration::SpanText,
     error::{ConfigError, Source},
     policy_file::{Completion, IncompleteTarget, PolicyFile},
     policy_text::policy_text,
-    values::SpanText,
 };
 use crate::{
     consensus::{Closing, limits::LEAST_CHECKPOINT_INTERVAL},

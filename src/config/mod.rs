@@ -8,6 +8,7 @@
 mod check;
 pub(crate) mod coverage;
 pub mod draft;
+mod duration;
 mod error;
 mod example;
 pub mod founding;
@@ -19,7 +20,10 @@ mod replica;
 mod scale;
 mod values;
 
+pub(crate) use crate::types::span_text;
 pub use check::{Checked, check_file};
+pub(crate) use duration::SpanText;
+pub use duration::parse_span;
 pub use error::{ConfigError, Place};
 pub(crate) use error::{Source, did_you_mean, nearest};
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
@@ -30,5 +34,3 @@ pub(crate) use policy_text::attribute_text;
 pub use policy_text::policy_text;
 pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};
 pub use scale::{Speed, SpeedError, scaled};
-pub use values::parse_span;
-pub(crate) use values::{SpanText, span_text};

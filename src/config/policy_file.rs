@@ -16,20 +16,23 @@ pub(crate) use self::proposal::{Found, Listing, Proposal};
 use self::target::FileTarget;
 use self::text::{CapacityText, CycleText, FileText, ForEachText, PolicyText, SeriesText, WhenText};
 use super::{
+    duration::SpanText,
     error::{ConfigError, Source},
-    values::{Decimal, SpanText},
+    values::Decimal,
 };
-use crate::knowledge::{
-    genesis::{
-        Genesis, GenesisError, Parameters, REMEMBERED, check_capacity, check_detection, check_fallback,
-        check_over, some_names,
+use crate::{
+    knowledge::{
+        genesis::{
+            Genesis, GenesisError, Parameters, REMEMBERED, check_capacity, check_detection, check_fallback,
+            check_over, some_names,
+        },
+        plan::Measure,
+        policy::{Capacity, Combine, Condition, ForEach, Indicator, Policy, Selector, Side, Statistic},
+        rules::Rules,
     },
-    plan::Measure,
-    policy::{Capacity, Combine, Condition, ForEach, Indicator, Policy, Selector, Side, Statistic},
-    rules::Rules,
+    plan::{Unwitnessed, witnessed},
+    types::{Millis, PublicKey, SecretKey, ShortName, TargetId},
 };
-use crate::plan::{Unwitnessed, witnessed};
-use crate::types::{Millis, PublicKey, SecretKey, ShortName, TargetId};
 
 /// The longest name of a metric: OpenTelemetry's own bound for instruments.
 const MAX_METRIC_NAME_BYTES: usize = 255;

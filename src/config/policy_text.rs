@@ -4,17 +4,19 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use super::{policy_file::ROW_KEYS, values::span_text};
-use crate::knowledge::{
-    genesis::Genesis,
-    observation::AttributeValue,
-    policy::{
-        Action, Approvals, BoundSource, Capacity, Change, Condition, Controls, Detection, Fallback, IfWorse,
-        Indicator, Judged, Labels, Mode, OwnersApproval, Policy, Selector, Side, Target, TargetKind, Tunable,
-        Way,
+use super::policy_file::ROW_KEYS;
+use crate::{
+    knowledge::{
+        genesis::Genesis,
+        observation::AttributeValue,
+        policy::{
+            Action, Approvals, BoundSource, Capacity, Change, Condition, Controls, Detection, Fallback,
+            IfWorse, Indicator, Judged, Labels, Mode, OwnersApproval, Policy, Selector, Side, Target,
+            TargetKind, Tunable, Way,
+        },
     },
+    types::{Digest, Millis, Quantity, span_text},
 };
-use crate::types::{Digest, Millis, Quantity};
 
 /// The text of a policy file that gives this genesis.
 #[must_use]

@@ -1,5 +1,4 @@
-//! Values as people write them: spans of time with units, decimals, attributes. Invariant: what has
-//! a unit is never written without one.
+//! Decimals and attribute values in configuration files.
 
 use serde::{
     Deserialize, Deserializer,
@@ -8,13 +7,7 @@ use serde::{
 use std::fmt;
 
 use crate::knowledge::observation::AttributeValue;
-use crate::types::SPAN_UNITS;
-pub(crate) use crate::types::span_text;
-use crate::types::{Millis, Quantity};
-
-/// A span of time, such as `"500ms"`, `"10s"`, `"15m"` or `"1h"`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SpanText(pub(crate) Millis);
+use crate::types::Quantity;
 
 /// A decimal number, as a TOML number or, where every digit counts, as a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,31 +16,6 @@ pub(super) struct Decimal(pub(super) Quantity);
 /// An attribute's value to compare with: a string, an integer or a truth value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Attribute(pub(super) AttributeValue);
-
-/// The span that a text says, such as `10s`.
-#[must_use]
-pub fn parse_span(text: &str) -> Option<Millis> {
-    let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
-    let (_, size) = SPAN_UNITS.into_iter().find(|(known, _)| *known == unit)?;
-    number.parse::<u64>().ok()?.checked_mul(size).map(Millis::new)
-}
-
-impl<'de> Deserialize<'de> for SpanText {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        const FORM: &str = "a span of time with its unit, such as \"500ms\", \"10s\", \"15m\" or \"1h\"";
-        struct Text;
-        impl Visitor<'_> for Text {
-            type Value = SpanText;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(FORM)
-            }
-            fn visit_str<E: Error>(self, text: &str) -> Result<SpanText, E> {
-                parse_span(text).map(SpanText).ok_or_else(|| E::custom(format!("{text:?} is not {FORM}")))
-            }
-        }
-        deserializer.deserialize_any(Text)
-    }
-}
 
 impl<'de> Deserialize<'de> for Decimal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -98,9 +66,12 @@ impl<'de> Deserialize<'de> for Attribute {
 
 #[cfg(test)]
 mod tests {
-    use super::{Attribute, Decimal, SpanText, span_text};
-    use crate::knowledge::observation::AttributeValue;
-    use crate::types::{Millis, Quantity};
+    use super::{Attribute, Decimal};
+    use crate::{
+        config::duration::SpanText,
+        knowledge::observation::AttributeValue,
+        types::{Millis, Quantity, span_text},
+    };
 
     fn read<T: serde::de::DeserializeOwned>(value: &str) -> Option<T> {
         #[derive(serde::Deserialize)]

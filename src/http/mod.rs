@@ -4,6 +4,8 @@
 
 pub mod client;
 pub mod entrance;
+#[cfg(test)]
+pub(crate) mod openapi_check;
 pub(crate) mod reload;
 pub mod server;
 pub mod tokens;

@@ -28,6 +28,7 @@ use tokio::{
 pub use self::{
     bounds::Bounds,
     counters::{Cut, HttpCounters, HttpMetrics},
+    exchange::LINEAGE_PATHS,
     tls::{Tls, TlsError, TlsFiles},
 };
 use self::{

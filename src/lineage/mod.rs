@@ -30,7 +30,9 @@ mod rows;
 mod run;
 mod sql;
 #[cfg(test)]
-pub(crate) mod tests;
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 
 pub use decode::{BadBody, BadEvent, decode};
 pub use event::{Dataset, Event};

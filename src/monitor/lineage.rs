@@ -19,10 +19,9 @@ use crate::{
     types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex},
 };
 
-const LOG_TARGET: &str = "quorate::monitor::lineage";
+pub use crate::http::server::LINEAGE_PATHS;
 
-/// Where events are posted. Both take one event or a list.
-pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"];
+const LOG_TARGET: &str = "quorate::monitor::lineage";
 
 /// What a saved state begins with. A digest of the rest follows.
 const MAGIC: &[u8] = b"quorate lineage 1\n";

@@ -563,3 +563,6 @@ impl MonitorHandle {
         &self.counters
     }
 }
+
+#[cfg(test)]
+mod tests;

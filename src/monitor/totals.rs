@@ -97,3 +97,6 @@ fn endless_monitor(started_at: UnixMillis) -> Monitor {
 fn sum_up(monitor: &mut Monitor) -> BTreeMap<(SeriesKey, MetricKind), SeriesSummary> {
     monitor.close_by_kind(WindowIndex::new(0)).expect("the one window has not been closed before")
 }
+
+#[cfg(test)]
+mod tests;

@@ -73,7 +73,7 @@ mod tests {
             status::{NotReady, NotReadyReason, StatusSnapshot},
             testing::snapshot,
         },
-        replica::api::testing::described,
+        http::openapi_check::described,
     };
 
     async fn ask(status: &watch::Receiver<StatusSnapshot>, path: &str) -> (StatusCode, Value) {

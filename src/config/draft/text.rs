@@ -5,7 +5,7 @@
 use std::fmt;
 
 use super::{Draft, GenesisText, Key, Party};
-use crate::config::values::{SpanText, span_text};
+use crate::{config::duration::SpanText, types::span_text};
 
 const HEADER: &str = "\
 # The draft of a cluster, which all parties complete and pass on: `quorate cluster draft --help`.

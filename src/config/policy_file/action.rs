@@ -10,16 +10,13 @@ use super::{
     trust,
 };
 use crate::{
-    config::{
-        error::{ConfigError, Source, did_you_mean},
-        values::span_text,
-    },
+    config::error::{ConfigError, Source, did_you_mean},
     knowledge::{
         genesis::{LONGEST_EXPIRY, Parameters},
         plan::OnStale,
         policy::{Action, Change, Controls, ForEach, Policy, TargetKind},
     },
-    types::{Millis, ShortName, TargetId},
+    types::{Millis, ShortName, TargetId, span_text},
 };
 
 pub(super) fn check_then(

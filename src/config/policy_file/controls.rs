@@ -6,8 +6,8 @@ use toml::Spanned;
 use super::{check_share, fallback::check_fallback, text::ThenText};
 use crate::{
     config::{
+        duration::SpanText,
         error::{ConfigError, Source},
-        values::SpanText,
     },
     knowledge::{
         genesis::REMEMBERED,

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     config::{
+        duration::SpanText,
         error::{ConfigError, Source},
-        values::SpanText,
     },
     knowledge::{
         genesis::{MAX_PLANS_PER_HOUR, MAX_SEEN_SERIES, REMEMBERED, check_kind, check_labels},

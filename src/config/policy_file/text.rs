@@ -7,7 +7,10 @@ use toml::Spanned;
 
 use super::limit::LimitText;
 use crate::{
-    config::values::{Attribute, Decimal, SpanText},
+    config::{
+        duration::SpanText,
+        values::{Attribute, Decimal},
+    },
     knowledge::{
         plan::OnStale,
         policy::{Combine, Detection, IfWorse, Labels, Mode, Risk, Statistic},

@@ -11,12 +11,11 @@ use super::{
 };
 use crate::{
     config::{
+        duration::SpanText,
         error::{ConfigError, Source, did_you_mean},
-        values::SpanText,
     },
     knowledge::{
-        genesis::MAX_OPERATORS,
-        genesis::{MAX_WITNESSES, check_witness},
+        genesis::{MAX_OPERATORS, MAX_WITNESSES, check_witness},
         policy::{Approvals, BoundSource, OwnersApproval, Policy},
     },
     types::Millis,

@@ -4,19 +4,16 @@
 //! that these functions return comes from bytes whose check did not hold.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::fmt;
 use twox_hash::XxHash3_128;
 
-use crate::types::{Digest, Hasher, KeyId};
+use super::header::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
+use crate::types::{Digest, KeyId};
 
 /// The most bytes of a segment: recovery holds one segment in memory, and an old one is freed as a whole.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The most bytes of an entry's payload: the links' largest frame and room for what is kept beside it.
 pub const MAX_ENTRY_BYTES: usize = 17 * 1024 * 1024;
-
-/// Bytes of the salt: as many as nobody guesses.
-pub const SALT_BYTES: usize = 16;
 
 /// Bytes of a segment's header.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 16 + 4 + 32 + 32 + 8 + 8 + 16 + SALT_BYTES + 16;
@@ -63,33 +60,6 @@ pub struct Entry<'a> {
 /// A record's seal: 16 bytes of SHA-256 over salt, head and payload. It stands in the next record.
 pub(super) type Seal = [u8; SEAL_BYTES];
 
-/// Random bytes that nobody else knows, so that nobody can make bytes that pass for a record (JOURNAL-4).
-#[derive(Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Salt([u8; SALT_BYTES]);
-
-impl Salt {
-    /// Wraps bytes from a secure source of randomness, or from the simulator's seed.
-    #[must_use]
-    pub const fn new(random: [u8; SALT_BYTES]) -> Self {
-        Self(random)
-    }
-
-    /// What only who knows the salt can compute of these bytes, for one purpose.
-    pub(crate) fn digest(&self, purpose: u8, covered: &[u8]) -> Digest {
-        let mut hasher = Hasher::default();
-        hasher.update(&self.0);
-        hasher.update(&[purpose]);
-        hasher.update(covered);
-        hasher.finish()
-    }
-}
-
-impl fmt::Debug for Salt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Salt(..)")
-    }
-}
-
 /// Whose journal it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Identity {
@@ -110,37 +80,6 @@ pub(super) struct SegmentHeader {
     /// The seal of the last record of the segment before; zeros in the first.
     pub(super) previous: Seal,
     pub(super) salt: Salt,
-}
-
-/// Why bytes are not a segment header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HeaderError {
-    /// It is too short, or a check does not hold.
-    Malformed,
-    /// It is of a version that this code does not know.
-    Version(u32),
-}
-
-/// A segment's header behind what tells the file from others, and with its check.
-pub(crate) fn encode_header(magic: [u8; 16], version: u32, header: &impl BorshSerialize) -> Vec<u8> {
-    let mut bytes = borsh::to_vec(&(magic, version, header)).expect("writing to memory does not fail");
-    let check = Digest::of(&bytes);
-    bytes.extend_from_slice(&check.as_bytes()[..16]);
-    bytes
-}
-
-/// The version and the header that take so many bytes at the beginning of these, which may go on; `None` when the check does not hold.
-pub(crate) fn decode_header<T: BorshDeserialize>(
-    magic: [u8; 16],
-    length: usize,
-    bytes: &[u8],
-) -> Option<(u32, T)> {
-    let (covered, check) = bytes.get(..length)?.split_at(length - 16);
-    if Digest::of(covered).as_bytes()[..16] != *check {
-        return None;
-    }
-    let (found, version, header): ([u8; 16], u32, T) = borsh::from_slice(covered).ok()?;
-    (found == magic).then_some((version, header))
 }
 
 impl SegmentHeader {

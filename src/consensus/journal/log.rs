@@ -9,8 +9,9 @@ use super::{
     disk::{ALIGNMENT, Disk, DiskError},
     format::{
         Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, RECORD_HEAD_BYTES, Record, RecordHead, SEAL_BYTES,
-        SEGMENT_BYTES, SEGMENT_HEADER_BYTES, Salt, Seal, Sealing, SegmentHeader,
+        SEGMENT_BYTES, SEGMENT_HEADER_BYTES, Seal, Sealing, SegmentHeader,
     },
+    header::Salt,
     recovery::{OpenError, Recovery, file_name, read_all},
 };
 

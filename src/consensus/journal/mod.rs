@@ -47,6 +47,7 @@ mod disk;
 #[cfg(feature = "service")]
 mod files;
 mod format;
+mod header;
 mod log;
 mod recovery;
 #[cfg(test)]
@@ -55,8 +56,9 @@ pub(crate) mod tests;
 pub use disk::{Disk, DiskError};
 #[cfg(feature = "service")]
 pub use files::{FileDisk, FileDiskError, LOCK_FILE};
-pub use format::{Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, SALT_BYTES, SEGMENT_BYTES, Salt};
+pub use format::{Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, SEGMENT_BYTES};
 #[cfg(feature = "service")]
-pub(crate) use format::{HeaderError, decode_header, encode_header};
+pub(crate) use header::{HeaderError, decode_header, encode_header};
+pub use header::{SALT_BYTES, Salt};
 pub use log::{BEGUN_FILE, Journal, JournalConfig, JournalError};
 pub use recovery::{Damage, OpenError, Recovery, TornTail};

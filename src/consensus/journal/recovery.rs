@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use super::{
     disk::{Disk, DiskError},
     format::{
-        Entry, EntryLocation, HeaderError, Identity, RECORD_MAGIC, Record, RecordHead, SEGMENT_BYTES,
-        SEGMENT_HEADER_BYTES, Salt, Seal, SegmentHeader,
+        Entry, EntryLocation, Identity, RECORD_MAGIC, Record, RecordHead, SEGMENT_BYTES,
+        SEGMENT_HEADER_BYTES, Seal, SegmentHeader,
     },
+    header::{HeaderError, Salt},
 };
 
 /// What was found when a journal was opened.

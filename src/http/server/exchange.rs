@@ -27,7 +27,9 @@ use super::{
     bounds::{MAX_BODY_BYTES, MAX_TARGET_BYTES},
     watch::Watch,
 };
-use crate::monitor::lineage::LINEAGE_PATHS;
+
+/// The paths to which OpenLineage clients post. These clients retry on 429, so timeouts here return that status.
+pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"];
 
 /// Answers the requests of one connection.
 #[derive(Clone, Debug)]

@@ -25,6 +25,7 @@ use super::{
     patient_routes, reading, routes_of,
 };
 use crate::{
+    http::openapi_check::described,
     knowledge::{observation::SeriesSummary, rules::Rules},
     monitor::{
         Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, ShareLimits, Unseen,
@@ -32,7 +33,6 @@ use crate::{
         recording,
         task::{self, IngestError, MAX_QUEUED_BATCHES, MAX_QUEUED_BYTES, MonitorHandle},
     },
-    replica::api::testing::described,
     types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex},
 };
 

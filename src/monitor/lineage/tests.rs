@@ -10,8 +10,9 @@ use tower::ServiceExt as _;
 
 use super::{LINEAGE_PATHS, Lineage, Saved, decode, source};
 use crate::{
+    http::openapi_check::described,
     knowledge::{genesis::Parameters, observation::SeriesSummary, rules::Rules},
-    lineage::tests::{REBUILD, at, end, event, start},
+    lineage::testing::{REBUILD, at, end, event, start},
     monitor::{
         Closed, Monitor, MonitorParameters,
         body::MAX_BODY_BYTES,
@@ -19,7 +20,6 @@ use crate::{
         relays::{CarriedSource, Delivered, Heartbeat, Relays},
         task::{self, MonitorHandle},
     },
-    replica::api::testing::described,
     types::{Millis, WindowIndex},
 };
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     knowledge::{observation::WindowSummary, rules::Rules},
-    monitor::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, ShareLimits, Unseen, task},
+    monitor::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, ShareLimits, Unseen},
 };
 
 /// Small, so that little is a flood.
@@ -44,20 +44,6 @@ fn flood(time_ms: u64) -> Batch {
         batch.push(&of(source("loud"), "done"), cumulative(at(start), time_ms, 1));
     }
     batch
-}
-
-#[test]
-fn a_source_that_policies_name_finds_a_place_in_the_queue_whoever_fills_it() {
-    let (monitor, _owner) = task::prepare(Monitor::new(parameters(), STARTED_AT), || STARTED_AT);
-    monitor.name([source("named")].into());
-    let is_queued = |names: &[&str]| {
-        let mut batch = Batch::default();
-        names.iter().for_each(|name| batch.push(&of(source(name), "depth"), level(0, 1)));
-        monitor.queue(batch, None).is_ok()
-    };
-    while is_queued(&["invented"]) {}
-    assert!(is_queued(&["named"]));
-    assert!(!is_queued(&["named", "invented"]), "the places are for what is all its own");
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! A replica's interface over the fixture cluster, and one request to it.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use axum::{
     body::Body,
-    http::{Request, StatusCode, header},
-    response::Response,
+    http::{Request, StatusCode},
 };
 use http_body_util::BodyExt as _;
 use serde_json::Value;
@@ -19,6 +18,7 @@ use super::{
 use crate::{
     consensus::Rejected,
     execute::feed::Feed,
+    http::openapi_check::described,
     knowledge::{
         change::Change,
         command::{ControlCommand, SharedBody},
@@ -30,9 +30,6 @@ use crate::{
     },
     types::{Evidence, Height, Millis},
 };
-
-#[path = "../../../tests/support/openapi.rs"]
-mod description;
 
 pub(super) struct Replica {
     pub(super) api: AgentApi,
@@ -200,21 +197,6 @@ impl Replica {
     async fn send(&self, request: Request<Body>) -> (StatusCode, Value) {
         send(self.api.clone(), request).await
     }
-}
-
-/// The answer as it is, once the API's document describes it.
-pub(crate) async fn described(method: &str, target: &str, response: Response) -> Response {
-    /// As it is now, which may be newer than what this program was compiled with.
-    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json");
-        serde_json::from_slice(&std::fs::read(path).expect("it is committed")).expect("it is JSON")
-    });
-    let (head, body) = response.into_parts();
-    let body = body.collect().await.expect("the body is in memory").to_bytes();
-    let kind = head.headers.get(header::CONTENT_TYPE).map(|kind| kind.to_str().expect("it is text"));
-    let objection = description::objection(&DOCUMENT, (method, target), (head.status.as_u16(), kind), &body);
-    assert_eq!(objection, None);
-    Response::from_parts(head, body.into())
 }
 
 async fn send(api: AgentApi, request: Request<Body>) -> (StatusCode, Value) {

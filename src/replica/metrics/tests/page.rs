@@ -10,7 +10,7 @@ use tower::ServiceExt as _;
 
 use super::scraped;
 use crate::{
-    agent::insight::tests as agent,
+    agent::insight::testing as agent,
     http::{client::HttpClient, entrance::EntranceMetrics},
     relay::{Relay, RelayConfig, Replica},
     types::Millis,

@@ -1,9 +1,26 @@
 //! Compares an answer with what docs/openapi.json says of it. It asks nobody. Invariant: an answer passes only if everything in it is
 //! described: its status, and each member of its JSON.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
+use axum::{http::header, response::Response};
+use http_body_util::BodyExt as _;
 use serde_json::{Map, Value};
+
+/// The answer as it is, once the API's document describes it.
+pub(crate) async fn described(method: &str, target: &str, response: Response) -> Response {
+    /// As it is now, which may be newer than what this program was compiled with.
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json");
+        serde_json::from_slice(&std::fs::read(path).expect("it is committed")).expect("it is JSON")
+    });
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.expect("the body is in memory").to_bytes();
+    let kind = head.headers.get(header::CONTENT_TYPE).map(|kind| kind.to_str().expect("it is text"));
+    let objection = objection(&DOCUMENT, (method, target), (head.status.as_u16(), kind), &body);
+    assert_eq!(objection, None);
+    Response::from_parts(head, body.into())
+}
 
 /// How an answer differs from the document. The request is a method and a target, the answer a status and a media type: JSON if none is
 /// given.
