@@ -3,21 +3,19 @@
 //!
 //! `quorate bench consensus` measures real processes with journals and TLS.
 
-use quorate::{
-    backtest::{
-        Plant, PlantFailure, Settings, agent_key,
-        protocol::{Order, PlantAnswer, Span, VERSION},
-        run,
-    },
-    bench::{Durations, Quantiles},
-    config::{Completion, POLICY_EXAMPLE, PolicyFile},
-    consensus::{
-        Caution, Command,
-        local::{Behaviour, Conditions, LocalCommittee, Traffic},
-    },
-    knowledge::rules::Rules,
-    types::{CommitteeSize, Millis, Protocol, ReplicaIndex},
+use quorate_backtest::{
+    Plant, PlantFailure, Settings, agent_key,
+    protocol::{Order, PlantAnswer, Span, VERSION},
+    run,
 };
+use quorate_bench::{Durations, Quantiles};
+use quorate_config::{Completion, POLICY_EXAMPLE, PolicyFile};
+use quorate_consensus::{
+    Caution, Command,
+    local::{Behaviour, Conditions, LocalCommittee, Traffic},
+};
+use quorate_documents::rules::Rules;
+use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 use std::{
     collections::BTreeMap,
     error::Error,
@@ -181,7 +179,7 @@ fn processor_time() -> Result<(), Box<dyn Error>> {
         });
         time(&format!("encode and decode that block, n = {replicas}"), 1_000, || {
             let bytes = borsh::to_vec(&decided).expect("writing to memory does not fail");
-            let _ = black_box(borsh::from_slice::<quorate::consensus::CommittedBlock>(&bytes));
+            let _ = black_box(borsh::from_slice::<quorate_consensus::CommittedBlock>(&bytes));
         });
     }
     for protocol in Protocol::ALL {

@@ -1,43 +1,166 @@
-//! quorate: an autonomic control loop that no single machine, operator or bug can steer alone.
+//! A MAPE-K control loop that no single machine, operator or bug can steer alone.
 //!
-//! Replicas owned by different parties agree on what was observed, each derives the plan alone, and a plan
-//! takes effect only once a Byzantine quorum has signed the very same bytes. `ARCHITECTURE.md` tells the
-//! way of the data; each module's first lines say what it is and what it is not.
+//! Replicas owned by different parties agree on what was observed. Each derives the plan itself, and a plan takes effect only after a
+//! Byzantine quorum has signed the same bytes. This library offers the parts that are useful in other programs:
+//!
+//! | to | use |
+//! |---|---|
+//! | verify a plan offline | [`documents`] |
+//! | order your own commands with HotStuff-2, chained HotStuff or PBFT | [`consensus`] |
+//! | find anomalies in a series | [`detectors`] |
+//! | decode recorded telemetry | `recordings` |
+//! | run the whole loop against your own model of a system | [`control_loop`] |
+//!
+//! # Features
+//!
+//! | feature | effect |
+//! |---|---|
+//! | `service` (default) | Everything that performs I/O or parses configuration: `recordings`, `consensus::tcp`, `control_loop::PolicyFile` and the `quorate` binary. |
+//! | `kafka` | The relay can read a Kafka topic. Builds librdkafka. |
+//! | `simulator` | Caches signature checks, for simulations in one process. It has no effect together with `service`. |
+//!
+//! Depend on this crate only. The `quorate-*` crates behind it are internal and change without notice. Paths from earlier releases keep
+//! working, but are hidden from this documentation.
 
-pub mod analyze;
-pub mod backtest;
-pub mod certify;
-pub mod consensus;
-pub mod cycle;
-pub mod execute;
-pub mod knowledge;
-pub mod monitor;
-pub mod plan;
-pub mod tables;
-pub mod types;
+#[doc(hidden)]
+mod compat;
+#[doc(hidden)]
+pub use compat::*;
 
-#[cfg(feature = "service")]
-pub mod agent;
-#[cfg(feature = "service")]
-pub mod api;
-#[cfg(feature = "service")]
-pub mod bench;
-#[cfg(feature = "service")]
-pub mod cli;
-#[cfg(feature = "service")]
-pub mod config;
-#[cfg(feature = "service")]
-pub mod dev;
-#[cfg(feature = "service")]
-pub mod http;
-#[cfg(feature = "service")]
-pub mod lineage;
-#[cfg(feature = "service")]
-pub mod process;
-#[cfg(feature = "service")]
-pub mod relay;
-#[cfg(feature = "service")]
-pub mod replica;
+/// Keys, identifiers, time and numbers, which the other modules take and return.
+pub mod types {
+    #[doc(hidden)]
+    pub use crate::compat::types::*;
+    pub use quorate_types::{
+        Committee, CommitteeError, CycleNumber, Digest, Envelope, EnvelopeError, Epoch, HeadNumber, Height,
+        InvalidName, KeyError, KeyId, Millis, Protocol, PublicKey, Quantity, QuantityError, ReplicaIndex,
+        SecretKey, Signature, SignatureError, SourceId, TargetId, UnixMillis, View,
+    };
+}
 
+/// Verifies signed documents offline, starting from a root that you trust.
+///
+/// ```
+/// use quorate::documents::verify_documents;
+///
+/// # let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
+/// let read = |name: &str| std::fs::read(format!("{directory}/{name}"));
+/// let (root, plan, head) = (read("root.json")?, read("plan.json")?, read("head.json")?);
+///
+/// let verified = verify_documents(&root, &plan, Some(&head))?;
+/// assert_eq!(verified.plan.document().target.as_str(), "airflow/extract_pool");
+/// assert_eq!(verified.plan.signers().len(), 3);
+///
+/// // A head is signed by the same quorum, but it is not a plan.
+/// assert!(verify_documents(&root, &head, None).is_err());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub mod documents {
+    pub use quorate_documents::{
+        certified::{CertificateError, Certified},
+        head::{Head, HeadEntry, Mode},
+        plan::{DesiredState, Limits, OnStale, Plan, Preconditions, Reason, Verify},
+        receipt::{Outcome, Receipt, ReceiptError, VerifiedReceipt},
+        root::{Root, RootError, Roots, VerifiedRoot},
+    };
+    pub use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by, verify_documents};
+    pub use quorate_plan::{BundleError, EvidenceBundle, Planned};
+}
+
+/// Byzantine consensus on commands, which are opaque bytes.
+///
+/// [`LocalCommittee`](consensus::LocalCommittee) runs a whole committee in one process on virtual time. `tcp` runs one replica over real
+/// connections. To use your own transport, drive a [`Core`](consensus::Core): it takes inputs, returns outputs and performs no I/O.
+///
+#[doc = concat!("```\n", include_str!("../examples/hotstuff2.rs"), "```")]
+pub mod consensus {
+    #[doc(hidden)]
+    pub use crate::compat::consensus::*;
+    pub use quorate_consensus::{
+        Block, BlockId, Command, CommandError, CommittedBlock, Config, Core, Input, Message, Output, Payload,
+        QuorumCertificate, Rejected, Share, Verified,
+        local::{Behaviour, Conditions, LocalCommittee, NotCommitted},
+    };
+
+    /// One replica with a journal on disk and TLS links to its peers.
+    ///
+    #[doc = concat!("```\n", include_str!("../examples/over_tcp.rs"), "```")]
+    #[cfg(feature = "service")]
+    pub mod tcp {
+        pub use quorate_consensus_io::{
+            task::{ConsensusRequest, Ends, Event, Handles, Opened, StartError, channels, open, run},
+            transport::{Inbox, LinkSender, Links, LinksConfig, LinksError, Past},
+        };
+        pub use quorate_disk::{SALT_BYTES, Salt};
+        pub use quorate_runtime::clock::wall_clock;
+    }
+}
+
+/// Anomaly detectors. Each takes one sample at a time, uses bounded memory, and returns the same result on every machine.
+///
+/// ```
+/// use quorate::{
+///     detectors::{Detector, Novelty, Sample},
+///     types::{Quantity, UnixMillis},
+/// };
+///
+/// let mut detector = Detector::Novelty(Box::new(Novelty::new()));
+/// let mut look = |minute: u64, value: u64| {
+///     detector.look(Sample { at: UnixMillis::new(minute * 60_000), value: Quantity::from_u64(value) })
+/// };
+/// for minute in 0..2_000 {
+///     look(minute, minute % 7);
+/// }
+/// assert!(look(2_000, 2_000 % 7).finding.is_none());
+/// assert!((2_001..2_005).any(|minute| look(minute, 500).finding.is_some()));
+/// ```
+pub mod detectors {
+    pub use quorate_analyze::series::{
+        BurnRate, Detector, Explanation, Holt, LevelShift, Limit, NoObjective, Novelty, Outlier, Range, SOON,
+        Sample, Stall, Verdict,
+    };
+}
+
+/// Reads recordings of OTLP requests and decodes their metrics.
+///
+/// ```
+/// use quorate::recordings;
+///
+/// # let path = std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/temporal-delta.otlp.gz"));
+/// let requests = recordings::read(path)?;
+///
+/// let request = requests.iter().find(|request| request.is_metrics()).ok_or("no metrics")?;
+/// let batch = recordings::decode(&request.body, request.content_type.as_deref(), request.content_encoding.as_deref())?;
+/// assert!(!batch.is_empty());
+///
+/// let totals = recordings::totals(&requests);
+/// assert!(totals.series.keys().any(|(series, _)| series.name.starts_with("temporal")));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[cfg(feature = "service")]
-pub use api::client;
+pub mod recordings {
+    pub use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey, SeriesSummary};
+    pub use quorate_ingest::{
+        body::DecodeError,
+        otlp::decode,
+        recording::{RecordedRequest, RecordingError, pack, parse, read},
+        totals::{Totals, totals},
+    };
+    pub use quorate_monitor::{Batch, Measure, MetricKind, Point, Sample};
+}
+
+/// The production control loop on virtual time, against a [`Plant`](control_loop::Plant): your model of the controlled system.
+///
+#[cfg_attr(feature = "service", doc = concat!("```\n", include_str!("../examples/control_loop.rs"), "```"))]
+pub mod control_loop {
+    pub use quorate_backtest::{
+        Ended, Event, Finished, Plant, PlantFailure, Settings, SettingsError, agent_key,
+        protocol::{Account, Attribute, Desired, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
+        run,
+    };
+    #[cfg(feature = "service")]
+    pub use quorate_config::{Completion, PolicyFile};
+    pub use quorate_documents::{finding::Finding, genesis::Genesis, rules::Rules};
+    #[cfg(feature = "service")]
+    pub use quorate_runtime::config_file::ConfigError;
+}

@@ -18,7 +18,9 @@ use std::{
 
 use axum::http::StatusCode;
 use harness::cluster::{Cluster, Options, REPLICAS, TARGET, quorate};
-use quorate::{config::founding::Layout, process::lifecycle::END_WITH_PARENT, types::TargetId};
+use quorate_config::founding::Layout;
+use quorate_runtime::lifecycle::END_WITH_PARENT;
+use quorate_types::TargetId;
 use recorded::{PASSWORD, RecordedAirflow, USER};
 use serde_json::{Value, json};
 

@@ -17,10 +17,8 @@ use harness::{
     telemetry::Engine,
 };
 use postgres::fresh_database;
-use quorate::{
-    replica::status::{NotReadyReason, StoreState},
-    types::Height,
-};
+use quorate_api::status::{NotReadyReason, StoreState};
+use quorate_types::Height;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 

@@ -18,12 +18,10 @@ use harness::{
     http,
     processes::{self, Signal},
 };
-use quorate::{
-    config::{ReplicaConfig, ReplicaFlags, founding::Layout},
-    knowledge::conduct::{Overview, Pattern, Response},
-    replica::status::VitalKind,
-    types::{Protocol, ReplicaIndex},
-};
+use quorate_api::status::VitalKind;
+use quorate_config::{ReplicaConfig, ReplicaFlags, founding::Layout};
+use quorate_knowledge::conduct::{Overview, Pattern, Response};
+use quorate_types::{Protocol, ReplicaIndex};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 

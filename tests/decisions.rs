@@ -8,31 +8,27 @@
 
 use std::{path::Path, sync::Arc};
 
-use quorate::{
-    certify::Endorsement,
-    config::{Completion, PolicyFile},
-    consensus::{Block, Command, Payload, QuorumCertificate},
-    cycle::{Cycle, CycleConfig, Output},
-    knowledge::{
-        change::Change,
-        command::EncodedCommand,
-        finding::Symptom,
-        genesis::Genesis,
-        observation::AttributeValue,
-        plan::{DesiredState, PLAN_TYPE, Plan},
-        policy::Mode,
-        root::Operators,
-        rules::Rules,
-    },
-    monitor::{
-        Batch, Monitor, MonitorParameters,
-        otlp::{Rename, decode, rewrite},
-        recording::{self, RecordedRequest},
-    },
-    types::{
-        Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey, SourceId, TargetId, UnixMillis,
-        View, WindowIndex, pae,
-    },
+use quorate_config::{Completion, PolicyFile};
+use quorate_consensus::{Block, Command, Payload, QuorumCertificate, certify::Endorsement};
+use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_documents::{
+    finding::Symptom,
+    genesis::Genesis,
+    observation::AttributeValue,
+    plan::{DesiredState, PLAN_TYPE, Plan},
+    policy::Mode,
+    root::Operators,
+    rules::Rules,
+};
+use quorate_ingest::{
+    otlp::{Rename, decode, rewrite},
+    recording::{self, RecordedRequest},
+};
+use quorate_knowledge::log::{change::Change, command::EncodedCommand};
+use quorate_monitor::{Batch, Monitor, MonitorParameters};
+use quorate_types::{
+    Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey, SourceId, TargetId, UnixMillis,
+    View, WindowIndex, pae,
 };
 
 const REPLICAS: u16 = 4;

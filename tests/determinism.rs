@@ -11,24 +11,22 @@ mod transcript;
 
 use std::collections::BTreeMap;
 
-use quorate::{
-    backtest::{
-        self, Event, Plant, PlantFailure, Settings,
-        protocol::{Attribute, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
-    },
-    knowledge::{
-        finding::Finding,
-        genesis::{Genesis, Parameters},
-        observation::{AttributeValue, Attributes},
-        plan::OnStale,
-        policy::{
-            Action, Change, Combine, Condition, Controls, Detection, Indicator, Mode, Policy, Risk, Selector,
-            Side, Statistic, Target, TargetKind,
-        },
-        rules::Rules,
-    },
-    types::{Digest, Millis, Quantity, SourceId, TargetId},
+use quorate_backtest::{
+    Event, Plant, PlantFailure, Settings,
+    protocol::{Attribute, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
 };
+use quorate_documents::{
+    finding::Finding,
+    genesis::{Genesis, Parameters},
+    observation::{AttributeValue, Attributes},
+    plan::OnStale,
+    policy::{
+        Action, Change, Combine, Condition, Controls, Detection, Indicator, Mode, Policy, Risk, Selector,
+        Side, Statistic, Target, TargetKind,
+    },
+    rules::Rules,
+};
+use quorate_types::{Digest, Millis, Quantity, SourceId, TargetId};
 
 const WINDOW: Millis = Millis::from_secs(10);
 
@@ -148,13 +146,13 @@ const fn detects(detection: Box<Detection>, hold: Millis) -> Condition {
 
 fn genesis(policies: Vec<Policy>) -> Genesis {
     let id = TargetId::new("pool").expect("a valid name");
-    let agent = backtest::agent_key(&id).public();
+    let agent = quorate_backtest::agent_key(&id).public();
     let target = Target {
         id,
         kind: TargetKind::Pool { initial: 3, min: 2, max: 12, max_step: 3 },
         cooldown: Millis::from_secs(120),
         plans_per_hour: 6,
-        owner: backtest::OWNER.to_owned(),
+        owner: quorate_backtest::OWNER.to_owned(),
         agent,
         seen: Vec::new(),
         labels: Default::default(),
@@ -273,7 +271,7 @@ fn check(
         Event::Answered(..) => {}
     };
     let finished =
-        backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are sound");
+        quorate_backtest::run(genesis, settings, &mut recording, &mut watch).expect("the settings are sound");
     let digest = Digest::of_value(&(findings_digest, finished.digest)).to_string()[..23].to_owned();
     let counts: Vec<String> = counts.iter().map(|(symptom, count)| format!("{count} {symptom}")).collect();
     let totals = format!("{} plans; {}", finished.plans, counts.join(", "));

@@ -22,11 +22,9 @@ use harness::{
     poll,
     processes::{self, Signal},
 };
-use quorate::{
-    dev::postgres::PrivatePostgres,
-    knowledge::root::VerifiedRoot,
-    types::{CommitteeSize, ReplicaIndex, SecretKey},
-};
+use quorate_dev::postgres::PrivatePostgres;
+use quorate_documents::root::VerifiedRoot;
+use quorate_types::{CommitteeSize, ReplicaIndex, SecretKey};
 use sqlx::{Connection as _, PgConnection};
 
 /// A backlog that breaks the example policy's threshold of 20.

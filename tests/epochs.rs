@@ -24,12 +24,10 @@ use harness::{
     telemetry::Engine,
 };
 use postgres::fresh_database;
-use quorate::{
-    config::founding::Layout,
-    knowledge::{head::Mode, rules::Rules},
-    replica::status::NotReadyReason,
-    types::{Epoch, Height, Protocol},
-};
+use quorate_api::status::NotReadyReason;
+use quorate_config::founding::Layout;
+use quorate_documents::{head::Mode, rules::Rules};
+use quorate_types::{Epoch, Height, Protocol};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 

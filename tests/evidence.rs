@@ -18,11 +18,9 @@ use harness::{
     cluster::{Cluster, Options, REPLICAS, quorate},
     http,
 };
-use quorate::{
-    config::{ReplicaConfig, ReplicaFlags, founding::Layout},
-    knowledge::evidence::EvidenceKind,
-    replica::status::EvidenceStatus,
-};
+use quorate_api::status::EvidenceStatus;
+use quorate_config::{ReplicaConfig, ReplicaFlags, founding::Layout};
+use quorate_knowledge::evidence::EvidenceKind;
 use sqlx::{Connection as _, PgConnection};
 
 #[test]

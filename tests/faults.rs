@@ -19,7 +19,9 @@ use harness::{
     processes::{self, Signal},
     traces::Collector,
 };
-use quorate::{process::telemetry::trace_id, replica::status::AlarmKind, types::CycleNumber};
+use quorate_api::status::AlarmKind;
+use quorate_runtime::telemetry::trace_id;
+use quorate_types::CycleNumber;
 use serde_json::Value;
 
 /// A backlog that breaks the example policy's threshold of 20.

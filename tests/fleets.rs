@@ -20,10 +20,8 @@ use harness::{
     founded::{Cluster, INTERVAL, asking},
     http,
 };
-use quorate::{
-    process::{clock::wall_clock, durable::replace_private_file},
-    types::{Digest, Epoch, SecretKey},
-};
+use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
+use quorate_types::{Digest, Epoch, SecretKey};
 use serde_json::{Value, json};
 
 const EXAMPLE: &str = include_str!("../examples/policies/fleet.toml");

@@ -18,14 +18,16 @@ use axum::{
     body::Bytes,
     routing::{get, post},
 };
-use quorate::{
+use quorate_api::{
+    entrance::{Entrance, EntranceConfig},
+    tokens::{ListedToken, Scope, Token, add_token, revoke_token},
+};
+use quorate_runtime::{
     http::{
         client::{ClientSettings, HttpAnswer, HttpClient, HttpError},
-        entrance::{Entrance, EntranceConfig},
         server::{Bounds, Cut, HttpCounters, Server, Tls, TlsFiles, listen},
-        tokens::{ListedToken, Scope, Token, add_token, revoke_token},
     },
-    process::lifecycle::END_WITH_PARENT,
+    lifecycle::END_WITH_PARENT,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -422,7 +424,7 @@ async fn ask(running: &Running, ca: Option<&str>, host: &str) -> Result<HttpAnsw
     let settings = ClientSettings { ca: ca.map(tls_file), ..ClientSettings::default() };
     let client = HttpClient::with(&settings).expect("the files are there");
     let address = format!("https://{host}:{}/", running.address.port());
-    let bounds = quorate::http::client::Bounds { timeout: PATIENCE, body_bytes: 100 };
+    let bounds = quorate_runtime::http::client::Bounds { timeout: PATIENCE, body_bytes: 100 };
     client.get(&address, bounds).await
 }
 
@@ -510,7 +512,7 @@ async fn tokens_let_in_by_their_scope_until_they_are_revoked() {
             ..ClientSettings::default()
         };
         let client = HttpClient::with(&settings).expect("the files are there");
-        let bounds = quorate::http::client::Bounds { timeout: PATIENCE, body_bytes: 1_000 };
+        let bounds = quorate_runtime::http::client::Bounds { timeout: PATIENCE, body_bytes: 1_000 };
         let answer = client.get(&format!("https://{address}{path}"), bounds).await.expect("it answers");
         answer.status.as_u16()
     };

@@ -17,14 +17,10 @@ use harness::{
     cluster::{Cluster, Options, REPLICAS, free_ports, quorate},
     http,
 };
-use quorate::{
-    config::{ReplicaConfig, ReplicaFlags},
-    process::lifecycle::END_WITH_PARENT,
-    replica::{
-        Membership,
-        status::{AlarmKind, NotReadyReason, StatusSnapshot},
-    },
-};
+use quorate_api::status::{AlarmKind, NotReadyReason, StatusSnapshot};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_replica::Membership;
+use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 #[test]
 fn two_processes_with_one_key_both_fall_silent_and_everybody_says_so() {

@@ -37,12 +37,10 @@ use harness::{
     processes::{self, Signal},
 };
 use knowledge::Knowledge;
-use quorate::{
-    config::founding::Layout,
-    knowledge::root::VerifiedRoot,
-    process::clock::Stopwatch,
-    types::{Committee, Millis, ReplicaIndex},
-};
+use quorate_config::founding::Layout;
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::clock::Stopwatch;
+use quorate_types::{Committee, Millis, ReplicaIndex};
 use statements::Statements;
 
 /// How many replicas are killed in CI.

@@ -7,8 +7,6 @@
 #[expect(dead_code, reason = "these tests need a part of it")]
 mod harness;
 
-use quorate::http::openapi_check as openapi;
-
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
@@ -19,23 +17,16 @@ use harness::{
     cluster::{AGENT, Cluster, Options, REPLICAS, TARGET, quorate},
     http,
 };
-use quorate::{
-    config::{
-        founding::Layout,
-        key_file::{read_secret_key, write_secret_key},
-    },
-    knowledge::{
-        head::Mode,
-        operator_request::{OperatorAction, OperatorRequest, Selection},
-        root::VerifiedRoot,
-    },
-    process::lifecycle::END_WITH_PARENT,
-    replica::{
-        api::OPENAPI,
-        status::{StatusSnapshot, TargetStatus},
-    },
-    types::{Digest, SecretKey, TargetId, UnixMillis},
+use quorate_api::status::{StatusSnapshot, TargetStatus};
+use quorate_config::{
+    founding::Layout,
+    key_file::{read_secret_key, write_secret_key},
 };
+use quorate_documents::{head::Mode, root::VerifiedRoot};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection};
+use quorate_replica::api::OPENAPI;
+use quorate_runtime::{http::openapi_check as openapi, lifecycle::END_WITH_PARENT};
+use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 use serde_json::Value;
 
 /// A backlog that breaks the example policy's threshold of 20.
@@ -255,7 +246,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
     let layout = Layout::of(cluster.folder().to_owned());
     let root = fs::read(layout.root()).expect("the cluster is founded");
     let root = VerifiedRoot::first(&root).expect("the cluster runs with it");
-    let counter = quorate::process::clock::wall_clock().as_millis();
+    let counter = quorate_runtime::clock::wall_clock().as_millis();
     let target_id = TargetId::new(TARGET).expect("a valid name");
     let stop = cluster.eventually("r0 to say who stopped the target", || {
         line_of(cluster.status(0)?).stopped_by.into_iter().next()
@@ -290,7 +281,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
         assert_eq!(send(place).map(|(status, _)| status), Some(200), "r{place}");
     }
     // One that was signed before that stop and withheld until after it lifts nothing, though it is in time.
-    let counter_now = quorate::process::clock::wall_clock().as_millis();
+    let counter_now = quorate_runtime::clock::wall_clock().as_millis();
     let withheld = OperatorRequest { counter: counter_now, ..resume.clone() };
     let late = http::post(cluster.http(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
     let (status, answer) = late.expect("it answers");
@@ -304,7 +295,7 @@ fn a_replayed_resume_lifts_no_later_stop() {
     assert_eq!(target(&cluster, 1).expect("it answers").2, ["operator-0"]);
     refused(&operate(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
     // A request that was signed where the clock was a year ahead locks nobody out.
-    let ahead = (quorate::process::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
+    let ahead = (quorate_runtime::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
     told(&operate(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
     told(&operate(&cluster, 1, &["stop", "--all"]));
 }

@@ -10,19 +10,18 @@ use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceResponse;
 use prost::Message as _;
-use quorate::{
-    http::server,
-    knowledge::{
-        observation::{AttributeValue, SeriesKey, SeriesSummary},
-        rules::Rules,
-    },
-    monitor::{
-        Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, ShareLimits, door,
-        recording::{self, RecordedRequest},
-        task::{self, MonitorHandle},
-    },
-    types::{Millis, Quantity, UnixMillis, WindowIndex},
+use quorate_documents::{
+    observation::{AttributeValue, SeriesKey, SeriesSummary},
+    rules::Rules,
 };
+use quorate_ingest::{
+    door,
+    recording::{self, RecordedRequest},
+    task::{self, MonitorHandle},
+};
+use quorate_monitor::{Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, ShareLimits};
+use quorate_runtime::http::server;
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::dev::postgres::{PostgresError, PrivatePostgres};
+use quorate_dev::postgres::{PostgresError, PrivatePostgres};
 use sqlx::{Connection as _, PgConnection};
 use tempfile::TempDir;
 

@@ -27,7 +27,7 @@ use harness::{
     http, poll,
     processes::{self, Signal},
 };
-use quorate::process::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
 use serde_json::{Value, json};
 
 fn local(port: u16) -> SocketAddr {

@@ -6,21 +6,16 @@ use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc}
 
 use bytes::BytesMut;
 use flate2::read::GzDecoder;
-use quorate::{
-    config::{Completion, PolicyFile, policy_text},
-    consensus::{
-        Config, Input, Output, Recovery, ViewTimes,
-        journal::{SALT_BYTES, Salt},
-        task,
-        transport::Frame,
-    },
-    cycle::{Cycle, CycleConfig},
-    knowledge::{
-        certified::Certified, genesis::Genesis, head::Head, plan::Plan, root::VerifiedRoot, rules::Rules,
-    },
-    plan::EvidenceBundle,
-    types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey},
+use quorate_config::{Completion, PolicyFile, policy_text};
+use quorate_consensus::{Config, Input, Output, Recovery, ViewTimes};
+use quorate_consensus_io::{task, transport::Frame};
+use quorate_cycle::{Cycle, CycleConfig};
+use quorate_disk::{SALT_BYTES, Salt};
+use quorate_documents::{
+    certified::Certified, genesis::Genesis, head::Head, plan::Plan, root::VerifiedRoot, rules::Rules,
 };
+use quorate_plan::EvidenceBundle;
+use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey};
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
 

@@ -4,18 +4,16 @@
 
 use std::{env, fs, path::Path, sync::Arc};
 
-use quorate::{
-    backtest::{
-        Ended, OWNER, Settings, agent_key,
-        arrivals::{Job, Work, parse},
-        baseline::{Measured, TargetTracking, World},
-        queue::{Queue, QueueSettings},
-        run,
-    },
-    config::{Completion, PolicyFile},
-    knowledge::{genesis::Genesis, rules::Rules},
-    types::{Millis, TargetId},
+use quorate_backtest::{
+    Ended, OWNER, Settings, agent_key,
+    arrivals::{Job, Work, parse},
+    baseline::{Measured, TargetTracking, World},
+    queue::{Queue, QueueSettings},
+    run,
 };
+use quorate_config::{Completion, PolicyFile};
+use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_types::{Millis, TargetId};
 
 /// What four replicas scale: the first five minutes, with a burst after idle ones.
 const SHORT_MS: u64 = 5 * 60 * 1000;

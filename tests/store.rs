@@ -18,32 +18,36 @@ use std::{collections::BTreeMap, num::NonZeroU32, sync::Arc, time::Duration};
 
 use documents::{certified_head, certified_plan, head, receipt, target};
 use postgres::fresh_database;
-use quorate::{
-    knowledge::{
-        certified::Certified,
+use quorate_documents::{
+    certified::Certified,
+    finding::{Claim, Finding, Interval, Symptom},
+    head::Mode,
+    observation::{AttributeValue, Missed, MissedSources, SeriesKey, Unheard},
+    plan::{DesiredState, Plan},
+    policy::Statistic,
+    reading::Reading,
+    receipt::{Outcome, Receipt, Refusal},
+    root::{Operator, Operators},
+};
+use quorate_knowledge::{
+    StoreTrouble,
+    log::{
         change::{Change, ClosedWindow, Effect, PolicyChange, Regret, Turn},
-        finding::{Claim, Finding, Interval, Symptom},
-        head::Mode,
-        observation::{AttributeValue, Missed, MissedSources, SeriesKey, Unheard},
-        operator_request::{
-            All, OperatorAction, OperatorRequest, Selection, StopMode, VerifiedOperatorRequest,
-        },
-        plan::{DesiredState, Plan},
-        policy::Statistic,
-        policy_list::PolicyList,
-        receipt::{Outcome, Receipt, Refusal},
         refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal},
-        root::{Operator, Operators},
-        snapshot::{Finality, Reading, StandingAdvice},
-        store::{
-            AppliedBlock, ApplyError, ApplyOutcome, BlockHeader, ConnectError, LogGap, NewestDocuments,
-            RecordHeadError, StoreBase, StoreIdentity, StoreTrouble, Writer,
-        },
     },
-    types::{
-        CycleNumber, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
-        View, WindowIndex,
+    operator_request::{
+        All, OperatorAction, OperatorRequest, Selection, StopMode, VerifiedOperatorRequest,
+        policy_list::PolicyList,
     },
+    windows::snapshot::{Finality, StandingAdvice},
+};
+use quorate_store::{
+    AppliedBlock, ApplyError, ApplyOutcome, BlockHeader, ConnectError, LogGap, NewestDocuments,
+    RecordHeadError, StoreBase, StoreIdentity, Writer,
+};
+use quorate_types::{
+    CycleNumber, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
+    View, WindowIndex,
 };
 use reader::{Reader, StoredFinding, StoredWindow, values_of};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};

@@ -24,21 +24,15 @@ use std::{
 
 use database::{Database, Way};
 use harness::cluster::{Cluster, Options, folder, quorate};
-use quorate::{
-    config::{ReplicaConfig, ReplicaFlags},
-    consensus::{
-        Config, Recovered, ViewTimes,
-        journal::{SALT_BYTES, Salt},
-        task,
-    },
-    cycle::{Cycle, CycleConfig, Output as Step, Withheld},
-    knowledge::change::Change,
-    process::lifecycle::END_WITH_PARENT,
-    replica::{
-        Membership,
-        status::{NotReadyReason, StatusSnapshot},
-    },
-};
+use quorate_api::status::{NotReadyReason, StatusSnapshot};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_consensus::{Config, Recovered, ViewTimes};
+use quorate_consensus_io::task;
+use quorate_cycle::{Cycle, CycleConfig, Output as Step, Withheld};
+use quorate_disk::{SALT_BYTES, Salt};
+use quorate_knowledge::log::change::Change;
+use quorate_replica::Membership;
+use quorate_runtime::lifecycle::END_WITH_PARENT;
 use serde_json::Value;
 
 /// The replica whose database it is about.

@@ -8,24 +8,23 @@ use std::{
 };
 
 use base64::Engine as _;
-use quorate::{
-    consensus::{Command, Config, Core, Input, Output, Recovery, ViewTimes, task::Frame},
-    cycle::{self, Cycle, CycleConfig},
-    knowledge::{
-        genesis::{Genesis, Parameters},
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        plan::OnStale,
-        policy::{
-            Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
-            Statistic, Target, TargetKind,
-        },
-        root::Operators,
-        rules::Rules,
+use quorate_consensus::{Command, Config, Core, Input, Output, Recovery, ViewTimes};
+use quorate_consensus_io::task::Frame;
+use quorate_cycle::{Cycle, CycleConfig};
+use quorate_documents::{
+    genesis::{Genesis, Parameters},
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::OnStale,
+    policy::{
+        Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
+        Statistic, Target, TargetKind,
     },
-    monitor::Unseen,
-    types::{
-        Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, TargetId, WindowIndex,
-    },
+    root::Operators,
+    rules::Rules,
+};
+use quorate_monitor::Unseen;
+use quorate_types::{
+    Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, TargetId, WindowIndex,
 };
 
 const REPLICAS: u16 = 4;
@@ -121,24 +120,24 @@ impl Cluster {
                 }
             } else if let Some(output) = replica.cycle.poll_output() {
                 match output {
-                    cycle::Output::Endorse(endorsement) => {
+                    quorate_cycle::Output::Endorse(endorsement) => {
                         self.send(me, None, &Frame::Endorsement(endorsement));
                     }
-                    cycle::Output::Submit(command) => {
+                    quorate_cycle::Output::Submit(command) => {
                         let command = Command::new(command.head, command.body).expect("small");
                         replica.core.handle(self.now, Input::Submit(command)).expect("room");
                     }
-                    cycle::Output::Decided(decided) => {
+                    quorate_cycle::Output::Decided(decided) => {
                         self.plans.extend(decided.plans.iter().map(|(_, plan)| plan.to_bytes()));
                     }
-                    cycle::Output::PlanCertified(_) => {
+                    quorate_cycle::Output::PlanCertified(_) => {
                         self.certified_at = self.certified_at.or(Some(self.recorded.len()));
                     }
-                    cycle::Output::Alarm(alarm) => panic!("nobody is faulty: {alarm:?}"),
-                    cycle::Output::Seal(_)
-                    | cycle::Output::Folded(_)
-                    | cycle::Output::AdviceCertified { .. }
-                    | cycle::Output::HeadCertified(_) => {}
+                    quorate_cycle::Output::Alarm(alarm) => panic!("nobody is faulty: {alarm:?}"),
+                    quorate_cycle::Output::Seal(_)
+                    | quorate_cycle::Output::Folded(_)
+                    | quorate_cycle::Output::AdviceCertified { .. }
+                    | quorate_cycle::Output::HeadCertified(_) => {}
                 }
             } else {
                 return;

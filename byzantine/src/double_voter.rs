@@ -3,22 +3,19 @@
 //! Else it is honest, but for having seen no sample. Invariant: both votes carry its valid signature, so either of them
 //! alone could be an honest replica's.
 
-use quorate::{
-    config::ReplicaConfig,
-    consensus::{
-        Block, Message, Vote,
-        task::{ConsensusRequest, Frame},
-        transport::Class,
-    },
-    cycle::Output,
-    knowledge::observation::WindowSummary,
-    monitor::Unseen,
-    process::clock::wall_clock,
-    replica::Membership,
-    types::{Digest, ReplicaIndex, SecretKey, StatementKind, statement_bytes},
-};
-
 use crate::member::{Member, Moment, ordered};
+use quorate_config::ReplicaConfig;
+use quorate_consensus::{Block, Message, Vote};
+use quorate_consensus_io::{
+    task::{ConsensusRequest, Frame},
+    transport::Class,
+};
+use quorate_cycle::Output;
+use quorate_documents::observation::WindowSummary;
+use quorate_monitor::Unseen;
+use quorate_replica::Membership;
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, ReplicaIndex, SecretKey, StatementKind, statement_bytes};
 
 /// Votes twice until it is asked to end.
 pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyhow::Result<()> {

@@ -4,23 +4,20 @@
 //! It takes part in consensus honestly. Invariant: what it signs is well-formed; only that no honest replica
 //! derives the same gives it away.
 
-use quorate::{
-    certify::{Endorsement, Subject, SubjectKind},
-    config::ReplicaConfig,
-    consensus::task::ConsensusRequest,
-    cycle::{Decided, Output, Withheld},
-    knowledge::{
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        plan::{DesiredState, PLAN_TYPE},
-        policy::{Policy, TargetKind},
-    },
-    monitor::Unseen,
-    process::clock::wall_clock,
-    replica::Membership,
-    types::{Quantity, ReplicaIndex, SecretKey, SourceId},
-};
-
 use crate::member::{Member, Moment, ordered};
+use quorate_config::ReplicaConfig;
+use quorate_consensus::certify::{Endorsement, Subject, SubjectKind};
+use quorate_consensus_io::task::ConsensusRequest;
+use quorate_cycle::{Decided, Output, Withheld};
+use quorate_documents::{
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::{DesiredState, PLAN_TYPE},
+    policy::{Policy, TargetKind},
+};
+use quorate_monitor::Unseen;
+use quorate_replica::Membership;
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Quantity, ReplicaIndex, SecretKey, SourceId};
 
 /// Far above any threshold.
 const FORGED_BACKLOG: i64 = 1_000_000;

@@ -11,20 +11,20 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    config::ReplicaConfig,
-    consensus::{
-        Config, Core, History, Input, Message, Output, ViewTimes,
-        batches::{BatchOutput, Batches, LEAST_NAMED_BYTES},
-        journal::{FileDisk, Identity, JournalConfig, SALT_BYTES, SEGMENT_BYTES, Salt},
-        task::Frame,
-        transport::{Class, LinkSender, Links, LinksConfig, LinksStatus, Past},
-    },
-    http::server,
-    process::{clock::wall_clock, lifecycle::asked_to_end},
-    replica::Membership,
-    types::Millis,
+use quorate_config::ReplicaConfig;
+use quorate_consensus::{
+    Config, Core, History, Input, Message, Output, ViewTimes,
+    batches::{BatchOutput, Batches, LEAST_NAMED_BYTES},
+    journal::{Identity, JournalConfig, SEGMENT_BYTES},
 };
+use quorate_consensus_io::{
+    task::Frame,
+    transport::{Class, LinkSender, Links, LinksConfig, LinksStatus, Past},
+};
+use quorate_disk::{FileDisk, SALT_BYTES, Salt};
+use quorate_replica::Membership;
+use quorate_runtime::{clock::wall_clock, http::server, lifecycle::asked_to_end};
+use quorate_types::Millis;
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// How often links are looked at and the file is written out.

@@ -12,10 +12,8 @@ mod member;
 use std::path::PathBuf;
 
 use clap::Parser;
-use quorate::{
-    config::{ReplicaConfig, ReplicaFlags},
-    replica::Membership,
-};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_replica::Membership;
 
 /// Run an adversary in a replica's place
 #[derive(Debug, Parser)]

@@ -5,21 +5,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::{
-    config::ReplicaConfig,
-    consensus::{
-        Block, Command, Config, Recovered, ViewTimes,
-        journal::{SALT_BYTES, Salt},
-        task::{self, ConsensusRequest, Event, Handles},
-        transport::{LinkSender, Links, LinksConfig, Past},
-    },
-    cycle::{Cycle, CycleConfig, Seal},
-    http::server,
-    knowledge::command::EncodedCommand,
-    process::{clock::wall_clock, lifecycle::asked_to_end},
-    replica::Membership,
-    types::{Committee, WindowIndex},
+use quorate_config::ReplicaConfig;
+use quorate_consensus::{Block, Command, Config, Recovered, ViewTimes};
+use quorate_consensus_io::{
+    task::{self, ConsensusRequest, Event, Handles},
+    transport::{LinkSender, Links, LinksConfig, Past},
 };
+use quorate_cycle::{Cycle, CycleConfig, Seal};
+use quorate_disk::{SALT_BYTES, Salt};
+use quorate_knowledge::log::command::EncodedCommand;
+use quorate_replica::Membership;
+use quorate_runtime::{clock::wall_clock, http::server, lifecycle::asked_to_end};
+use quorate_types::{Committee, WindowIndex};
 use tokio::{
     sync::mpsc,
     task::JoinHandle,

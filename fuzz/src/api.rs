@@ -14,16 +14,6 @@ use axum::{
     http::{Method, Request, StatusCode},
 };
 use http_body_util::BodyExt as _;
-use quorate::{
-    execute::feed::Feed,
-    knowledge::{
-        certified::Certified,
-        command::{ControlCommand, SharedBody},
-        head::HEAD_TYPE,
-        plan::PLAN_TYPE,
-    },
-    replica::api::{AgentApi, ClosedEpoch, HeardAgents, InForce, Members, RefusedDocuments, queues, router},
-};
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
@@ -32,6 +22,12 @@ use crate::{
     evidence::double_vote,
     script::Script,
     world::{WORLD, sealed},
+};
+use quorate_documents::{certified::Certified, head::HEAD_TYPE, plan::PLAN_TYPE};
+use quorate_execute::feed::Feed;
+use quorate_knowledge::log::command::{ControlCommand, SharedBody};
+use quorate_replica::api::{
+    AgentApi, ClosedEpoch, HeardAgents, InForce, Members, RefusedDocuments, queues, router,
 };
 
 const PATHS: [&str; 12] = [

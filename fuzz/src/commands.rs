@@ -5,38 +5,40 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use quorate::{
-    certify::{Subject, SubjectKind},
-    consensus::{self, Block, Payload, QuorumCertificate},
-    cycle::{Cycle, CycleConfig, Output},
-    knowledge::{
-        change::Change,
-        command::{ControlCommand, EncodedCommand, SharedBody},
-        conduct::ConductStatement,
-        fold::State,
-        genesis::policies_digest,
-        head::{Head, HeadEntry, Mode},
-        observation::{AttributeValue, Missed, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
-        operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode},
-        plan::{
-            DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify,
-            VerifyElse, VerifyOp,
-        },
-        policy::Risk,
-        policy_list::PolicyList,
-        receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
-    },
-    types::{
-        ConductCounts, CycleNumber, Digest, Epoch, HeadNumber, Quantity, SecretKey, Shard, ShortName,
-        SourceId, UnixMillis, WindowIndex,
-    },
-};
-
 use crate::{
     evidence::double_vote,
     messages::endorsement,
     script::Script,
     world::{REPLICAS, WORLD, place, sealed},
+};
+use quorate_consensus::{
+    Block, Payload, QuorumCertificate,
+    certify::{Subject, SubjectKind},
+};
+use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_documents::{
+    genesis::policies_digest,
+    head::{Head, HeadEntry, Mode},
+    observation::{AttributeValue, Missed, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
+    plan::{
+        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
+        VerifyOp,
+    },
+    policy::Risk,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
+};
+use quorate_knowledge::{
+    conduct::ConductStatement,
+    fold::State,
+    log::{
+        change::Change,
+        command::{ControlCommand, EncodedCommand, SharedBody},
+    },
+    operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode, policy_list::PolicyList},
+};
+use quorate_types::{
+    ConductCounts, CycleNumber, Digest, Epoch, HeadNumber, Quantity, SecretKey, Shard, ShortName, SourceId,
+    UnixMillis, WindowIndex,
 };
 
 /// The most commands of a script.
@@ -245,7 +247,8 @@ impl Log {
         while commands.len() < BLOCK_COMMANDS && !script.is_over() {
             commands.extend(self.step(script, state));
         }
-        let carried = commands.into_iter().filter_map(|one| consensus::Command::new(one.head, one.body).ok());
+        let carried =
+            commands.into_iter().filter_map(|one| quorate_consensus::Command::new(one.head, one.body).ok());
         let view = justify.view.next();
         Arc::new(Block::new(view, place(0), justify, Payload::new(carried.collect())))
     }

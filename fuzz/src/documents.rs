@@ -2,21 +2,18 @@
 //!
 //! Invariant: a document that is taken reads back from its canonical bytes as itself.
 
-use quorate::{
-    api::{Heads, Plans, status::StatusSnapshot},
-    execute::agent::AgentState,
-    knowledge::{
-        certified::{Certified, QuorumDocument},
-        head::Head,
-        operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperatorRequest},
-        plan::Plan,
-        receipt::{RECEIPT_TYPE, VerifiedReceipt, claimed_target},
-        root::{ROOT_TYPE, VerifiedRoot},
-    },
-    types::{Envelope, Epoch, PublicKey, Signature, from_strict_json},
-};
-
 use crate::world::{WORLD, sealed};
+use quorate_api::{Heads, Plans, status::StatusSnapshot};
+use quorate_documents::{
+    certified::{Certified, QuorumDocument},
+    head::Head,
+    plan::Plan,
+    receipt::{RECEIPT_TYPE, VerifiedReceipt, claimed_target},
+    root::{ROOT_TYPE, VerifiedRoot},
+};
+use quorate_execute::agent::AgentState;
+use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperatorRequest};
+use quorate_types::{Envelope, Epoch, PublicKey, Signature, from_strict_json};
 
 /// Bytes as an envelope, and as each document in one.
 pub fn envelopes(bytes: &[u8]) {

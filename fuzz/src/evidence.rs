@@ -3,17 +3,16 @@
 //! Invariant: what verifies reads back from its document as itself.
 
 use borsh::BorshSerialize;
-use quorate::{
-    knowledge::conduct::VerifiedCase,
-    knowledge::evidence::VerifiedEvidence,
-    types::{Digest, Evidence, Protocol, SecretKey, SignedStatement, StatementKind, View, statement_bytes},
-};
 
 const PROTOCOL: u8 = Protocol::HotStuff2.number();
 
 use crate::{
     script::Script,
     world::{REPLICAS, WORLD, place},
+};
+use quorate_knowledge::{conduct::VerifiedCase, evidence::VerifiedEvidence};
+use quorate_types::{
+    Digest, Evidence, Protocol, SecretKey, SignedStatement, StatementKind, View, statement_bytes,
 };
 
 /// A document, encoded evidence, or statements that one replica signed: the first byte says which.

@@ -2,14 +2,11 @@
 //!
 //! Invariant: a policy file that is taken can be written out again, and is the same genesis.
 
-use quorate::{
-    agent::config::AgentFile,
-    config::{Completion, PolicyFile, ReplicaConfig, policy_text},
-    knowledge::{genesis::Genesis, rules::Rules},
-    tables::Table,
-};
-
 use crate::world::WORLD;
+use quorate_agent::config::AgentFile;
+use quorate_config::{Completion, PolicyFile, ReplicaConfig, policy_text};
+use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_tables::Table;
 
 /// A policy file's text.
 pub fn policies(bytes: &[u8]) {

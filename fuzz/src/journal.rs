@@ -10,18 +10,16 @@ use std::{
     sync::Arc,
 };
 
-use quorate::{
-    consensus::{
-        Config, Record, Recovery, ViewTimes,
-        journal::{Disk, DiskError, Identity, Journal, JournalConfig, SALT_BYTES, Salt},
-    },
-    cycle::Seal,
-};
-
 use crate::{
     script::Script,
     world::{WORLD, place},
 };
+use quorate_consensus::{
+    Config, Record, Recovery, ViewTimes,
+    journal::{Identity, Journal, JournalConfig},
+};
+use quorate_cycle::Seal;
+use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
 
 /// Small enough that a few entries fill several.
 const SEGMENT_BYTES: u64 = 512;

@@ -20,7 +20,7 @@ pub mod telemetry;
 pub mod world;
 
 use peak_alloc::PeakAlloc;
-use quorate::config::POLICY_EXAMPLE;
+use quorate_config::POLICY_EXAMPLE;
 
 /// One target.
 #[derive(Debug)]

@@ -1,9 +1,7 @@
 //! OpenLineage events and their SQL. Invariant: neither the order of events nor their repetition changes what is found.
 
-use quorate::{
-    lineage::{Confidence, Event, Inbox, Tracker, decode, examine},
-    types::Millis,
-};
+use quorate_lineage::{Confidence, Event, Inbox, Tracker, decode, examine};
+use quorate_types::Millis;
 use serde_json::{Value, json};
 
 /// Events, one body a line.

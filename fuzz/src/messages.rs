@@ -7,25 +7,25 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use borsh::BorshSerialize;
 use bytes::BytesMut;
-use quorate::{
-    certify::{Certification, Collector, Endorsement, Subject, SubjectKind},
-    consensus::{
-        Asked, Block, BlockId, BlockRequest, BlockResponse, Certificates, Checkpoint, CheckpointCertificate,
-        CheckpointVote, ChunkRequest, Chunks, Command, Config, Core, Gone, Input, Message, Output, Payload,
-        PbftMessage, Proposal, QuorumCertificate, Record, Recovery, SignedTimeoutView, Snapshot,
-        StableCheckpoint, Timeout, TimeoutCertificate, ViewTimes, Vote, batches::Batches, task,
-        transport::Frame,
-    },
-    knowledge::{evidence::VerifiedEvidence, plan::PLAN_TYPE},
-    types::{
-        Committee, Digest, Evidence, Height, Millis, ReplicaIndex, SecretKey, Signature, StatementKind, View,
-        statement_bytes,
-    },
-};
 
 use crate::{
     script::Script,
     world::{REPLICAS, WORLD, place},
+};
+use quorate_consensus::{
+    Asked, Block, BlockId, BlockRequest, BlockResponse, Certificates, Checkpoint, CheckpointCertificate,
+    CheckpointVote, ChunkRequest, Chunks, Command, Config, Core, Gone, Input, Message, Output, Payload,
+    PbftMessage, Proposal, QuorumCertificate, Record, Recovery, SignedTimeoutView, Snapshot,
+    StableCheckpoint, Timeout, TimeoutCertificate, ViewTimes, Vote,
+    batches::Batches,
+    certify::{Certification, Collector, Endorsement, Subject, SubjectKind},
+};
+use quorate_consensus_io::{task, transport::Frame};
+use quorate_documents::plan::PLAN_TYPE;
+use quorate_knowledge::evidence::VerifiedEvidence;
+use quorate_types::{
+    Committee, Digest, Evidence, Height, Millis, ReplicaIndex, SecretKey, Signature, StatementKind, View,
+    statement_bytes,
 };
 
 /// The most steps of a script: a longer one finds nothing that a shorter one does not.

@@ -6,26 +6,6 @@
 use std::{collections::VecDeque, path::Path};
 
 use bytes::Bytes;
-use quorate::{
-    certify::{Subject, SubjectKind},
-    config::{POLICY_EXAMPLE, REPLICA_EXAMPLE},
-    consensus::{
-        Command, Config, Core, Input, Message, Output, Record, Recovery, Snapshot, ViewTimes, task,
-        transport::{Frame, Greeting, Hello, Process},
-    },
-    cycle::Seal,
-    execute::agent::AgentState,
-    knowledge::{
-        command::{ControlCommand, EncodedCommand},
-        evidence::VerifiedEvidence,
-        head::HEAD_TYPE,
-        observation::Tick,
-        plan::PLAN_TYPE,
-        root::ROOT_TYPE,
-    },
-    monitor::recording::{self, RecordedRequest},
-    types::{Digest, Millis, UnixMillis, WindowIndex},
-};
 use serde_json::json;
 
 use crate::{
@@ -36,6 +16,24 @@ use crate::{
     telemetry::NOW,
     world::{POLICIES, REPLICAS, WORLD, place, sealed},
 };
+use quorate_config::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
+use quorate_consensus::{
+    Command, Config, Core, Input, Message, Output, Record, Recovery, Snapshot, ViewTimes,
+    certify::{Subject, SubjectKind},
+};
+use quorate_consensus_io::{
+    task,
+    transport::{Frame, Greeting, Hello, Process},
+};
+use quorate_cycle::Seal;
+use quorate_documents::{head::HEAD_TYPE, observation::Tick, plan::PLAN_TYPE, root::ROOT_TYPE};
+use quorate_execute::agent::AgentState;
+use quorate_ingest::recording::{self, RecordedRequest};
+use quorate_knowledge::{
+    evidence::VerifiedEvidence,
+    log::command::{ControlCommand, EncodedCommand},
+};
+use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 
 /// A seed: its target's name, its own, and its bytes.
 pub type Seed = (&'static str, String, Vec<u8>);
@@ -242,7 +240,7 @@ fn documents() -> Vec<Seed> {
     let list =
         |name: &str, envelope: &[u8]| format!("{{\"{name}\":[{}]}}", String::from_utf8_lossy(envelope));
     let body_of = |envelope: &[u8]| {
-        quorate::types::Envelope::from_json(envelope).expect("it is one").unverified_body().to_vec()
+        quorate_types::Envelope::from_json(envelope).expect("it is one").unverified_body().to_vec()
     };
     let body = |kind: u8, body: Vec<u8>| [&[kind], body.as_slice()].concat();
     let state = AgentState::new(WORLD.committee().cluster(), WORLD.target(1));
@@ -427,7 +425,7 @@ fn files() -> Vec<Seed> {
         ),
         seed("tables", "numbers", "1.5\t2\n45000\t1,990\n60000.25\t-1.2e3\n"),
         seed("configuration", "example", REPLICA_EXAMPLE),
-        seed("configuration", "agent", quorate::agent::config::AGENT_EXAMPLE),
+        seed("configuration", "agent", quorate_agent::config::AGENT_EXAMPLE),
         seed("configuration", "least", "data_dir = \"d\"\nlisten = \"127.0.0.1:1\"\npeers = [\"a:1\"]\n"),
     ]
 }

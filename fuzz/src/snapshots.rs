@@ -3,12 +3,11 @@
 //! Invariant: a cycle that goes on from a snapshot is the one that gave it; bytes that are taken are exactly those that
 //! it gives again.
 
-use quorate::types::UnixMillis;
-
 use crate::{
     commands::{Log, blocks_of, new_cycle, outputs},
     script::Script,
 };
+use quorate_types::UnixMillis;
 
 /// The most commands before a snapshot, and after it.
 const MOST_COMMANDS: usize = 24;

@@ -9,19 +9,17 @@ use flate2::{
     Compression,
     write::{GzEncoder, ZlibEncoder},
 };
-use quorate::{
-    knowledge::rules::Rules,
-    monitor::{
-        Batch, Monitor, MonitorParameters,
-        body::DecodeError,
-        form::Form,
-        otlp::{Format, decode_within, map_times},
-        recording,
-    },
-    types::{UnixMillis, WindowIndex},
-};
 
 use crate::{script::Script, world::WORLD};
+use quorate_documents::rules::Rules;
+use quorate_ingest::{
+    body::DecodeError,
+    form::Form,
+    otlp::{Format, decode_within, map_times},
+    recording,
+};
+use quorate_monitor::{Batch, Monitor, MonitorParameters};
+use quorate_types::{UnixMillis, WindowIndex};
 
 /// What the door's quick lane takes, after decompression.
 const MOST_BYTES: usize = 256 * 1024;

@@ -5,17 +5,15 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use quorate::{
-    config::{Completion, PolicyFile},
-    knowledge::{
-        fold::State,
-        genesis::Genesis,
-        root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, Roots, VerifiedRoot},
-        rules::Rules,
-    },
-    types::{
-        Committee, Digest, Envelope, Epoch, Protocol, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
-    },
+use quorate_config::{Completion, PolicyFile};
+use quorate_documents::{
+    genesis::Genesis,
+    root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, Roots, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_knowledge::fold::State;
+use quorate_types::{
+    Committee, Digest, Envelope, Epoch, Protocol, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
 };
 
 /// Replicas of the committee.

@@ -4,12 +4,10 @@
 //! equal digests, whatever the block boundaries.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate::{
-    consensus::Block,
-    cycle::Ending,
-    knowledge::root::{ROOT_TYPE, Root},
-    types::{Digest, Envelope, Epoch, Hasher, SecretKey, from_strict_json},
-};
+use quorate_consensus::Block;
+use quorate_cycle::Ending;
+use quorate_documents::root::{ROOT_TYPE, Root};
+use quorate_types::{Digest, Envelope, Epoch, Hasher, SecretKey, from_strict_json};
 
 /// The folded state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

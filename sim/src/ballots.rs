@@ -3,13 +3,12 @@
 //!
 //! It keeps whole lists where the fold keeps digests. Invariant: a list that enough owners want is in force, and no other.
 
-use quorate::{
-    knowledge::{change::PolicyChange, operator_request::OperatorAction, policy::Policy},
-    types::{Digest, UnixMillis},
-};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::requests::{OWNERS_NEEDED, acts_for, operator_name};
+use quorate_documents::policy::Policy;
+use quorate_knowledge::{log::change::PolicyChange, operator_request::OperatorAction};
+use quorate_types::{Digest, UnixMillis};
 
 /// What operators want, and what is in force.
 #[derive(Debug)]

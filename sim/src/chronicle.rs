@@ -3,18 +3,16 @@
 //! It restates one promise without the fold's rules. Invariant: no replica that keeps the rules and has its whole journal loses influence or
 //! weight, falls below a standing of 60, is proposed for removal, or is held to have signed a false statement.
 
-use quorate::{
-    cycle::Folded,
-    knowledge::{
-        change::Change,
-        conduct::{Fact, Pattern, Response},
-        evidence::EvidenceKind,
-    },
-    types::{Height, ReplicaIndex},
-};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{scenario::Scenario, telemetry::wall_clock};
+use quorate_cycle::Folded;
+use quorate_knowledge::{
+    conduct::{Fact, Pattern, Response},
+    evidence::EvidenceKind,
+    log::change::Change,
+};
+use quorate_types::{Height, ReplicaIndex};
 
 /// What one block said of replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

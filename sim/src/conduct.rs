@@ -3,16 +3,14 @@
 //! Each row is one run of four replicas in calm weather, with windows of 10 s and responses on. Invariant: the one in trouble is r1.
 
 use clap::ValueEnum as _;
-use quorate::{
-    knowledge::conduct::{Fact, Response, ThreatLevel, listed},
-    types::{Protocol, ReplicaIndex},
-};
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use crate::{
     Outcome, Scenario, adversary::AdversaryKind, disk::Crash, liveness::quiet, requests::turn_responses_on,
     run, scenario::Fault, telemetry::Telemetry,
 };
+use quorate_knowledge::conduct::{Fact, Response, ThreatLevel, listed};
+use quorate_types::{Protocol, ReplicaIndex};
 
 /// How long trouble lasts; ten more windows follow.
 pub const TROUBLE_MS: u64 = 300_000;

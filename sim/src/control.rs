@@ -3,17 +3,15 @@
 //! The driver does what the service's does: it reports the windows that are due, and seals what it signs before that
 //! leaves. Invariant: an output is carried out by the node, in order.
 
-use quorate::{
-    consensus::{Block, Caution, Config},
-    cycle::{Cycle, CycleConfig, Folded, Output, Reporting, Seal},
-    types::{ConductCounts, Digest, ReplicaIndex, TargetId, UnixMillis},
-};
 use std::sync::Arc;
 
 use crate::{
     requests::operators,
     telemetry::{Telemetry, genesis, wall_clock},
 };
+use quorate_consensus::{Block, Caution, Config};
+use quorate_cycle::{Cycle, CycleConfig, Folded, Output, Reporting, Seal};
+use quorate_types::{ConductCounts, Digest, ReplicaIndex, TargetId, UnixMillis};
 
 /// The control cycle of one life of a replica.
 #[derive(Debug)]
@@ -119,7 +117,7 @@ impl Control {
 
     /// The newest logged plan's sequence number of a target.
     pub(crate) fn newest_plan(&self, target: &TargetId) -> u64 {
-        self.cycle.state().newest_seq(target).map_or(0, quorate::types::CycleNumber::number)
+        self.cycle.state().newest_seq(target).map_or(0, quorate_types::CycleNumber::number)
     }
 
     /// The most endorsements that are kept of one peer.

@@ -3,7 +3,6 @@
 //! Asked to, it fails operations, fills up, rots and goes back to an older copy of itself. Invariant: until it rots
 //! or goes back, a crash keeps each file's synced bytes, if the file's name was synced.
 
-use quorate::consensus::journal::{Disk, DiskError};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +10,7 @@ use std::{
 };
 
 use crate::rng::Stream;
+use quorate_disk::{Disk, DiskError};
 
 /// A handle to one disk; clones see the same one.
 #[derive(Clone, Debug)]
@@ -343,7 +343,7 @@ impl Disk for SimDisk {
 mod tests {
     use super::{Crash, SimDisk};
     use crate::rng::{Cause, Stream};
-    use quorate::consensus::journal::Disk as _;
+    use quorate_disk::Disk as _;
 
     #[test]
     fn a_crash_keeps_what_was_synced_and_sometimes_loses_or_tears_the_rest() {

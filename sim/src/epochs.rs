@@ -11,12 +11,6 @@ mod loss;
 mod roots;
 mod traitor;
 
-use quorate::{
-    consensus::{Config, Snapshot, ViewTimes},
-    cycle::Ending,
-    knowledge::root::{Roots, VerifiedRoot},
-    types::{Digest, View},
-};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -35,6 +29,10 @@ use crate::{
     node::{Clock, Node},
     rng::{Cause, Stream},
 };
+use quorate_consensus::{Config, Snapshot, ViewTimes};
+use quorate_cycle::Ending;
+use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_types::{Digest, View};
 
 /// The committees, by their members' numbers: from 4 to 5, 7 and 4 again, with two who leave and one whose machine is new.
 const COMMITTEES: [&[u8]; 4] = [&[0, 1, 2, 3], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4, 5, 6], &[0, 4, 5, 7]];

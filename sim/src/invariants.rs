@@ -6,19 +6,6 @@
 mod pbft;
 mod said;
 
-use quorate::{
-    consensus::{
-        Block, BlockId, Buffered, Checkpoint, Command, CommittedBlock, Message, PbftMessage, PrePrepare,
-        QuorumCertificate, StableCheckpoint, Timeout,
-    },
-    cycle::{Decided, Folded},
-    knowledge::{
-        evidence::{EvidenceKind, VerifiedEvidence},
-        operator_request::OperatorRequest,
-        policy::Policy,
-    },
-    types::{Committee, Digest, Evidence, Height, KeyId, Protocol, ReplicaIndex, TargetId, View},
-};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -32,6 +19,17 @@ use crate::{
     orders::{Counts, Logged, Orders},
     statements,
 };
+use quorate_consensus::{
+    Block, BlockId, Buffered, Checkpoint, Command, CommittedBlock, Message, PbftMessage, PrePrepare,
+    QuorumCertificate, StableCheckpoint, Timeout,
+};
+use quorate_cycle::{Decided, Folded};
+use quorate_documents::policy::Policy;
+use quorate_knowledge::{
+    evidence::{EvidenceKind, VerifiedEvidence},
+    operator_request::OperatorRequest,
+};
+use quorate_types::{Committee, Digest, Evidence, Height, KeyId, Protocol, ReplicaIndex, TargetId, View};
 use said::Said;
 
 /// A broken invariant.

@@ -3,14 +3,11 @@
 //! It carries nothing anywhere. Invariant: what arrives is what a link would decode from the words' bytes.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate::{
-    certify::Endorsement,
-    consensus::{Message, PbftMessage},
-    types::{ReplicaIndex, View},
-};
 use std::collections::BTreeMap;
 
 use crate::adversary::Side;
+use quorate_consensus::{Message, PbftMessage, certify::Endorsement};
+use quorate_types::{ReplicaIndex, View};
 
 /// What one replica says to another.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -3,7 +3,6 @@
 //! The seeds draw faults at random; these cases are made to hurt. Invariant: a case's bounds follow from the committee's
 //! size alone, see [`Bounds`].
 
-use quorate::types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 use std::fmt;
 
 use crate::{
@@ -15,6 +14,7 @@ use crate::{
     run,
     scenario::{Damage, Fault, Scenario, Submission},
 };
+use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 
 /// A view at the cap of its timer, with a slow clock and its messages.
 const LONGEST_VIEW_MS: u64 = 8_500;

@@ -5,11 +5,11 @@
 //! argument.
 
 use clap::{Parser, builder::PossibleValuesParser};
-use quorate::types::Protocol;
 use quorate_sim::{
     Outcome, Report, Scenario, adversary::AdversaryKind, conduct, liveness, report::BUSY_COMMITS_PER_HOUR,
     run, run_traced,
 };
+use quorate_types::Protocol;
 use std::{
     io::{self, Write as _},
     num::NonZero,

@@ -3,10 +3,10 @@
 //! It carries no bytes and knows no message: it answers when copies arrive. Invariant: once calm, every message
 //! arrives once, within [`CALM_DELAY_MS`].
 
-use quorate::types::ReplicaIndex;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rng::Stream;
+use quorate_types::ReplicaIndex;
 
 /// The longest delay once all faults have healed, in milliseconds.
 pub const CALM_DELAY_MS: u64 = 50;

@@ -5,17 +5,6 @@
 //! that the invariants see it. Invariant: without a plant, nothing leaves while an entry that it depends on is
 //! unsynced.
 
-use quorate::{
-    certify::Endorsement,
-    consensus::{
-        ArchiveError, Base, Closing, Command, CommittedBlock, Config, Core, EpochEnd, Heirs, History, Input,
-        Kept, Message, Output, PbftMessage, PeerAnswer, Recovered, Rejected, Snapshot, StableCheckpoint,
-        Vote,
-        journal::{Identity, JournalConfig, Salt},
-    },
-    cycle::{Alarm, Decided, Ending, Folded, Output as CycleOutput, Seal},
-    types::{Committee, Digest, Evidence, Millis, Protocol, PublicKey, ReplicaIndex, TargetId},
-};
 use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
@@ -27,6 +16,15 @@ use crate::{
     statements,
     telemetry::Telemetry,
 };
+use quorate_consensus::{
+    ArchiveError, Base, Closing, Command, CommittedBlock, Config, Core, EpochEnd, Heirs, History, Input,
+    Kept, Message, Output, PbftMessage, PeerAnswer, Recovered, Rejected, Snapshot, StableCheckpoint, Vote,
+    certify::Endorsement,
+    journal::{Identity, JournalConfig},
+};
+use quorate_cycle::{Alarm, Decided, Ending, Folded, Output as CycleOutput, Seal};
+use quorate_disk::Salt;
+use quorate_types::{Committee, Digest, Evidence, Millis, Protocol, PublicKey, ReplicaIndex, TargetId};
 
 /// The chunks of the simulated snapshots: so small that there are several.
 const CHUNK_BYTES: usize = 200;

@@ -5,19 +5,6 @@
 //! It reads what the fold says it did, in the order of heights, and judges it by books of its own. It verifies no signature:
 //! what takes effect must be among what operators and agents handed in. Invariant: each height is read once.
 
-use quorate::{
-    cycle::Folded,
-    knowledge::{
-        change::{Change, Turn},
-        conduct::{Fact, Motion, Response},
-        head::{Head, Mode},
-        operator_request::{OperatorAction, OperatorRequest, Selection},
-        plan::{Plan, Reason},
-        policy::Policy,
-        receipt::Receipt,
-    },
-    types::{Digest, Envelope, KeyId, ReplicaIndex, TargetId, UnixMillis},
-};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
@@ -25,6 +12,19 @@ use crate::{
     requests::{OPERATORS, acts_for, agent_key, is_admissible, operator_key, operator_name, target},
     telemetry::{TARGETS, approvals, owner},
 };
+use quorate_cycle::Folded;
+use quorate_documents::{
+    head::{Head, Mode},
+    plan::{Plan, Reason},
+    policy::Policy,
+    receipt::Receipt,
+};
+use quorate_knowledge::{
+    conduct::{Fact, Motion, Response},
+    log::change::{Change, Turn},
+    operator_request::{OperatorAction, OperatorRequest, Selection},
+};
+use quorate_types::{Digest, Envelope, KeyId, ReplicaIndex, TargetId, UnixMillis};
 
 /// How much of what operators, agents and replicas handed in took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,6 @@
 //!
 //! It judges nothing. Invariant: a sum's figures are those of its runs.
 
-use quorate::{consensus::Rejected, knowledge::evidence::EvidenceKind, types::ReplicaIndex};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -12,6 +11,9 @@ use crate::{
     adversary::AdversaryKind, chronicle::Chronicle, invariants::Violation, liveness::Bounds, net::Traffic,
     orders::Counts,
 };
+use quorate_consensus::Rejected;
+use quorate_knowledge::evidence::EvidenceKind;
+use quorate_types::ReplicaIndex;
 
 /// The fewest commits with commands in an hour of virtual time that make a run worth its hours.
 pub const BUSY_COMMITS_PER_HOUR: u64 = 500;

@@ -3,24 +3,25 @@
 //! It judges nothing. Invariant: each operator and each agent signs with rising counters, and all that it signed can be
 //! handed in again, at any replica, at any later time.
 
-use quorate::{
-    consensus::Command,
-    knowledge::{
-        command::{ControlCommand, EncodedCommand},
-        conduct::{ConductSettings, Motion},
-        operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode},
-        plan::Plan,
-        policy_list::PolicyList,
-        receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
-        root::{Operator, Operators},
-    },
-    types::{Committee, Digest, Envelope, KeyId, Millis, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae},
-};
 use std::collections::BTreeMap;
 
 use crate::{
     rng::{Cause, Stream},
     telemetry::{POLICIES, TARGETS, owner, policies},
+};
+use quorate_consensus::Command;
+use quorate_documents::{
+    plan::Plan,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
+    root::{Operator, Operators},
+};
+use quorate_knowledge::{
+    conduct::{ConductSettings, Motion},
+    log::command::{ControlCommand, EncodedCommand},
+    operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode, policy_list::PolicyList},
+};
+use quorate_types::{
+    Committee, Digest, Envelope, KeyId, Millis, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
 };
 
 /// How many operators there are; the last two act for one owner.

@@ -5,7 +5,6 @@
 
 mod draw;
 
-use quorate::types::{Protocol, ReplicaIndex};
 use std::sync::Arc;
 
 use crate::{
@@ -16,6 +15,7 @@ use crate::{
     requests::Errand,
     telemetry::Telemetry,
 };
+use quorate_types::{Protocol, ReplicaIndex};
 
 /// Something that goes wrong, or right again.
 #[derive(Clone, Debug)]

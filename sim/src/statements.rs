@@ -4,11 +4,10 @@
 //! It shares no code with the replica's signing. Invariant: the bytes are those that honest replicas sign.
 
 use borsh::BorshSerialize;
-use quorate::{
-    certify::Subject,
-    consensus::{BlockId, Checkpoint, Prepared, QuorumCertificate, TimeoutCertificate, ViewChange},
-    types::{Committee, Digest, Height, Protocol, View},
+use quorate_consensus::{
+    BlockId, Checkpoint, Prepared, QuorumCertificate, TimeoutCertificate, ViewChange, certify::Subject,
 };
+use quorate_types::{Committee, Digest, Height, Protocol, View};
 
 const PREFIX: &[u8] = b"quorate/1\0";
 const PROPOSAL: u8 = 1;

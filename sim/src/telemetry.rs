@@ -3,26 +3,24 @@
 //! It cuts no windows from samples; that is the monitor's own code, which reads no clock here. Invariant: what a
 //! replica saw in a window depends on the seed, the window and the replica alone.
 
-use quorate::{
-    knowledge::{
-        genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        plan::OnStale,
-        policy::{
-            Action, Approvals, Change, Combine, Condition, Controls, Indicator, Mode, OwnersApproval, Policy,
-            Risk, Selector, Side, Statistic, Target, TargetKind,
-        },
-        rules::Rules,
-    },
-    monitor::Unseen,
-    types::{Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, WindowIndex},
-};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     requests::{agent_key, target},
     rng::{Cause, Stream},
 };
+use quorate_documents::{
+    genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::OnStale,
+    policy::{
+        Action, Approvals, Change, Combine, Condition, Controls, Indicator, Mode, OwnersApproval, Policy,
+        Risk, Selector, Side, Statistic, Target, TargetKind,
+    },
+    rules::Rules,
+};
+use quorate_monitor::Unseen;
+use quorate_types::{Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, WindowIndex};
 
 /// The length of a window in a short run.
 pub const SHORT_WINDOW: Millis = Millis::new(2_000);

@@ -2,17 +2,14 @@
 //!
 //! It decides nothing. Invariant: two runs with equal digests had the same events in the same order.
 
-use quorate::{
-    certify::Endorsement,
-    consensus::{
-        Asked, CheckpointVote, Chunks, Gone, Message, PbftMessage, PrePrepare, Proposal, QuorumCertificate,
-        Status, TimeoutCertificate, ViewChange,
-    },
-    types::Signature,
-};
 use std::fmt;
 
 use crate::{letter::Words, rng::mixed};
+use quorate_consensus::{
+    Asked, CheckpointVote, Chunks, Gone, Message, PbftMessage, PrePrepare, Proposal, QuorumCertificate,
+    Status, TimeoutCertificate, ViewChange, certify::Endorsement,
+};
+use quorate_types::Signature;
 
 /// Takes readable lines.
 pub type Lines<'a> = &'a mut dyn FnMut(&str);

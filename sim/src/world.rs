@@ -9,14 +9,6 @@ mod clients;
 mod faults;
 mod judgement;
 
-use quorate::{
-    consensus::{
-        Command, CommittedBlock, Config, Input, Message, Rejected, Share, ViewTimes, batches::Batches,
-    },
-    cycle::{Alarm, Folded},
-    knowledge::change::Change,
-    types::{Committee, Digest, Epoch, Evidence, ReplicaIndex, SecretKey},
-};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -38,6 +30,12 @@ use crate::{
     telemetry::policies,
     trace::{Lines, Trace, describe, fingerprint},
 };
+use quorate_consensus::{
+    Command, CommittedBlock, Config, Input, Message, Rejected, Share, ViewTimes, batches::Batches,
+};
+use quorate_cycle::{Alarm, Folded};
+use quorate_knowledge::log::change::Change;
+use quorate_types::{Committee, Digest, Epoch, Evidence, ReplicaIndex, SecretKey};
 
 /// The longest view, in milliseconds, of the slowest clock with its messages: 8 s, 5 % and two delays.
 const LONGEST_VIEW_MS: u64 = 8_500;

@@ -3,7 +3,6 @@
 //!
 //! It tests the simulator, not the protocol. Invariant: each test names the invariant that must break.
 
-use quorate::types::ReplicaIndex;
 use quorate_sim::{
     Scenario,
     adversary::{AdversaryKind, Side},
@@ -12,6 +11,7 @@ use quorate_sim::{
     run,
     scenario::Fault,
 };
+use quorate_types::ReplicaIndex;
 
 /// Within so many seeds each planted fault must be seen.
 const SEEDS: usize = 40;

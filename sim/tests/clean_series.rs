@@ -1,11 +1,11 @@
 //! False alarms of the detectors that learn: over clean series of every kind they are rare. It stands here because the
 //! simulator is built optimised: otherwise these millions of samples take minutes.
 
-use quorate::analyze::series::{
+use quorate_analyze::series::{
     Detector, LevelShift, Limit, Outlier, SOON, Sample,
     clean::{Clean, CleanSeries},
 };
-use quorate::types::{Quantity, Sensitivity, UnixMillis};
+use quorate_types::{Quantity, Sensitivity, UnixMillis};
 
 const SEEDS: u64 = 8;
 const LENGTH: usize = 10_000;

@@ -1,9 +1,6 @@
 //! What becomes of adversaries and of honest replicas in trouble, and that f + 1 accusers achieve what f cannot.
 
-use quorate::{
-    knowledge::conduct::Motion,
-    types::{Protocol, ReplicaIndex},
-};
+use quorate_knowledge::conduct::Motion;
 use quorate_sim::{
     Scenario,
     adversary::AdversaryKind,
@@ -11,6 +8,7 @@ use quorate_sim::{
     requests::carry,
     run,
 };
+use quorate_types::{Protocol, ReplicaIndex};
 use std::{env, fs};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/conduct.md");

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a case that takes longer than its bounds, or is no longer what it claims to be, fails.
 
-use quorate::types::{Protocol, ReplicaIndex};
 use quorate_sim::{Scenario, adversary::AdversaryKind, liveness, run, scenario::Fault};
+use quorate_types::{Protocol, ReplicaIndex};
 
 #[test]
 fn after_every_case_the_first_block_is_committed_within_its_bounds() {

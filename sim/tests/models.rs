@@ -2,8 +2,8 @@
 //!
 //! The ignored ones have larger bounds; `just models` runs them. Invariant: a model that visits little fails.
 
-use quorate::types::Protocol::{self, ChainedHotStuff, HotStuff2};
 use quorate_sim::models::{breadth, pbft, twins};
+use quorate_types::Protocol::{self, ChainedHotStuff, HotStuff2};
 use std::io::Write as _;
 
 /// Tests' own output is swallowed unless one fails; what a model covered is for whoever asks with `--nocapture`.

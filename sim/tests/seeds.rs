@@ -2,16 +2,14 @@
 //!
 //! It plants no fault. Invariant: a failing seed's message says how to replay it.
 
-use quorate::{
-    knowledge::evidence::EvidenceKind,
-    types::{Protocol, ReplicaIndex},
-};
+use quorate_knowledge::evidence::EvidenceKind;
 use quorate_sim::{
     Outcome, Report, Scenario,
     adversary::AdversaryKind,
     run,
     scenario::{BatchTrick, Fault},
 };
+use quorate_types::{Protocol, ReplicaIndex};
 use std::collections::BTreeSet;
 
 fn keeps_every_invariant(seed: u64, replicas: Option<usize>) -> Outcome {

@@ -1,6 +1,6 @@
 //! The simulator's replicas share what one of them has verified: an answer is given to nobody who asks something else.
 
-use quorate::types::{SecretKey, Signature};
+use quorate_types::{SecretKey, Signature};
 
 #[test]
 fn a_signature_that_was_verified_is_valid_for_its_own_key_and_bytes_alone() {

@@ -14,7 +14,7 @@ use std::{
 
 use tokio::sync::{Semaphore, watch};
 
-use super::{
+use crate::{
     error::AgentError,
     event::Event,
     fault::{Fault, Tally},
@@ -23,23 +23,21 @@ use super::{
     pull::{Replicas, Round},
     state_file::{StateFolder, StatePaths, write_checked},
 };
-use crate::{
-    execute::agent::{AgentState, Equivocation, Freshness, HeadMark, Trust},
-    knowledge::{certified::Certified, head::Head, root::Roots},
-    process::{clock::Stopwatch, durable::replace_file},
-    types::{Envelope, Millis, SecretKey, Shard, TargetId},
-};
+use quorate_documents::{certified::Certified, head::Head, root::Roots};
+use quorate_execute::agent::{AgentState, Equivocation, Freshness, HeadMark, Trust};
+use quorate_runtime::{clock::Stopwatch, durable::replace_file};
+use quorate_types::{Envelope, Millis, SecretKey, Shard, TargetId};
 
 /// The least time between two rounds of questions without news, so that neither a dead cluster nor replicas that
 /// answer at once with nothing are asked without a pause.
-pub(super) const REST: Duration = Duration::from_millis(500);
+pub(crate) const REST: Duration = Duration::from_millis(500);
 
 /// How many states are written at once. Each takes a thread, and file systems flush concurrent writes together.
 const WRITES_AT_ONCE: usize = 16;
 
 /// How many targets an agent serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     /// The head's mark and a contradiction are part of the target's state.
     One,
     /// They have files of their own, so that a head costs one write and not 256.
@@ -48,68 +46,68 @@ pub(super) enum Scope {
 
 /// What the follower has admitted. It counts as changed after each round, with news or without.
 #[derive(Debug)]
-pub(super) struct View {
-    pub(super) roots: Roots,
-    pub(super) shards: BTreeMap<Shard, ShardView>,
+pub(crate) struct View {
+    pub(crate) roots: Roots,
+    pub(crate) shards: BTreeMap<Shard, ShardView>,
     /// The shard of every target that a head has named.
-    pub(super) places: BTreeMap<TargetId, Shard>,
+    pub(crate) places: BTreeMap<TargetId, Shard>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct ShardView {
+pub(crate) struct ShardView {
     /// The newest admitted head of this run.
-    pub(super) head: Option<Arc<Certified<Head>>>,
+    pub(crate) head: Option<Arc<Certified<Head>>>,
     /// The newest one of any run.
-    pub(super) mark: Arc<HeadMark>,
-    pub(super) freshness: Freshness,
+    pub(crate) mark: Arc<HeadMark>,
+    pub(crate) freshness: Freshness,
 }
 
 impl View {
-    pub(super) fn of(&self, target: &TargetId) -> Option<&ShardView> {
+    pub(crate) fn of(&self, target: &TargetId) -> Option<&ShardView> {
         self.shards.get(self.places.get(target)?)
     }
 }
 
 /// Why nothing new may begin.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Halt {
+pub(crate) struct Halt {
     /// The agent was asked to end, or has failed.
-    pub(super) is_ending: bool,
-    pub(super) contradiction: Option<Arc<Equivocation>>,
+    pub(crate) is_ending: bool,
+    pub(crate) contradiction: Option<Arc<Equivocation>>,
 }
 
 impl Halt {
-    pub(super) const fn holds(&self) -> bool {
+    pub(crate) const fn holds(&self) -> bool {
         self.is_ending || self.contradiction.is_some()
     }
 }
 
-pub(super) struct CommonSettings {
-    pub(super) scope: Scope,
-    pub(super) key: SecretKey,
-    pub(super) replicas: Replicas,
-    pub(super) stale_after: Millis,
-    pub(super) clock_tolerance: Millis,
-    pub(super) envelopes_folder: Option<PathBuf>,
-    pub(super) listener: Listener,
-    pub(super) insight: Insight,
+pub(crate) struct CommonSettings {
+    pub(crate) scope: Scope,
+    pub(crate) key: SecretKey,
+    pub(crate) replicas: Replicas,
+    pub(crate) stale_after: Millis,
+    pub(crate) clock_tolerance: Millis,
+    pub(crate) envelopes_folder: Option<PathBuf>,
+    pub(crate) listener: Listener,
+    pub(crate) insight: Insight,
     /// What an earlier run stopped over.
-    pub(super) contradiction: Option<Equivocation>,
+    pub(crate) contradiction: Option<Equivocation>,
 }
 
 #[derive(Debug)]
-pub(super) struct Common {
-    pub(super) scope: Scope,
-    pub(super) key: SecretKey,
-    pub(super) replicas: Replicas,
-    pub(super) stale_after: Millis,
-    pub(super) clock_tolerance: Millis,
-    pub(super) envelopes_folder: Option<PathBuf>,
-    pub(super) insight: Insight,
-    pub(super) paths: StatePaths,
-    pub(super) stopwatch: Stopwatch,
-    pub(super) view: watch::Sender<View>,
-    pub(super) halt: watch::Sender<Halt>,
+pub(crate) struct Common {
+    pub(crate) scope: Scope,
+    pub(crate) key: SecretKey,
+    pub(crate) replicas: Replicas,
+    pub(crate) stale_after: Millis,
+    pub(crate) clock_tolerance: Millis,
+    pub(crate) envelopes_folder: Option<PathBuf>,
+    pub(crate) insight: Insight,
+    pub(crate) paths: StatePaths,
+    pub(crate) stopwatch: Stopwatch,
+    pub(crate) view: watch::Sender<View>,
+    pub(crate) halt: watch::Sender<Halt>,
     /// How many heads were refused as signs of an attack in this run. Each target's next receipt counts them.
     refused_heads: AtomicU64,
     listener: Listener,
@@ -118,7 +116,7 @@ pub(super) struct Common {
 }
 
 impl Common {
-    pub(super) fn new(settings: CommonSettings, folder: &StateFolder) -> Self {
+    pub(crate) fn new(settings: CommonSettings, folder: &StateFolder) -> Self {
         let roots = folder.roots().clone();
         settings.replicas.require(roots.newest().committee().size());
         Self {
@@ -143,12 +141,12 @@ impl Common {
         }
     }
 
-    pub(super) fn trust(&self, roots: &Roots, target: &TargetId, shard: Shard) -> Trust {
+    pub(crate) fn trust(&self, roots: &Roots, target: &TargetId, shard: Shard) -> Trust {
         let (stale_after, clock_tolerance) = (self.stale_after, self.clock_tolerance);
         Trust { roots: roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
     }
 
-    pub(super) async fn tell(&self, target: Option<&TargetId>, event: Event) -> Result<(), AgentError> {
+    pub(crate) async fn tell(&self, target: Option<&TargetId>, event: Event) -> Result<(), AgentError> {
         if let Some(target) = target {
             self.insight.note(target, &event);
         }
@@ -156,7 +154,7 @@ impl Common {
     }
 
     /// Tells what was wrong with replicas' answers. Returns how many of them are signs of an attack.
-    pub(super) async fn tell_faults<T>(&self, round: &Round<T>) -> Result<u64, AgentError> {
+    pub(crate) async fn tell_faults<T>(&self, round: &Round<T>) -> Result<u64, AgentError> {
         let mut attacks = 0;
         for (replica, Fault { kind, why }) in &round.faults {
             attacks += u64::from(kind.is_sign_of_attack());
@@ -169,16 +167,16 @@ impl Common {
         Ok(attacks)
     }
 
-    pub(super) fn count_refused_heads(&self, count: u64) {
+    pub(crate) fn count_refused_heads(&self, count: u64) {
         self.refused_heads.fetch_add(count, Relaxed);
     }
 
-    pub(super) fn refused_heads(&self) -> u64 {
+    pub(crate) fn refused_heads(&self) -> u64 {
         self.refused_heads.load(Relaxed)
     }
 
     /// Writes a target's state; it is on disk when this returns. It must not be cancelled: the write would go on beside the next.
-    pub(super) async fn save(&self, target: &TargetId, state: &AgentState) -> Result<(), AgentError> {
+    pub(crate) async fn save(&self, target: &TargetId, state: &AgentState) -> Result<(), AgentError> {
         let _write = self.writes.acquire().await;
         let (path, bytes) = match self.scope {
             Scope::One => (self.paths.only_state(), state.to_bytes()),
@@ -189,7 +187,7 @@ impl Common {
     }
 
     /// Keeps both documents and halts every target: a quorum that lies about one cannot be believed about another.
-    pub(super) fn contradict(&self, proof: Equivocation) -> Result<(), AgentError> {
+    pub(crate) fn contradict(&self, proof: Equivocation) -> Result<(), AgentError> {
         let mut kept = Ok(());
         self.halt.send_if_modified(|halt| {
             let is_first = halt.contradiction.is_none();
@@ -213,23 +211,23 @@ impl Common {
         Ok(())
     }
 
-    pub(super) async fn tell_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
+    pub(crate) async fn tell_contradiction(&self, proof: &Equivocation) -> Result<(), AgentError> {
         let (contradiction, folder) = (proof.digest(), self.paths.folder().to_owned());
         self.tell(None, Event::Equivocation { contradiction, folder }).await
     }
 
-    pub(super) fn contradiction(&self) -> Option<Arc<Equivocation>> {
+    pub(crate) fn contradiction(&self) -> Option<Arc<Equivocation>> {
         self.halt.borrow().contradiction.clone()
     }
 
     /// Ready once this holds.
-    pub(super) async fn until(&self, holds: fn(&Halt) -> bool) {
+    pub(crate) async fn until(&self, holds: fn(&Halt) -> bool) {
         // It cannot fail: the sender is part of `self`.
         let _ = self.halt.subscribe().wait_for(holds).await;
     }
 }
 
-pub(super) fn keep_in(folder: &Path, name: &str, envelope: &Envelope) -> Result<(), AgentError> {
+pub(crate) fn keep_in(folder: &Path, name: &str, envelope: &Envelope) -> Result<(), AgentError> {
     let path = folder.join(name);
     replace_file(&path, &envelope.to_json()).map_err(|source| AgentError::Envelopes { path, source })
 }

@@ -15,7 +15,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::actuator::ActuatorError;
+use crate::actuator::ActuatorError;
 
 /// How long an engine's `Retry-After` is heeded.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -31,14 +31,14 @@ pub struct Engine {
 
 /// Whether a target may take any turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Priority {
+pub(crate) enum Priority {
     Normal,
     Low,
 }
 
 /// Lets one target talk to the engine until it is dropped.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(crate) struct Turn {
     _permits: (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
 }
 
@@ -55,16 +55,16 @@ impl Engine {
         }
     }
 
-    pub(super) fn of_one_target() -> Self {
+    pub(crate) fn of_one_target() -> Self {
         Self::new("engine", NonZeroU16::MIN)
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// Waits for a turn: first come, first served.
-    pub(super) async fn turn(&self, priority: Priority) -> Turn {
+    pub(crate) async fn turn(&self, priority: Priority) -> Turn {
         let low = match priority {
             Priority::Low => Some(acquire(&self.low_turns).await),
             Priority::Normal => None,
@@ -78,7 +78,7 @@ impl Engine {
     }
 
     /// A rate limit holds for all targets, whichever of them met it.
-    pub(super) fn heed(&self, error: &ActuatorError) {
+    pub(crate) fn heed(&self, error: &ActuatorError) {
         if let ActuatorError::EngineRefused {
             status: StatusCode::TOO_MANY_REQUESTS,
             retry_after: Some(pause),

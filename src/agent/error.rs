@@ -2,8 +2,8 @@
 
 use std::{io, path::PathBuf};
 
-use super::state_file::StateFileError;
-use crate::types::Digest;
+use crate::state_file::StateFileError;
+use quorate_types::Digest;
 
 /// Why an agent ends by itself.
 #[derive(Debug, thiserror::Error)]

@@ -5,11 +5,9 @@
 use serde::{Deserialize, Serialize};
 use std::{fmt, path::PathBuf};
 
-use super::fault::FaultKind;
-use crate::{
-    knowledge::{plan::DesiredState, receipt::Refusal},
-    types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, TargetId},
-};
+use crate::fault::FaultKind;
+use quorate_documents::{plan::DesiredState, receipt::Refusal};
+use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, TargetId};
 
 /// One thing that happened to an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -298,10 +296,8 @@ const fn refusal(why: Refusal) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::Event;
-    use crate::{
-        knowledge::plan::DesiredState,
-        types::{CycleNumber, Digest, HeadNumber},
-    };
+    use quorate_documents::plan::DesiredState;
+    use quorate_types::{CycleNumber, Digest, HeadNumber};
 
     #[test]
     fn people_and_programs_read_the_same_event() {

@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{http::client::HttpError, knowledge::certified::CertificateError};
+use quorate_documents::certified::CertificateError;
+use quorate_runtime::http::client::HttpError;
 
 /// As much of a replica's own words as a person reads.
 const QUOTED_CHARS: usize = 200;
@@ -41,7 +42,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    pub(super) const fn of_certificate(error: &CertificateError) -> Self {
+    pub(crate) const fn of_certificate(error: &CertificateError) -> Self {
         match error {
             CertificateError::Envelope(_) | CertificateError::Body(_) => Self::Uncertified,
             CertificateError::WrongCluster { .. } | CertificateError::WrongEpoch { .. } => Self::Foreign,
@@ -85,17 +86,17 @@ impl fmt::Display for FaultKind {
 
 /// One fault with its explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
-    pub(super) kind: FaultKind,
-    pub(super) why: String,
+pub(crate) struct Fault {
+    pub(crate) kind: FaultKind,
+    pub(crate) why: String,
 }
 
 impl Fault {
-    pub(super) fn new(kind: FaultKind, why: impl fmt::Display) -> Self {
+    pub(crate) fn new(kind: FaultKind, why: impl fmt::Display) -> Self {
         Self { kind, why: quoted(&why.to_string()) }
     }
 
-    pub(super) fn of_http(error: &HttpError) -> Self {
+    pub(crate) fn of_http(error: &HttpError) -> Self {
         let kind = match error {
             HttpError::Address(_)
             | HttpError::TokenInClear(_)
@@ -111,12 +112,12 @@ impl Fault {
 
 /// How often each replica showed each kind of fault, in this run. It has one number a replica and kind.
 #[derive(Debug, Default)]
-pub(super) struct Tally(BTreeMap<(Arc<str>, FaultKind), u64>);
+pub(crate) struct Tally(BTreeMap<(Arc<str>, FaultKind), u64>);
 
 impl Tally {
     /// Counts one. Returns the count when it is to be told: at 1, 2, 4, 8 and so on, so that a replica that
     /// lies with every answer fills no log and its count is known within a factor of two.
-    pub(super) fn count(&mut self, replica: &Arc<str>, kind: FaultKind) -> Option<u64> {
+    pub(crate) fn count(&mut self, replica: &Arc<str>, kind: FaultKind) -> Option<u64> {
         let count = self.0.entry((Arc::clone(replica), kind)).or_default();
         *count = count.saturating_add(1);
         Some(*count).filter(|count| count.is_power_of_two())

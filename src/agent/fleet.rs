@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use tokio::sync::mpsc;
 
-use super::{
+use crate::{
     actuator::Actuator,
     common::{Common, CommonSettings, Scope},
     engine::Engine,
@@ -20,11 +20,9 @@ use super::{
     supervise::{NewWorkers, supervise},
     worker::Worker,
 };
-use crate::{
-    knowledge::root::VerifiedRoot,
-    process::causes::with_causes,
-    types::{Millis, SecretKey, TargetId},
-};
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::causes::with_causes;
+use quorate_types::{Millis, SecretKey, TargetId};
 
 /// What an agent of many targets is given.
 #[derive(Debug)]

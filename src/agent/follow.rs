@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::time::Instant;
 
-use super::{
+use crate::{
     common::{Common, REST, Scope, ShardView, View},
     error::AgentError,
     event::Event,
@@ -14,21 +14,18 @@ use super::{
     pull::{Admission, HeadQuestion, HeadQuestions, Round, Shards},
     state_file::StateFolder,
 };
-use crate::{
-    execute::agent::{
-        Equivocation, Freshness, HeadMark, HeadRefusal, Trust, admit_head, keeps_mark, newest_head,
-        verify_head,
-    },
-    knowledge::{certified::Certified, head::Head, root::VerifiedRoot},
-    types::{Envelope, HeadNumber, Shard, TargetId},
+use quorate_documents::{certified::Certified, head::Head, root::VerifiedRoot};
+use quorate_execute::agent::{
+    Equivocation, Freshness, HeadMark, HeadRefusal, Trust, admit_head, keeps_mark, newest_head, verify_head,
 };
+use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
 /// Shards are asked for in multiples of this (8,192 targets), so that certified heads, not a replica, set an answer's limit.
 const SHARDS_STEP: usize = 32;
 
 /// Whose heads are wanted.
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(crate) enum Wanted {
     /// Those of one target's shard.
     Target { target: TargetId, shard: Shard, is_guess: bool },
     /// All, until one names this target.
@@ -38,7 +35,7 @@ pub(super) enum Wanted {
 }
 
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(crate) struct Follower {
     common: Arc<Common>,
     folder: StateFolder,
     wanted: Wanted,
@@ -62,7 +59,7 @@ type Heads = Vec<Certified<Head>>;
 
 impl Follower {
     /// Begins with the marks of earlier runs.
-    pub(super) fn new(
+    pub(crate) fn new(
         common: Arc<Common>,
         folder: StateFolder,
         wanted: Wanted,
@@ -82,12 +79,12 @@ impl Follower {
         Self { common, folder, wanted, questions, new_targets, answered: None, rests_until: None }
     }
 
-    pub(super) const fn common(&self) -> &Arc<Common> {
+    pub(crate) const fn common(&self) -> &Arc<Common> {
         &self.common
     }
 
     /// The one target's shard is where an earlier run found it, or else a guess.
-    pub(super) fn doubt_shard(&mut self) {
+    pub(crate) fn doubt_shard(&mut self) {
         if let Wanted::Target { target, shard, is_guess } = &mut self.wanted {
             let known = self.common.view.borrow().places.get(target).copied();
             (*shard, *is_guess) = (known.unwrap_or(*shard), known.is_none());
@@ -95,12 +92,12 @@ impl Follower {
     }
 
     /// The targets that heads have named for the first time since the last call.
-    pub(super) fn take_new_targets(&mut self) -> Vec<TargetId> {
+    pub(crate) fn take_new_targets(&mut self) -> Vec<TargetId> {
         std::mem::take(&mut self.new_targets)
     }
 
     /// Asks once, and wakes the workers.
-    pub(super) async fn round(&mut self) -> Result<(), AgentError> {
+    pub(crate) async fn round(&mut self) -> Result<(), AgentError> {
         if let Some(until) = self.rests_until {
             tokio::time::sleep_until(until).await;
         }

@@ -23,15 +23,13 @@ use prometheus_client::{
 };
 use serde::Serialize;
 
-use super::event::Event;
-use crate::{
-    http::entrance::{EntranceMetrics, encode_expiries},
-    process::{
-        edge::EdgeState,
-        edges::{EdgeStatus, SharedEdge, encode_edges},
-    },
-    types::{CycleNumber, TargetId},
+use crate::event::Event;
+use quorate_api::entrance::{EntranceMetrics, encode_expiries};
+use quorate_runtime::{
+    edge::EdgeState,
+    edges::{EdgeStatus, SharedEdge, encode_edges},
 };
+use quorate_types::{CycleNumber, TargetId};
 
 /// What can be known of a running agent.
 #[derive(Clone, Debug)]
@@ -80,17 +78,17 @@ pub struct AgentStatus {
 }
 
 impl Insight {
-    pub(super) fn new(target: Option<TargetId>, needed: usize, replicas: Vec<SharedEdge>) -> Self {
+    pub(crate) fn new(target: Option<TargetId>, needed: usize, replicas: Vec<SharedEdge>) -> Self {
         Self(Arc::new(Inner { target, needed, replicas, targets: Mutex::default() }))
     }
 
     /// Adds a target, whose edge has the name of its engine.
-    pub(super) fn add(&self, target: TargetId, edge: SharedEdge) {
+    pub(crate) fn add(&self, target: TargetId, edge: SharedEdge) {
         self.targets().entry(target).or_default().1 = Some(edge);
     }
 
     /// Takes what the agent told.
-    pub(super) fn note(&self, target: &TargetId, event: &Event) {
+    pub(crate) fn note(&self, target: &TargetId, event: &Event) {
         let mut targets = self.targets();
         let (line, _) = targets.entry(target.clone()).or_default();
         if let Event::Applied { seq, .. } | Event::AlreadyThere { seq, .. } = event {
@@ -213,18 +211,17 @@ impl Collector for Figures {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
 
 #[cfg(test)]
 mod tests {
     use super::testing::{ask, insight};
-    use crate::{
-        agent::event::Event,
-        knowledge::{fixtures::target, plan::DesiredState},
-        process::edges::SharedEdge,
-        types::CycleNumber,
-    };
+    use crate::event::Event;
+    use quorate_documents::{fixtures::target, plan::DesiredState};
+    use quorate_runtime::edges::SharedEdge;
+    use quorate_types::CycleNumber;
 
     #[tokio::test]
     async fn an_agent_is_ready_while_enough_replicas_and_its_target_answer() {

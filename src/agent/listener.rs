@@ -2,21 +2,21 @@
 
 use tokio::sync::mpsc;
 
-use super::{
+use crate::{
     error::AgentError,
     event::{Event, TargetEvent},
 };
-use crate::types::TargetId;
+use quorate_types::TargetId;
 
 #[derive(Debug)]
-pub(super) enum Listener {
+pub(crate) enum Listener {
     /// There is one target, so events do not name it.
     Plain(mpsc::Sender<Event>),
     ByTarget(mpsc::Sender<TargetEvent>),
 }
 
 impl Listener {
-    pub(super) async fn tell(&self, target: Option<&TargetId>, event: Event) -> Result<(), AgentError> {
+    pub(crate) async fn tell(&self, target: Option<&TargetId>, event: Event) -> Result<(), AgentError> {
         let is_heard = match self {
             Self::Plain(events) => events.send(event).await.is_ok(),
             Self::ByTarget(events) => {

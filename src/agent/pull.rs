@@ -1,7 +1,7 @@
 //! Asking the replicas: heads, plans, and where receipts go. Every question goes to all of them at once, and
 //! an answer counts only once per replica and round.
 //!
-//! A replica that is away or has too much to do is left alone for a while, as [`edge`](crate::process::edge) says.
+//! A replica that is away or has too much to do is left alone for a while, as [`edge`](quorate_runtime::edge) says.
 //!
 //! Invariant: no result is given before f + 1 distinct replicas have answered validly, so that at least one
 //! honest replica is among them; a replica that lies, stalls or is gone changes nothing beyond that.
@@ -22,25 +22,23 @@ use axum::{
 use serde::Serialize;
 use tokio::{sync::Semaphore, task::JoinSet};
 
-use super::fault::{Fault, FaultKind};
-use crate::{
-    api::{Heads, Plans},
-    execute::feed::{AGENT_HEADER, HEADS_HEADER, TARGET_HEADER},
+use crate::fault::{Fault, FaultKind};
+use quorate_api::{Heads, Plans};
+use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, TARGET_HEADER};
+use quorate_runtime::{
+    edge::EdgeLimits,
+    edges::{SharedEdge, UnderWay},
     http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
-    process::{
-        edge::EdgeLimits,
-        edges::{SharedEdge, UnderWay},
-    },
-    types::{
-        CommitteeSize, CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis,
-        Shard, TargetId, from_strict_json,
-    },
+};
+use quorate_types::{
+    CommitteeSize, CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis,
+    Shard, TargetId, from_strict_json,
 };
 
 /// How many plans are fetched at once, and how many receipts sent: at 50 ms each, 160 a second.
 const DOCUMENTS_AT_ONCE: u32 = 8;
-/// Replicas send at most [`PLANS_PER_ANSWER`](crate::execute::feed::PLANS_PER_ANSWER) plans in one answer.
-const PLANS_BYTES: usize = crate::execute::feed::PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES;
+/// Replicas send at most [`PLANS_PER_ANSWER`](quorate_execute::feed::PLANS_PER_ANSWER) plans in one answer.
+const PLANS_BYTES: usize = quorate_execute::feed::PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES;
 /// What a replica says to a receipt fits in a line.
 const RECEIPT_ANSWER_BYTES: usize = 4 * 1024;
 
@@ -111,18 +109,18 @@ pub enum ReplicasError {
 
 /// What one round of questions brought.
 #[derive(Debug)]
-pub(super) struct Round<T> {
+pub(crate) struct Round<T> {
     /// What was accepted.
-    pub(super) accepted: Vec<T>,
+    pub(crate) accepted: Vec<T>,
     /// How many distinct replicas answered validly.
-    pub(super) answered: usize,
+    pub(crate) answered: usize,
     /// What was wrong with which replica's answer.
-    pub(super) faults: Vec<(Arc<str>, Fault)>,
+    pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }
 
 /// What the rules say to a replica's head.
 #[derive(Debug)]
-pub(super) enum Admission<T> {
+pub(crate) enum Admission<T> {
     /// It is admitted.
     Admitted(T),
     /// It was news when the question was put, and others were faster.
@@ -135,23 +133,23 @@ pub(super) enum Admission<T> {
 
 /// A question for heads.
 #[derive(Debug)]
-pub(super) struct HeadQuestion {
-    pub(super) shards: Shards,
+pub(crate) struct HeadQuestion {
+    pub(crate) shards: Shards,
     /// Only a head above its shard's number is news.
-    pub(super) after: BTreeMap<Shard, HeadNumber>,
+    pub(crate) after: BTreeMap<Shard, HeadNumber>,
     /// How long a replica may wait for one.
-    pub(super) wait_seconds: u64,
+    pub(crate) wait_seconds: u64,
 }
 
 /// Which shards are asked for, and by whom: replicas notice when an agent no longer asks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Shards {
+pub(crate) enum Shards {
     Of { target: TargetId, shard: Shard },
     First { agent: KeyId, count: u16 },
 }
 
 impl Shards {
-    pub(super) fn has(&self, shard: Shard) -> bool {
+    pub(crate) fn has(&self, shard: Shard) -> bool {
         match self {
             Self::Of { shard: only, .. } => *only == shard,
             Self::First { count, .. } => shard < Shard::new(*count),
@@ -160,7 +158,7 @@ impl Shards {
 }
 
 impl HeadQuestion {
-    pub(super) fn after(&self, shard: Shard) -> HeadNumber {
+    pub(crate) fn after(&self, shard: Shard) -> HeadNumber {
         self.after.get(&shard).copied().unwrap_or(HeadNumber::ZERO)
     }
 
@@ -194,7 +192,7 @@ impl HeadQuestion {
 /// Questions for heads that stand open: at most one with each replica, over as many rounds as its answer takes. So
 /// a slow replica costs one connection, and is counted although others were enough.
 #[derive(Debug, Default)]
-pub(super) struct HeadQuestions {
+pub(crate) struct HeadQuestions {
     about: Option<Shards>,
     open: BTreeSet<Arc<str>>,
     answers: JoinSet<HeadAnswer>,
@@ -259,7 +257,7 @@ impl Replicas {
     }
 
     /// Gives plans and receipts pauses of their own: a replica without room for more receipts is still asked for heads and plans.
-    pub(super) fn for_many_targets(self) -> Self {
+    pub(crate) fn for_many_targets(self) -> Self {
         // Twice the turns, because slower replicas still answer earlier requests.
         let limits = EdgeLimits { at_once: 2 * DOCUMENTS_AT_ONCE, ..limits(self.len()) };
         let own = |peer: &Peer| Peer { edge: SharedEdge::new(&*peer.address, limits), ..peer.clone() };
@@ -280,7 +278,7 @@ impl Replicas {
     }
 
     /// Whether each of them answers.
-    pub(super) fn edges(&self) -> impl Iterator<Item = SharedEdge> {
+    pub(crate) fn edges(&self) -> impl Iterator<Item = SharedEdge> {
         self.peers.iter().map(|peer| peer.edge.clone())
     }
 
@@ -291,12 +289,12 @@ impl Replicas {
     }
 
     /// Another committee decides. Where more must answer than there are addresses, all must.
-    pub(super) fn require(&self, committee: CommitteeSize) {
+    pub(crate) fn require(&self, committee: CommitteeSize) {
         self.needed.store(committee.one_honest().min(self.peers.len()), Relaxed);
     }
 
     /// Asks for the root of an epoch: the one that enough replicas serve. `verify` says by which digest a root counts.
-    pub(super) async fn root(
+    pub(crate) async fn root(
         &self,
         epoch: Epoch,
         verify: impl Fn(&[u8]) -> Option<Digest>,
@@ -318,7 +316,7 @@ impl Replicas {
 
     /// Asks for heads, each replica waiting for one as long as the question says, until enough have answered or all that do not
     /// pause have. `admit` says what the rules make of the heads that were sent for a question.
-    pub(super) async fn heads<T>(
+    pub(crate) async fn heads<T>(
         &self,
         questions: &mut HeadQuestions,
         question: &Arc<HeadQuestion>,
@@ -383,7 +381,7 @@ impl Replicas {
 
     /// Asks for the plan with this sequence number and digest, until one replica has sent one that `verify`
     /// accepts.
-    pub(super) async fn plan<T>(
+    pub(crate) async fn plan<T>(
         &self,
         target: &TargetId,
         seq: CycleNumber,
@@ -426,7 +424,7 @@ impl Replicas {
     }
 
     /// Sends a receipt to all, until enough have taken it.
-    pub(super) async fn send_receipt(&self, receipt: &Envelope) -> Round<()> {
+    pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> Round<()> {
         let _turn = self.receipts.turns.acquire().await;
         let mut asked = JoinSet::new();
         let body = Bytes::from(receipt.to_json());

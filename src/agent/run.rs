@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use tokio::sync::mpsc;
 
-use super::{
+use crate::{
     actuator::Actuator,
     common::{Common, CommonSettings, Scope},
     engine::Engine,
@@ -20,10 +20,8 @@ use super::{
     supervise::supervise,
     worker::Worker,
 };
-use crate::{
-    execute::agent::Trust,
-    types::{SecretKey, TargetId},
-};
+use quorate_execute::agent::Trust;
+use quorate_types::{SecretKey, TargetId};
 
 /// What an agent is given.
 #[derive(Debug)]

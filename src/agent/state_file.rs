@@ -15,12 +15,10 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    execute::agent::{AgentState, Equivocation, HeadMark, StateError},
-    knowledge::root::{Roots, VerifiedRoot},
-    process::durable::replace_file,
-    types::{Digest, Envelope, TargetId, from_strict_json},
-};
+use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_execute::agent::{AgentState, Equivocation, HeadMark, StateError};
+use quorate_runtime::durable::replace_file;
+use quorate_types::{Digest, Envelope, TargetId, from_strict_json};
 
 const STATE: &str = "state";
 /// The roots from the one that was pinned first to the newest, once there are several.
@@ -112,7 +110,7 @@ impl StateFile {
         Ok((Self(folder), state))
     }
 
-    pub(super) fn into_folder(self) -> StateFolder {
+    pub(crate) fn into_folder(self) -> StateFolder {
         self.0
     }
 
@@ -161,11 +159,11 @@ impl StateFolder {
         Ok(Self { paths: StatePaths(folder.to_owned()), roots, _lock: lock })
     }
 
-    pub(super) const fn paths(&self) -> &StatePaths {
+    pub(crate) const fn paths(&self) -> &StatePaths {
         &self.paths
     }
 
-    pub(super) const fn roots(&self) -> &Roots {
+    pub(crate) const fn roots(&self) -> &Roots {
         &self.roots
     }
 
@@ -173,7 +171,7 @@ impl StateFolder {
     ///
     /// # Errors
     /// [`StateFileError::Roots`] and [`StateFileError::Write`]; the roots are then as before.
-    pub(super) fn follow(&mut self, envelope: &[u8]) -> Result<(), StateFileError> {
+    pub(crate) fn follow(&mut self, envelope: &[u8]) -> Result<(), StateFileError> {
         let path = self.paths.0.join(ROOTS);
         let mut roots = self.roots.clone();
         roots
@@ -188,7 +186,7 @@ impl StateFolder {
     }
 
     /// Each shard's mark.
-    pub(super) fn heads(&self) -> Result<Vec<HeadMark>, StateFileError> {
+    pub(crate) fn heads(&self) -> Result<Vec<HeadMark>, StateFileError> {
         let failed = |source| self.paths.failed(source);
         let mut marks: Vec<HeadMark> = Vec::new();
         for entry in fs::read_dir(self.paths.0.join(HEADS)).map_err(failed)? {
@@ -228,26 +226,26 @@ impl StateFolder {
 
 /// Where the files of a state folder are.
 #[derive(Clone, Debug)]
-pub(super) struct StatePaths(PathBuf);
+pub(crate) struct StatePaths(PathBuf);
 
 impl StatePaths {
-    pub(super) fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         &self.0
     }
 
-    pub(super) fn only_state(&self) -> PathBuf {
+    pub(crate) fn only_state(&self) -> PathBuf {
         self.0.join(STATE)
     }
 
-    pub(super) fn state_of(&self, target: &TargetId) -> PathBuf {
+    pub(crate) fn state_of(&self, target: &TargetId) -> PathBuf {
         target_file(&self.0, target, STATE)
     }
 
-    pub(super) fn save_head(&self, mark: &HeadMark) -> Result<(), StateFileError> {
+    pub(crate) fn save_head(&self, mark: &HeadMark) -> Result<(), StateFileError> {
         write_json(&self.0.join(HEADS).join(mark.shard.to_string()), mark)
     }
 
-    pub(super) fn save_contradiction(&self, proof: &Equivocation) -> Result<(), StateFileError> {
+    pub(crate) fn save_contradiction(&self, proof: &Equivocation) -> Result<(), StateFileError> {
         write_json(&self.0.join(STOPPED), proof)
     }
 
@@ -261,12 +259,12 @@ impl StatePaths {
 }
 
 /// One of a target's files in the state folder of an agent of many targets.
-pub(super) fn target_file(folder: &Path, target: &TargetId, extension: &str) -> PathBuf {
+pub(crate) fn target_file(folder: &Path, target: &TargetId, extension: &str) -> PathBuf {
     folder.join(TARGETS).join(format!("{}.{extension}", target.file_name()))
 }
 
 /// The state in this file; a new one when there is none.
-pub(super) fn read_state(
+pub(crate) fn read_state(
     path: &Path,
     roots: &Roots,
     target: &TargetId,
@@ -297,7 +295,7 @@ fn write_json(path: &Path, value: &impl Serialize) -> Result<(), StateFileError>
     write_checked(path, &serde_json::to_vec(value).expect("integers and strings are valid JSON"))
 }
 
-pub(super) fn write_checked(path: &Path, body: &[u8]) -> Result<(), StateFileError> {
+pub(crate) fn write_checked(path: &Path, body: &[u8]) -> Result<(), StateFileError> {
     let bytes = [Digest::of(body).to_string().as_bytes(), b"\n", body].concat();
     replace_file(path, &bytes).map_err(|source| StateFileError::Write { path: path.to_owned(), source })
 }
@@ -340,22 +338,19 @@ fn checked(bytes: &[u8]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::{StateFile, StateFileError};
-    use crate::{
-        execute::agent::Aim,
-        knowledge::{
-            fixtures::{
-                certified_head, certified_plan, head, next_root, owner_keys, plan, seal, target,
-                verified_root,
-            },
-            head::Mode,
-            plan::DesiredState,
-            root::{ROOT_TYPE, Root, VerifiedRoot},
+    use quorate_documents::{
+        fixtures::{
+            certified_head, certified_plan, head, next_root, owner_keys, plan, seal, target, verified_root,
         },
-        types::{Digest, Epoch, TargetId},
+        head::Mode,
+        plan::DesiredState,
+        root::{ROOT_TYPE, Root, VerifiedRoot},
     };
+    use quorate_execute::agent::Aim;
+    use quorate_types::{Digest, Epoch, TargetId};
     use std::{fs, path::Path};
 
-    fn open(folder: &Path) -> Result<(StateFile, crate::execute::agent::AgentState), StateFileError> {
+    fn open(folder: &Path) -> Result<(StateFile, quorate_execute::agent::AgentState), StateFileError> {
         StateFile::open(folder, &verified_root(), &target())
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::task::{JoinError, JoinSet};
 
-use super::{
+use crate::{
     actuator::Actuator,
     common::{Halt, Scope},
     error::AgentError,
@@ -14,15 +14,15 @@ use super::{
     follow::Follower,
     worker::Worker,
 };
-use crate::types::TargetId;
+use quorate_types::TargetId;
 
 /// Workers to start, and what there is to tell of them.
-pub(super) type NewWorkers<A> = (Vec<Box<Worker<A>>>, Vec<TargetEvent>);
+pub(crate) type NewWorkers<A> = (Vec<Box<Worker<A>>>, Vec<TargetEvent>);
 
 type Workers = JoinSet<Result<(), AgentError>>;
 
 /// `workers_for` is called at the start and after each round, with the targets that heads name for the first time.
-pub(super) async fn supervise<A: Actuator + 'static>(
+pub(crate) async fn supervise<A: Actuator + 'static>(
     mut follower: Follower,
     workers_for: impl FnMut(Vec<TargetId>) -> NewWorkers<A>,
     stop: impl Future<Output = ()>,

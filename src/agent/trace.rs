@@ -3,12 +3,9 @@
 //! The plan's sequence number is the cycle's number, so the stage joins the replicas' trace by itself.
 //! Invariant: a plan's stage is recorded once, when its receipt has been sent.
 
-use crate::{
-    process::telemetry::{CycleTracer, Stage, system_time},
-    types::{CycleNumber, Digest, TargetId, UnixMillis},
-};
-
-use super::event::{Event, TargetEvent};
+use crate::event::{Event, TargetEvent};
+use quorate_runtime::telemetry::{CycleTracer, Stage, system_time};
+use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis};
 
 /// Follows one plan at a time from its verification to its receipt.
 #[derive(Clone, Debug)]

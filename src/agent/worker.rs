@@ -12,7 +12,7 @@ mod receipts;
 mod telling;
 
 use self::{applying::When, receipts::Backoff, telling::Told};
-use super::{
+use crate::{
     actuator::Actuator,
     common::{Common, Halt, REST, Scope, ShardView, View},
     engine::{Engine, Priority, Turn},
@@ -20,19 +20,17 @@ use super::{
     event::Event,
     fault::{Fault, FaultKind},
 };
-use crate::{
-    execute::agent::{
-        AgentState, Equivocation, Freshness, Idle, Progress, Situation, Step, Trust, entry_of, judge,
-    },
-    knowledge::{
-        certified::Certified,
-        head::{Head, HeadEntry},
-        plan::{DesiredState, Limits, Plan},
-        receipt::{Outcome, Refusal},
-    },
-    process::{causes::with_causes, clock::wall_clock, edge::EdgeLimits, edges::SharedEdge},
-    types::{CycleNumber, Digest, Millis, Shard, TargetId},
+use quorate_documents::{
+    certified::Certified,
+    head::{Head, HeadEntry},
+    plan::{DesiredState, Limits, Plan},
+    receipt::{Outcome, Refusal},
 };
+use quorate_execute::agent::{
+    AgentState, Equivocation, Freshness, Idle, Progress, Situation, Step, Trust, entry_of, judge,
+};
+use quorate_runtime::{causes::with_causes, clock::wall_clock, edge::EdgeLimits, edges::SharedEdge};
+use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId};
 
 /// One judgement asks for at most a plan and a state before it is final; one more change may follow.
 const STEPS_PER_ROUND: usize = 6;
@@ -47,7 +45,7 @@ const ENGINE_LIMITS: EdgeLimits = EdgeLimits {
 const LAST_ATTEMPTS: usize = 5;
 
 #[derive(Debug)]
-pub(super) struct Worker<A> {
+pub(crate) struct Worker<A> {
     common: Arc<Common>,
     /// Changes with each of the follower's rounds.
     rounds: watch::Receiver<View>,
@@ -76,7 +74,7 @@ pub(super) struct Worker<A> {
 }
 
 impl<A: Actuator> Worker<A> {
-    pub(super) fn new(
+    pub(crate) fn new(
         common: Arc<Common>,
         target: TargetId,
         mut state: AgentState,
@@ -126,7 +124,7 @@ impl<A: Actuator> Worker<A> {
     }
 
     /// Works until the agent halts. It and its steps are boxed, so that an idle target costs little memory.
-    pub(super) async fn run(mut self: Box<Self>) -> Result<(), AgentError> {
+    pub(crate) async fn run(mut self: Box<Self>) -> Result<(), AgentError> {
         while !self.common.halt.borrow().holds() {
             Box::pin(self.settle(When::Later)).await?;
             self.turn = None;

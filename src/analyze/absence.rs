@@ -3,28 +3,28 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::sight::{Moment, Sighting};
-use crate::knowledge::{finding::Symptom, snapshot::Reading};
-use crate::types::Quantity;
+use crate::sight::{Moment, Sighting};
+use quorate_documents::{finding::Symptom, reading::Reading};
+use quorate_types::Quantity;
 
 /// The detector.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Absence {
+pub(crate) struct Absence {
     after_milli_intervals: u32,
     /// The absence that lasts. Windows that nobody saw do not end it (ANA-W5).
     found: Option<Sighting>,
 }
 
 impl Absence {
-    pub(super) const fn new(after_milli_intervals: u32) -> Self {
+    pub(crate) const fn new(after_milli_intervals: u32) -> Self {
         Self { after_milli_intervals, found: None }
     }
 
-    pub(super) const fn begin_anew(&mut self) {
+    pub(crate) const fn begin_anew(&mut self) {
         self.found = None;
     }
 
-    pub(super) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
+    pub(crate) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
         match reading {
             Reading::NoSamples { .. } => {
                 self.found = self.found.or_else(|| self.look_at_silence(moment, reading));

@@ -7,7 +7,7 @@ use std::{
     ops::Range,
 };
 
-use super::{
+use crate::{
     absence::Absence,
     blindness::Blindness,
     budget::{Budget, Budgets},
@@ -19,15 +19,15 @@ use super::{
     sight::{Moment, Sight, Sighting},
     threshold::Threshold,
 };
-use crate::knowledge::{
-    change::ClosedWindow,
+use quorate_documents::{
     finding::{Certainty, Finding, Symptom},
     genesis::Genesis,
     policy::{Condition, Fallback, Policy, Statistic},
+    reading::Reading,
     rules::Rules,
-    snapshot::{Finality, Reading},
 };
-use crate::types::{Millis, UnixMillis, WindowIndex};
+use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The running state of analysis: part of the replicated state, so its canonical bytes are equal wherever the
 /// closed windows were.

@@ -3,23 +3,23 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::{lasting::Lasting, sight::Moment};
-use crate::types::{Millis, Quantity, UnixMillis};
+use crate::{lasting::Lasting, sight::Moment};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The running state of one policy.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Blindness {
+pub(crate) struct Blindness {
     after: Millis,
     lasting: Option<Lasting>,
 }
 
 impl Blindness {
-    pub(super) const fn new(after: Millis) -> Self {
+    pub(crate) const fn new(after: Millis) -> Self {
         Self { after, lasting: None }
     }
 
     /// Once the policy has been blind for long enough: since when, and how many seconds are enough.
-    pub(super) fn look(&mut self, moment: Moment, is_blind: bool) -> Option<(UnixMillis, Quantity)> {
+    pub(crate) fn look(&mut self, moment: Moment, is_blind: bool) -> Option<(UnixMillis, Quantity)> {
         self.lasting = is_blind.then(|| Lasting::until(self.lasting, moment, self.after, moment.close()));
         let lasting = self.lasting.filter(|lasting| lasting.held)?;
         let seconds = Quantity::from_nanos(i128::from(self.after.as_millis()) * 1_000_000);
@@ -27,7 +27,7 @@ impl Blindness {
     }
 
     /// As it was before the first window.
-    pub(super) const fn begin_anew(&mut self) {
+    pub(crate) const fn begin_anew(&mut self) {
         self.lasting = None;
     }
 }

@@ -4,28 +4,26 @@
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    knowledge::{
-        finding::Symptom,
-        policy::{Condition, Policy, split_instance_name},
-        rules::Rules,
-    },
-    types::{Millis, UnixMillis},
+use quorate_documents::{
+    finding::Symptom,
+    policy::{Condition, Policy, split_instance_name},
+    rules::Rules,
 };
+use quorate_types::{Millis, UnixMillis};
 
 /// How many findings of one kind may begin within [`BUDGET_SPAN`]: one in five minutes is what people can follow, and a detector
 /// that says more is wrong about what is usual.
-pub(super) const BUDGET: usize = 12;
+pub(crate) const BUDGET: usize = 12;
 /// The span of the budget.
 const BUDGET_SPAN: Millis = Millis::from_secs(60 * 60);
 
 /// When findings of each kind began within the last hour.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Budget(BTreeMap<Symptom, Vec<UnixMillis>>);
+pub(crate) struct Budget(BTreeMap<Symptom, Vec<UnixMillis>>);
 
 impl Budget {
     /// Whether one more of this kind may begin now.
-    pub(super) fn spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
+    pub(crate) fn spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
         let begun = self.0.entry(kind).or_default();
         begun.retain(|at| now.since(*at) < BUDGET_SPAN);
         let has_room = begun.len() < BUDGET;
@@ -42,7 +40,7 @@ impl Budget {
 
 /// The budgets of all policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Budgets {
+pub(crate) struct Budgets {
     /// Whose budget the findings of each policy count for: an instance's own, that of the source which it reads, or that of all
     /// policies which name none.
     payers: Vec<Option<String>>,
@@ -50,36 +48,36 @@ pub(super) struct Budgets {
 }
 
 impl Budgets {
-    pub(super) fn new(rules: Rules, policies: &[Policy]) -> Self {
+    pub(crate) fn new(rules: Rules, policies: &[Policy]) -> Self {
         Self { payers: payers(rules, policies), spent: BTreeMap::new() }
     }
 
     /// The budget of the policy at this place.
-    pub(super) fn of(&mut self, policy: usize) -> &mut Budget {
+    pub(crate) fn of(&mut self, policy: usize) -> &mut Budget {
         let payer = self.payers.get(policy).cloned().flatten();
         self.spent.entry(payer).or_default()
     }
 
     /// Goes on with these policies; what was spent stays spent.
-    pub(super) fn change_policies(&mut self, rules: Rules, policies: &[Policy]) {
+    pub(crate) fn change_policies(&mut self, rules: Rules, policies: &[Policy]) {
         self.payers = payers(rules, policies);
         let payers: BTreeSet<_> = self.payers.iter().collect();
         self.spent.retain(|payer, _| payer.is_none() || payers.contains(payer));
     }
 
-    pub(super) fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         self.spent.clear();
     }
 
     /// Whether policies could have spent this.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         let payers: BTreeSet<_> = self.payers.iter().collect();
         let has_payer = |payer: &Option<String>| payer.is_none() || payers.contains(payer);
         self.spent.iter().all(|(payer, budget)| has_payer(payer) && budget.is_sound())
     }
 
     /// Writes them as these rules do.
-    pub(super) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
+    pub(crate) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
         if rules.budgets_findings_per_source() {
             (&self.payers, &self.spent).serialize(writer)
         } else {
@@ -88,7 +86,7 @@ impl Budgets {
     }
 
     /// Reads what [`Self::write`] wrote for so many policies.
-    pub(super) fn read<R: io::Read>(rules: Rules, policies: usize, reader: &mut R) -> io::Result<Self> {
+    pub(crate) fn read<R: io::Read>(rules: Rules, policies: usize, reader: &mut R) -> io::Result<Self> {
         let (payers, spent) = if rules.budgets_findings_per_source() {
             BorshDeserialize::deserialize_reader(reader)?
         } else {
@@ -114,7 +112,7 @@ fn payers(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::{BUDGET, Budgets, Condition, Millis, Policy, Rules, Symptom, UnixMillis};
-    use crate::knowledge::{fixtures::finding_policy, policy::Detection};
+    use quorate_documents::{fixtures::finding_policy, policy::Detection};
 
     #[test]
     fn instances_have_their_own_budgets_while_other_policies_share_their_sources() {

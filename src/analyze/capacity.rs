@@ -7,14 +7,14 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
-use super::sight::{Moment, Sighting};
-use crate::knowledge::{
+use crate::sight::{Moment, Sighting};
+use quorate_documents::{
     finding::{Interval, Symptom},
     policy::Capacity as Model,
+    reading::Reading,
     rules::Rules,
-    snapshot::Reading,
 };
-use crate::types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// Calculations are in whole millionths, so that products of two values of up to 10^12 fit in 128 bits.
 const MICROS: i128 = 1_000_000;
@@ -41,7 +41,7 @@ type Ends = [i128; 3];
 
 /// The detector with its running state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Capacity {
+pub(crate) struct Capacity {
     utilization_milli: u32,
     drain: Millis,
     lead: Millis,
@@ -98,37 +98,37 @@ impl Last {
 
 /// The readings of one window beside the arrivals.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Side {
+pub(crate) struct Side {
     /// How long the jobs that were finished in it were worked on.
-    pub(super) work: Reading,
+    pub(crate) work: Reading,
     /// How many these were.
-    pub(super) completions: Reading,
+    pub(crate) completions: Reading,
     /// How many jobs wait at its end.
-    pub(super) backlog: Reading,
+    pub(crate) backlog: Reading,
 }
 
 impl Capacity {
-    pub(super) fn new(model: &Model) -> Self {
+    pub(crate) fn new(model: &Model) -> Self {
         let Model { utilization_milli, drain, lead, smooth, keep, .. } = *model;
         Self { utilization_milli, drain, lead, smooth, keep, memory: Memory::default() }
     }
 
-    pub(super) fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         self.memory = Memory::default();
     }
 
     /// Goes on with what another one of the same series has learned (ANA-W7).
-    pub(super) fn remember(&mut self, other: &Self) {
+    pub(crate) fn remember(&mut self, other: &Self) {
         self.memory = other.memory.clone();
     }
 
     /// ANA-C7: a window about which nothing is known ends the trend, and nobody knows when the next jobs arrived (ANA-C2).
-    pub(super) const fn lose_sight(&mut self) {
+    pub(crate) const fn lose_sight(&mut self) {
         self.memory.trend = 0;
         self.memory.last = Last::Unknown;
     }
 
-    pub(super) fn look(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Sighting> {
+    pub(crate) fn look(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Sighting> {
         let wanted = self.learn(moment, arrivals, side).or_else(|| first_slot(moment, arrivals, side))?;
         let [low, median, high] = wanted.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
         Some(Sighting {

@@ -6,28 +6,28 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::sight::{Merged, Moment, Sighting};
-use crate::knowledge::{
+use crate::sight::{Merged, Moment, Sighting};
+use quorate_documents::{
     finding::{Interval, Symptom},
-    merge::selects,
     policy::{Selector, Statistic},
     rules::Rules,
 };
-use crate::types::{Millis, Quantity, UnixMillis, WindowIndex};
+use quorate_knowledge::windows::merge::selects;
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// Which series must add up, and how exactly.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Books {
-    pub(super) inflow: Selector,
-    pub(super) outflow: Selector,
-    pub(super) stock: Selector,
-    pub(super) tolerance: Quantity,
-    pub(super) over: Millis,
+pub(crate) struct Books {
+    pub(crate) inflow: Selector,
+    pub(crate) outflow: Selector,
+    pub(crate) stock: Selector,
+    pub(crate) tolerance: Quantity,
+    pub(crate) over: Millis,
 }
 
 /// The detector with its running state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Conservation {
+pub(crate) struct Conservation {
     books: Books,
     /// The windows of the span, oldest first; of the first, only the stock counts.
     points: Vec<Point>,
@@ -47,11 +47,11 @@ struct Point {
 }
 
 impl Conservation {
-    pub(super) const fn new(books: Books) -> Self {
+    pub(crate) const fn new(books: Books) -> Self {
         Self { books, points: Vec::new(), since: None }
     }
 
-    pub(super) fn look(&mut self, moment: Moment, merged: &Merged) -> Option<Sighting> {
+    pub(crate) fn look(&mut self, moment: Moment, merged: &Merged) -> Option<Sighting> {
         let Books { inflow, outflow, stock, .. } = &self.books;
         let flows =
             [inflow, outflow].map(|selector| total(moment.rules, selector, Statistic::Increase, merged));
@@ -73,7 +73,7 @@ impl Conservation {
     }
 
     /// As it was before the first window, and after one of which nothing is known (ANA-B3).
-    pub(super) fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         self.points.clear();
         self.since = None;
     }

@@ -1,10 +1,10 @@
-//! A policy's detector over a series: it brings closed windows to the detectors of [`series`](super::series), and what they
+//! A policy's detector over a series: it brings closed windows to the detectors of [`series`](crate::series), and what they
 //! say of the ends of an interval together (rules ANA-U1 to ANA-U8). What is unusual is theirs to say. Invariant: between two
 //! windows it keeps their state and the newest finding, no values.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::{
+use crate::{
     budget::Budget,
     series::{
         Backlog, BurnRate, Completed, Detector, Explanation, Hindrance, Holt, Incidents, LevelShift, Limit,
@@ -12,20 +12,20 @@ use super::{
     },
     sight::{Moment, Sighting},
 };
-use crate::knowledge::{
+use quorate_documents::{
     finding::{Interval, Symptom},
     policy::{Detection as Wanted, Tunable},
+    reading::Reading,
     rules::Rules,
-    snapshot::Reading,
 };
-use crate::types::{Millis, Quantity, Sensitivity, UnixMillis};
+use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
 /// No event.
 const NOTHING: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
 /// The detector of one policy with its running state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Detection {
+pub(crate) struct Detection {
     hold: Millis,
     detector: Detector,
     shown: Option<Shown>,
@@ -49,7 +49,7 @@ struct Choice {
 }
 
 impl Detection {
-    pub(super) fn new(rules: Rules, wanted: &Wanted, hold: Millis) -> Self {
+    pub(crate) fn new(rules: Rules, wanted: &Wanted, hold: Millis) -> Self {
         let tuned = |unusual, sensitivity| match unusual {
             Tunable::Novelty => Detector::Incidents(Box::new(Incidents::new(sensitivity))),
             Tunable::Outlier => Detector::Outlier(Box::new(Outlier::new(sensitivity))),
@@ -73,7 +73,7 @@ impl Detection {
     }
 
     /// Looks at the readings of a window: the policy's own and the one that the detector reads besides.
-    pub(super) fn look(
+    pub(crate) fn look(
         &mut self,
         moment: Moment,
         own: Reading,
@@ -110,7 +110,7 @@ impl Detection {
     }
 
     /// Whether it counts events beside another series, where none is the usual.
-    pub(super) const fn counts_events(&self) -> bool {
+    pub(crate) const fn counts_events(&self) -> bool {
         matches!(self.detector, Detector::BurnRate(_) | Detector::Stall(_))
     }
 
@@ -134,24 +134,24 @@ impl Detection {
     }
 
     /// ANA-U5.
-    pub(super) const fn lose_sight(&mut self) {
+    pub(crate) const fn lose_sight(&mut self) {
         (self.shown, self.waiting) = (None, None);
         self.detector.lose_sight();
     }
 
     /// Why it cannot find anything yet.
-    pub(super) fn hindrance(&self) -> Option<Hindrance> {
+    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
         self.detector.hindrance()
     }
 
     /// As it was before the first window.
-    pub(super) fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         (self.shown, self.waiting) = (None, None);
         self.detector.begin_anew();
     }
 
     /// Whether windows could have led to its state.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         self.detector.is_sound()
     }
 

@@ -3,20 +3,20 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::{
+use crate::{
     lasting::Lasting,
     sight::{Moment, Sight, Sighting},
 };
-use crate::knowledge::{
-    expression::{self, Range, Step, Truth, Value},
+use quorate_documents::{
     finding::Symptom,
-    snapshot::Reading,
+    policy::expression::{self, Range, Step, Truth, Value},
+    reading::Reading,
 };
-use crate::types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The detector with its running state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Expression {
+pub(crate) struct Expression {
     /// Its policy's name: by that it may ask for its own finding.
     policy: String,
     expression: expression::Expression,
@@ -25,11 +25,11 @@ pub(super) struct Expression {
 }
 
 impl Expression {
-    pub(super) fn new(policy: &str, expression: &expression::Expression, hold: Millis) -> Self {
+    pub(crate) fn new(policy: &str, expression: &expression::Expression, hold: Millis) -> Self {
         Self { policy: policy.to_owned(), expression: expression.clone(), hold, lasting: None }
     }
 
-    pub(super) fn look(&mut self, moment: Moment, sight: Sight<'_>) -> Option<Sighting> {
+    pub(crate) fn look(&mut self, moment: Moment, sight: Sight<'_>) -> Option<Sighting> {
         // ANA-X1.
         let readings = self.readings(sight);
         let values: Vec<_> = readings.iter().map(Reading::value).collect();
@@ -78,7 +78,7 @@ impl Expression {
     }
 
     /// The series that keeps it from being decided, if one does: 0 for the policy's own.
-    pub(super) fn hangs_on(&self, sight: Sight<'_>) -> Option<usize> {
+    pub(crate) fn hangs_on(&self, sight: Sight<'_>) -> Option<usize> {
         match self.expression.steps().get(self.undecided(sight)?) {
             Some(Step::Input(input)) => Some(usize::from(*input)),
             Some(_) | None => None,
@@ -86,7 +86,7 @@ impl Expression {
     }
 
     /// The step without a value that keeps it from being decided, if one does.
-    pub(super) fn undecided(&self, sight: Sight<'_>) -> Option<usize> {
+    pub(crate) fn undecided(&self, sight: Sight<'_>) -> Option<usize> {
         let readings = self.readings(sight);
         let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(Range::from)).collect();
         match self.expression.value(&ranges, |policy| self.found(policy, sight)) {
@@ -117,12 +117,12 @@ impl Expression {
     }
 
     /// As it was before the first window.
-    pub(super) const fn begin_anew(&mut self) {
+    pub(crate) const fn begin_anew(&mut self) {
         self.lasting = None;
     }
 
     /// Forgets what has not lasted for the hold time (ANA-W5).
-    pub(super) fn lose_sight(&mut self) {
+    pub(crate) fn lose_sight(&mut self) {
         self.lasting = self.lasting.filter(|lasting| lasting.held);
     }
 }

@@ -5,38 +5,40 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::knowledge::{
-    expression::{Range as Values, Truth},
+use quorate_documents::{
     finding::{Finding, Interval, Symptom},
-    merge::ByReport,
     observation::SeriesKey,
-    policy::Statistic,
+    policy::{
+        Statistic,
+        expression::{Range as Values, Truth},
+    },
+    reading::Reading,
     rules::Rules,
-    snapshot::Reading,
 };
-use crate::types::{Millis, Quantity, UnixMillis, WindowIndex};
+use quorate_knowledge::windows::merge::ByReport;
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// Every series of a closed window, each statistic merged by itself.
-pub(super) type Merged = BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>;
+pub(crate) type Merged = BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>;
 
 /// What one policy's detector looks at.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sight<'a> {
-    pub(super) own: Reading,
+pub(crate) struct Sight<'a> {
+    pub(crate) own: Reading,
     /// What it reads besides; nothing where the window does not have it.
-    pub(super) further: &'a [Reading],
-    pub(super) merged: &'a Merged,
+    pub(crate) further: &'a [Reading],
+    pub(crate) merged: &'a Merged,
     /// What each report says of these series, where reports differ and the policy compares several.
-    pub(super) by_report: Option<&'a ByReport>,
+    pub(crate) by_report: Option<&'a ByReport>,
     /// What the detectors that looked before have found in the window, by the policies' names.
-    pub(super) found: &'a BTreeMap<String, Finding>,
+    pub(crate) found: &'a BTreeMap<String, Finding>,
     /// The policies whose expression could not be decided.
-    pub(super) undecided: &'a BTreeSet<String>,
+    pub(crate) undecided: &'a BTreeSet<String>,
 }
 
 impl Sight<'_> {
     /// The policy's own reading, or one that it reads besides.
-    pub(super) fn reading(&self, place: usize) -> Reading {
+    pub(crate) fn reading(&self, place: usize) -> Reading {
         let further = |place: usize| self.further.get(place).copied();
         // ANA-W4: a window that lacks a reading says nothing of it.
         place.checked_sub(1).map_or(Some(self.own), further).unwrap_or(Reading::Unknown)
@@ -44,7 +46,7 @@ impl Sight<'_> {
 
     /// ANA-X6: whether a condition holds within enough reports, each with its own values where they are new, that an
     /// honest one is among them.
-    pub(super) fn is_seen_by_one(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
+    pub(crate) fn is_seen_by_one(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(ByReport { reports, one_honest }) = self.by_report else { return true };
         let own = |(place, said): (usize, &Option<Quantity>)| match self.reading(place) {
             Reading::Fresh(_) => said.map(Values::exactly),
@@ -58,12 +60,12 @@ impl Sight<'_> {
     }
 
     /// Whether a policy's expression lacks samples, or cannot be computed.
-    pub(super) fn is_undecided(&self, policy: &str) -> bool {
+    pub(crate) fn is_undecided(&self, policy: &str) -> bool {
         self.undecided.contains(policy)
     }
 
     /// Whether a policy's symptom is there (ANA-X1).
-    pub(super) fn found(&self, policy: &str) -> Option<Truth> {
+    pub(crate) fn found(&self, policy: &str) -> Option<Truth> {
         if self.is_undecided(policy) {
             return None;
         }
@@ -73,25 +75,25 @@ impl Sight<'_> {
 
 /// Which window a detector looks at.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Moment {
+pub(crate) struct Moment {
     /// The rules in force.
-    pub(super) rules: Rules,
+    pub(crate) rules: Rules,
     /// The window.
-    pub(super) window: WindowIndex,
+    pub(crate) window: WindowIndex,
     /// The length of all windows.
-    pub(super) length: Millis,
+    pub(crate) length: Millis,
     /// Agreed time of its closing.
-    pub(super) now: UnixMillis,
+    pub(crate) now: UnixMillis,
 }
 
 impl Moment {
     /// The window's close, in event time.
-    pub(super) fn close(self) -> UnixMillis {
+    pub(crate) fn close(self) -> UnixMillis {
         self.window.close(self.length)
     }
 
     /// Up to when, in event time, a reading has been measured. Under rules 1 a held value counts as measured again.
-    pub(super) fn measured(self, reading: Reading) -> UnixMillis {
+    pub(crate) fn measured(self, reading: Reading) -> UnixMillis {
         match reading {
             Reading::Held { since, .. } if self.rules.holds_by_measured_time() => since,
             Reading::Held { .. } | Reading::Fresh(_) | Reading::NoSamples { .. } | Reading::Unknown => {
@@ -103,13 +105,13 @@ impl Moment {
 
 /// What a detector sees in a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Sighting {
+pub(crate) struct Sighting {
     /// What it is.
-    pub(super) symptom: Symptom,
+    pub(crate) symptom: Symptom,
     /// Since when.
-    pub(super) since: UnixMillis,
+    pub(crate) since: UnixMillis,
     /// What was seen.
-    pub(super) observed: Option<Interval>,
+    pub(crate) observed: Option<Interval>,
     /// Against what.
-    pub(super) against: Quantity,
+    pub(crate) against: Quantity,
 }

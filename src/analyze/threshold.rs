@@ -3,20 +3,20 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::{
+use crate::{
     lasting::Lasting,
     sight::{Moment, Sighting},
 };
-use crate::knowledge::{
+use quorate_documents::{
     finding::{Interval, Symptom},
     policy::Side,
-    snapshot::Reading,
+    reading::Reading,
 };
-use crate::types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The detector with its running state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Threshold {
+pub(crate) struct Threshold {
     side: Side,
     enter: Quantity,
     leave: Quantity,
@@ -25,11 +25,11 @@ pub(super) struct Threshold {
 }
 
 impl Threshold {
-    pub(super) const fn new(side: Side, enter: Quantity, leave: Quantity, hold: Millis) -> Self {
+    pub(crate) const fn new(side: Side, enter: Quantity, leave: Quantity, hold: Millis) -> Self {
         Self { side, enter, leave, hold, lasting: None }
     }
 
-    pub(super) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
+    pub(crate) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
         match reading {
             Reading::Fresh(value) | Reading::Held { value, .. } => {
                 self.look_at_value(moment, value, moment.measured(reading))
@@ -47,12 +47,12 @@ impl Threshold {
     }
 
     /// As it was before the first window.
-    pub(super) const fn begin_anew(&mut self) {
+    pub(crate) const fn begin_anew(&mut self) {
         self.lasting = None;
     }
 
     /// Forgets a symptom whose hold time has not been seen whole (ANA-W5).
-    pub(super) fn lose_sight(&mut self) {
+    pub(crate) fn lose_sight(&mut self) {
         self.lasting = self.lasting.filter(|lasting| lasting.held);
     }
 

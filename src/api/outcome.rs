@@ -2,14 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    knowledge::operator_request::OperatorAction,
-    types::{Digest, HeadNumber, Height, Shard},
-};
+use quorate_knowledge::operator_request::OperatorAction;
+use quorate_types::{Digest, HeadNumber, Height, Shard};
 
 /// What became of a request that was ordered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RequestOutcome {
     /// SHA-256 of the request's body.
     pub digest: Digest,
@@ -25,7 +23,7 @@ pub struct RequestOutcome {
 
 /// Whether a request took effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "status", rename_all = "snake_case")]
 pub enum Outcome {
     /// It took effect: it stands in a committed block, and the fold accepted it.
@@ -63,7 +61,7 @@ impl Outcome {
 
 /// A head by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeadMark {
     /// Its shard.
     pub shard: Shard,

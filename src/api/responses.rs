@@ -2,30 +2,30 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::{EvidenceStatus, PoliciesStatus};
-use crate::types::Envelope;
+use crate::status::{EvidenceStatus, PoliciesStatus};
+use quorate_types::Envelope;
 
 /// Heads in the order of their shards; none when there is no news.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Heads {
     /// The signed heads, not yet verified.
-    #[cfg_attr(test, schemars(description = ""))]
+    #[cfg_attr(feature = "schema", schemars(description = ""))]
     pub heads: Vec<Envelope>,
 }
 
 /// Plans, oldest first; none when there is no news. A client that wants more asks again after the last.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Plans {
     /// The signed plans, not yet verified.
-    #[cfg_attr(test, schemars(description = ""))]
+    #[cfg_attr(feature = "schema", schemars(description = ""))]
     pub plans: Vec<Envelope>,
 }
 
 /// What is served of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServedPolicies {
     /// Which are in force, and who wants others.
     #[serde(flatten)]
@@ -36,7 +36,7 @@ pub struct ServedPolicies {
 
 /// What is proven, by replica and kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProvenOffences {
     /// One a proof.
     pub evidence: Vec<EvidenceStatus>,

@@ -3,17 +3,15 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{
-    knowledge::{
-        observation::{AttributeValue, Attributes, SeriesKey},
-        rules::Rules,
-    },
-    types::SourceId,
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, SeriesKey},
+    rules::Rules,
 };
+use quorate_types::SourceId;
 
 /// A series, as a policy can name it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServedSeries {
     /// The engine that posts it.
     pub source: SourceId,
@@ -49,7 +47,7 @@ fn attribute(value: &Value) -> Option<AttributeValue> {
 
 /// What is served.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SeriesList {
     /// By which rules the cluster compares their attributes with those that a policy names.
     #[serde(default = "first_rules")]

@@ -25,22 +25,18 @@ pub use targets::{AdviceStatus, ApprovalStatus, AwaitedApprovals, StandingStatus
 pub use vitals::{Vital, VitalKind};
 pub use working::Working;
 
-use crate::{
-    http::entrance::Expiry,
-    knowledge::{
-        StoreTrouble, conduct::Overview, evidence::EvidenceKind, finding::Finding, fold::Proven,
-        genesis::Genesis,
-    },
-    process::edges::EdgeStatus,
-    types::{
-        Committee, CycleNumber, Digest, Epoch, HeadNumber, Height, KeyId, Millis, ReplicaIndex, UnixMillis,
-        View, WindowIndex,
-    },
+use crate::entrance::Expiry;
+use quorate_documents::{finding::Finding, genesis::Genesis};
+use quorate_knowledge::{StoreTrouble, conduct::Overview, evidence::EvidenceKind, fold::Proven};
+use quorate_runtime::edges::EdgeStatus;
+use quorate_types::{
+    Committee, CycleNumber, Digest, Epoch, HeadNumber, Height, KeyId, Millis, ReplicaIndex, UnixMillis, View,
+    WindowIndex,
 };
 
 /// A replica's state at one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatusSnapshot {
     /// The product's version.
     pub version: String,
@@ -128,7 +124,7 @@ pub struct StatusSnapshot {
 
 /// A certified state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CheckpointStatus {
     /// The height of the block after which it is the state.
     pub height: Height,
@@ -138,7 +134,7 @@ pub struct CheckpointStatus {
 
 /// A certified state on its way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TransferStatus {
     /// The height of the block after which it is the state.
     pub height: Height,
@@ -157,7 +153,7 @@ const fn first_window() -> Option<WindowIndex> {
 
 /// How far the windows are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WindowStatus {
     /// The newest window that this replica reported.
     pub reported: Option<WindowIndex>,
@@ -175,7 +171,7 @@ pub struct WindowStatus {
 
 /// A symptom that lasts: it leaves with the first window that does not show it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FindingStatus {
     /// The policy; absent for findings about the loop itself.
     pub policy: Option<String>,
@@ -212,7 +208,7 @@ impl FindingStatus {
 
 /// A link to another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PeerStatus {
     /// The other replica.
     pub replica: String,
@@ -231,7 +227,7 @@ impl PeerStatus {
 
 /// The Postgres store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StoreStatus {
     /// What it does, or what is wrong with it.
     pub state: StoreState,
@@ -260,7 +256,7 @@ pub struct StoreStatus {
 
 /// Heights that a store does not hold, because the replica went on from a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GapStatus {
     /// The first of them.
     pub first: Height,
@@ -270,8 +266,8 @@ pub struct GapStatus {
 
 /// What a replica's store does, or what is wrong with it: by name in JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[cfg_attr(test, schemars(extend("enum" = Self::all().map(Self::as_str).collect::<Vec<_>>())))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(extend("enum" = Self::all().map(Self::as_str).collect::<Vec<_>>())))]
 #[serde(into = "String", try_from = "String")]
 pub enum StoreState {
     /// The replica has no database.
@@ -323,7 +319,7 @@ impl TryFrom<String> for StoreState {
 
 /// The newest certified head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeadStatus {
     /// Its number.
     pub number: HeadNumber,
@@ -333,7 +329,7 @@ pub struct HeadStatus {
 
 /// How many documents of a kind were refused for one reason since the replica's start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RefusedStatus {
     /// `receipt` or `operator_request`.
     pub document: String,
@@ -347,7 +343,7 @@ pub struct RefusedStatus {
 
 /// An offence that is proven: `GET /v1/evidence/{digest}` serves the proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EvidenceStatus {
     /// The replica whose key signed.
     pub replica: String,
@@ -377,7 +373,7 @@ impl EvidenceStatus {
 
 /// Why a replica does not take part fully.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NotReady {
     /// The kind of reason.
     pub reason: NotReadyReason,
@@ -387,7 +383,7 @@ pub struct NotReady {
 
 /// The kinds of reasons for which a replica is not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum NotReadyReason {
@@ -437,7 +433,7 @@ impl NotReadyReason {
 
 /// Something that operators should look at. Equal alarms are counted, not repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Alarm {
     /// What kind.
     pub kind: AlarmKind,
@@ -455,7 +451,7 @@ pub struct Alarm {
 
 /// The kinds of alarms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum AlarmKind {
@@ -561,7 +557,8 @@ impl StatusSnapshot {
 #[cfg(test)]
 mod tests {
     use super::{AlarmKind, StoreState};
-    use crate::{api::testing::snapshot, types::UnixMillis};
+    use crate::testing::snapshot;
+    use quorate_types::UnixMillis;
 
     #[test]
     fn every_state_of_a_store_is_read_back_by_its_name() {

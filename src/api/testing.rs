@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::status::{
-    FindingStatus, HeadStatus, PeerStatus, PoliciesStatus, StatusSnapshot, StoreState, StoreStatus,
-    TargetStatus, WindowStatus, Working,
-};
 use crate::{
-    http::entrance::Expiry,
-    knowledge::head::Mode,
-    process::{edge::EdgeState, edges::EdgeStatus},
-    types::{
-        CycleNumber, Digest, Epoch, HeadNumber, Height, Millis, ReplicaIndex, TargetId, UnixMillis, View,
-        WindowIndex,
+    entrance::Expiry,
+    status::{
+        FindingStatus, HeadStatus, PeerStatus, PoliciesStatus, StatusSnapshot, StoreState, StoreStatus,
+        TargetStatus, WindowStatus, Working,
     },
+};
+use quorate_documents::head::Mode;
+use quorate_runtime::{edge::EdgeState, edges::EdgeStatus};
+use quorate_types::{
+    CycleNumber, Digest, Epoch, HeadNumber, Height, Millis, ReplicaIndex, TargetId, UnixMillis, View,
+    WindowIndex,
 };
 
 fn database() -> EdgeStatus {
@@ -30,7 +30,7 @@ fn database() -> EdgeStatus {
 
 /// Returns the status of a ready replica r0 with one target and no link to r3.
 #[expect(clippy::too_many_lines, reason = "a value for each field")]
-pub(crate) fn snapshot() -> StatusSnapshot {
+pub fn snapshot() -> StatusSnapshot {
     let peer = |place, connected| PeerStatus {
         replica: ReplicaIndex::new(place).to_string(),
         address: String::new(),

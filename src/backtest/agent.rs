@@ -1,29 +1,26 @@
-//! An agent of a backtest: the production rules of [`crate::execute::agent`] over the feeds of the committee, with
+//! An agent of a backtest: the production rules of [`quorate_execute::agent`] over the feeds of the committee, with
 //! the plant as its target (rules BACKTEST-L5 and BACKTEST-L6).
 //!
 //! It has no network and no state file. Invariant: the target's state changes only by a step that the rules gave.
 
-use super::keys::agent_key;
-use crate::{
-    execute::{
-        agent::{
-            Account, AgentState, Aim, Freshness, Progress, Situation, Step, Trust, admit_head, judge,
-            newest_head,
-        },
-        feed::Feed,
-    },
-    knowledge::{
-        certified::Certified,
-        command::{ControlCommand, EncodedCommand},
-        genesis::Genesis,
-        head::{Head, SHARD_TARGETS},
-        plan::{DesiredState, Plan},
-        policy::Target,
-        receipt::{Outcome, Refusal},
-        root::{Roots, VerifiedRoot},
-    },
-    types::{CycleNumber, Millis, SecretKey, Shard, TargetId, UnixMillis},
+use crate::keys::agent_key;
+use quorate_documents::{
+    certified::Certified,
+    genesis::Genesis,
+    head::{Head, SHARD_TARGETS},
+    plan::{DesiredState, Plan},
+    policy::Target,
+    receipt::{Outcome, Refusal},
+    root::{Roots, VerifiedRoot},
 };
+use quorate_execute::{
+    agent::{
+        Account, AgentState, Aim, Freshness, Progress, Situation, Step, Trust, admit_head, judge, newest_head,
+    },
+    feed::Feed,
+};
+use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
+use quorate_types::{CycleNumber, Millis, SecretKey, Shard, TargetId, UnixMillis};
 
 /// The agent's own bound for its clock, as `quorate agent run` has it.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
@@ -33,7 +30,7 @@ const STEPS_PER_PULL: usize = 6;
 
 /// The agent of one target.
 #[derive(Debug)]
-pub(super) struct Agent {
+pub(crate) struct Agent {
     trust: Trust,
     key: SecretKey,
     memory: AgentState,
@@ -44,7 +41,7 @@ pub(super) struct Agent {
 
 impl Agent {
     /// The agents of all targets, each with its target as the genesis declares it.
-    pub(super) fn of_all(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
+    pub(crate) fn of_all(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
         let of_target = |(place, target): (usize, &Target)| {
             let shard = u16::try_from(place / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
             Self {
@@ -66,22 +63,22 @@ impl Agent {
     }
 
     /// Whose agent it is.
-    pub(super) const fn target(&self) -> &TargetId {
+    pub(crate) const fn target(&self) -> &TargetId {
         &self.trust.target
     }
 
     /// The shard whose heads it asks for.
-    pub(super) const fn shard(&self) -> Shard {
+    pub(crate) const fn shard(&self) -> Shard {
         self.trust.shard
     }
 
     /// The state that it has set.
-    pub(super) const fn state(&self) -> DesiredState {
+    pub(crate) const fn state(&self) -> DesiredState {
         self.state
     }
 
     /// BACKTEST-L5: asks the replicas for the newest head, follows the rules, and gives the receipts that are due.
-    pub(super) fn pull<'a>(
+    pub(crate) fn pull<'a>(
         &mut self,
         feeds: &(impl Iterator<Item = &'a Feed> + Clone),
         since_begin: Millis,

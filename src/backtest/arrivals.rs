@@ -4,7 +4,7 @@
 //! the next row; without a header the columns are the time and the count. Invariant: jobs are in the order of their times,
 //! which begin at zero.
 
-use crate::tables::{Row as Cells, Table, TableError};
+use quorate_tables::{Row as Cells, Table, TableError};
 
 /// The most jobs of one file: at 16 bytes each, 80 MB.
 pub const MAX_JOBS: usize = 5_000_000;

@@ -19,12 +19,12 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{
+use crate::{
     arrivals::Job,
     protocol::Account,
     queue::{Queue, QueueSettings, Totals},
 };
-use crate::types::{Millis, TargetId};
+use quorate_types::{Millis, TargetId};
 
 /// How many workers there shall be from now on.
 pub trait Rule {

@@ -9,22 +9,18 @@ use std::{
     sync::Arc,
 };
 
-use super::keys::Keys;
-use crate::{
-    certify::Endorsement,
-    consensus::{Block, Command, Payload, QuorumCertificate},
-    cycle::{Cycle, CycleConfig, Decided, Output, Reporting},
-    execute::feed::Feed,
-    knowledge::{
-        certified::Certified,
-        change::Change,
-        command::EncodedCommand,
-        genesis::{Genesis, GenesisError},
-        root::VerifiedRoot,
-    },
-    monitor::{Batch, Monitor, MonitorParameters},
-    types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View},
+use crate::keys::Keys;
+use quorate_consensus::{Block, Command, Payload, QuorumCertificate, certify::Endorsement};
+use quorate_cycle::{Cycle, CycleConfig, Decided, Output, Reporting};
+use quorate_documents::{
+    certified::Certified,
+    genesis::{Genesis, GenesisError},
+    root::VerifiedRoot,
 };
+use quorate_execute::feed::Feed;
+use quorate_knowledge::log::{change::Change, command::EncodedCommand};
+use quorate_monitor::{Batch, Monitor, MonitorParameters};
+use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View};
 
 /// How long an endorsement travels between two replicas: a regional link.
 const LINK: Millis = Millis::new(20);
@@ -48,7 +44,7 @@ enum Event {
 
 /// What the loop outside has to know, in order.
 #[derive(Debug)]
-pub(super) enum News {
+pub(crate) enum News {
     /// A control cycle ran at the first replica.
     Decided(Box<Decided>),
     /// A new head of a shard is certified at so many replicas that one is honest.
@@ -67,7 +63,7 @@ struct Replica {
 
 /// All replicas, and the log between them.
 #[derive(Debug)]
-pub(super) struct Committee {
+pub(crate) struct Committee {
     replicas: Vec<Replica>,
     needed: usize,
     tip: QuorumCertificate,
@@ -78,12 +74,12 @@ pub(super) struct Committee {
     news: Vec<News>,
     told_heads: BTreeMap<(HeadNumber, Shard), BTreeSet<ReplicaIndex>>,
     #[cfg(test)]
-    pub(super) ordered: Vec<Command>,
+    pub(crate) ordered: Vec<Command>,
 }
 
 impl Committee {
     /// A committee that begins to listen at this moment, the start of a window.
-    pub(super) fn new(
+    pub(crate) fn new(
         genesis: &Genesis,
         keys: &Keys,
         root: &VerifiedRoot,
@@ -127,14 +123,14 @@ impl Committee {
     }
 
     /// BACKTEST-L1: every replica's door takes the batch.
-    pub(super) fn ingest(&mut self, batch: &Batch, now: UnixMillis) {
+    pub(crate) fn ingest(&mut self, batch: &Batch, now: UnixMillis) {
         for replica in &mut self.replicas {
             replica.monitor.ingest(batch, now);
         }
     }
 
     /// Has a command ordered.
-    pub(super) fn submit(&mut self, command: EncodedCommand, now: UnixMillis) {
+    pub(crate) fn submit(&mut self, command: EncodedCommand, now: UnixMillis) {
         if self.submitted.is_empty() {
             self.schedule(now.plus(ORDERING), Event::Commit);
         }
@@ -142,13 +138,13 @@ impl Committee {
     }
 
     /// When the next thing happens.
-    pub(super) fn next(&self) -> UnixMillis {
+    pub(crate) fn next(&self) -> UnixMillis {
         // There always is a next beat.
         self.events.first_key_value().map_or(UnixMillis::new(u64::MAX), |((at, _), _)| *at)
     }
 
     /// Lets the next thing happen and gives what is to be known of it.
-    pub(super) fn advance(&mut self) -> Vec<News> {
+    pub(crate) fn advance(&mut self) -> Vec<News> {
         let Some(((now, _), event)) = self.events.pop_first() else { return Vec::new() };
         match event {
             Event::Beat => {
@@ -171,12 +167,12 @@ impl Committee {
     }
 
     /// What an agent asks the replicas for.
-    pub(super) fn feeds(&self) -> impl Iterator<Item = &Feed> + Clone {
+    pub(crate) fn feeds(&self) -> impl Iterator<Item = &Feed> + Clone {
         self.replicas.iter().map(|replica| &replica.feed)
     }
 
     /// The root of the first replica's state.
-    pub(super) fn state_root(&self) -> Digest {
+    pub(crate) fn state_root(&self) -> Digest {
         self.replicas.first().map_or(Digest::ZERO, |replica| replica.cycle.root())
     }
 

@@ -1,15 +1,13 @@
 //! The keys and the signed root of a backtest's cluster. They are made from names, so that equal inputs give equal
 //! bytes; they guard nothing, because nothing of a backtest leaves it.
 
-use crate::{
-    knowledge::{
-        genesis::Genesis,
-        root::{EpochParameters, ROOT_TYPE, Root, RootError, RootOwner, RootReplica, VerifiedRoot},
-    },
-    types::{
-        CommitteeSize, CommitteeSizeError, Digest, Envelope, Epoch, Protocol, SecretKey, TargetId,
-        UnixMillis, pae,
-    },
+use quorate_documents::{
+    genesis::Genesis,
+    root::{EpochParameters, ROOT_TYPE, Root, RootError, RootOwner, RootReplica, VerifiedRoot},
+};
+use quorate_types::{
+    CommitteeSize, CommitteeSizeError, Digest, Envelope, Epoch, Protocol, SecretKey, TargetId, UnixMillis,
+    pae,
 };
 
 /// The root outlives every backtest.
@@ -17,22 +15,22 @@ const NOT_AFTER: UnixMillis = UnixMillis::new(u64::MAX);
 
 /// Whose keys a backtest makes.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     /// One a replica.
-    pub(super) replicas: Vec<SecretKey>,
+    pub(crate) replicas: Vec<SecretKey>,
     owner: SecretKey,
 }
 
 impl Keys {
     /// Keys for so many replicas.
-    pub(super) fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
+    pub(crate) fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
         let size = CommitteeSize::new(replicas)?;
         let replicas = (0..size.replicas()).map(|place| key(&format!("replica {place}"))).collect();
         Ok(Self { replicas, owner: key("owner") })
     }
 
     /// The first root: these replicas, and one owner of everything.
-    pub(super) fn root(&self, genesis: &Genesis) -> Result<VerifiedRoot, RootError> {
+    pub(crate) fn root(&self, genesis: &Genesis) -> Result<VerifiedRoot, RootError> {
         let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
         let body = Root {
             v: 1,

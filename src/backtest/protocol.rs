@@ -7,14 +7,12 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use crate::{
-    knowledge::{
-        observation::{AttributeValue, Attributes, SeriesKey},
-        plan::DesiredState,
-    },
-    monitor::{Amount, Batch, Measure, MetricKind, Sample as MonitorSample, Temporality, UnixNanos},
-    types::{Millis, Quantity, SourceId, TargetId, UnixMillis},
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, SeriesKey},
+    plan::DesiredState,
 };
+use quorate_monitor::{Amount, Batch, Measure, MetricKind, Sample as MonitorSample, Temporality, UnixNanos};
+use quorate_types::{Millis, Quantity, SourceId, TargetId, UnixMillis};
 
 /// The protocol's version.
 pub const VERSION: u32 = 1;
@@ -278,7 +276,7 @@ impl Sample {
 #[cfg(test)]
 mod tests {
     use super::{PlantAnswer, Span};
-    use crate::types::UnixMillis;
+    use quorate_types::UnixMillis;
 
     const SPAN: Span = Span { from: UnixMillis::new(1000), now: UnixMillis::new(2000) };
 

@@ -17,12 +17,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::{
+use crate::{
     arrivals::Job,
     protocol::{Account, Order, PlantAnswer, Sample, SampleKind, Span, VERSION},
     run::{Plant, PlantFailure, slots_of},
 };
-use crate::types::{Millis, SourceId, TargetId, UnixMillis};
+use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
 
 const MINUTE_MS: u64 = 60_000;
 

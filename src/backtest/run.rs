@@ -6,22 +6,20 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     agent::Agent,
     committee::{Committee, News},
     keys::{Keys, OWNER, agent_key},
     protocol::{Account, Desired, Order, PlantAnswer, Span, VERSION},
 };
-use crate::{
-    cycle::Decided,
-    knowledge::{
-        change::Change,
-        genesis::{Genesis, GenesisError},
-        plan::Plan,
-        root::RootError,
-    },
-    types::{CommitteeSizeError, Digest, Millis, Shard, TargetId, UnixMillis, WindowIndex},
+use quorate_cycle::Decided;
+use quorate_documents::{
+    genesis::{Genesis, GenesisError},
+    plan::Plan,
+    root::RootError,
 };
+use quorate_knowledge::log::change::Change;
+use quorate_types::{CommitteeSizeError, Digest, Millis, Shard, TargetId, UnixMillis, WindowIndex};
 
 /// What the virtual clock shows at the beginning, or the start of the window that holds it.
 const BEGIN: UnixMillis = UnixMillis::new(1_800_000_000_000);
@@ -272,8 +270,8 @@ impl World {
 
 /// The slots of a pool in an order; `None` when it does not name the target, or gives it another state.
 #[must_use]
-pub(super) fn slots_of(order: &Order, target: &TargetId) -> Option<u32> {
-    use crate::knowledge::plan::DesiredState;
+pub(crate) fn slots_of(order: &Order, target: &TargetId) -> Option<u32> {
+    use quorate_documents::plan::DesiredState;
     let desired = order.desired.iter().find(|desired| desired.target == *target)?;
     if let DesiredState::Slots { slots } = desired.state { Some(slots) } else { None }
 }

@@ -12,23 +12,23 @@ use super::{
     queue::{Queue, QueueSettings},
     run,
 };
-use crate::{
-    consensus::{
-        Command,
-        local::{Conditions, LocalCommittee},
+use quorate_consensus::{
+    Command,
+    local::{Conditions, LocalCommittee},
+};
+use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_documents::{
+    genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
+    plan::{DesiredState, OnStale},
+    policy::{
+        Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
+        Statistic, Target, TargetKind,
     },
-    cycle::{Cycle, CycleConfig, Output},
-    knowledge::{
-        genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
-        plan::{DesiredState, OnStale},
-        policy::{
-            Action, Change, Combine, Condition, Controls, Indicator, Mode, Policy, Risk, Selector, Side,
-            Statistic, Target, TargetKind,
-        },
-        root::VerifiedRoot,
-        rules::Rules,
-    },
-    types::{Digest, Millis, Protocol, Quantity, ReplicaIndex, SecretKey, SourceId, TargetId, UnixMillis},
+    root::VerifiedRoot,
+    rules::Rules,
+};
+use quorate_types::{
+    Digest, Millis, Protocol, Quantity, ReplicaIndex, SecretKey, SourceId, TargetId, UnixMillis,
 };
 
 fn target() -> TargetId {

@@ -8,16 +8,16 @@ use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use tokio::time::Instant;
 
-use super::{Quantiles, quantiles::Durations};
-use crate::{
-    agent::Event as AgentEvent,
-    config::{Completion, PolicyFile, founding::Layout},
-    dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, ReadyInfo, Shown},
+use crate::{Quantiles, quantiles::Durations};
+use quorate_agent::Event as AgentEvent;
+use quorate_config::{Completion, PolicyFile, founding::Layout};
+use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, ReadyInfo, Shown};
+use quorate_replica::ReplicaEvent;
+use quorate_runtime::{
+    clock,
     http::client::{Bounds, HttpClient, HttpError},
-    process::clock,
-    replica::ReplicaEvent,
-    types::{CycleNumber, Millis, UnixMillis, WindowIndex},
 };
+use quorate_types::{CycleNumber, Millis, UnixMillis, WindowIndex};
 
 /// An anomaly that never ends, and a target that every cycle may change.
 const POLICY: &str = r#"
@@ -301,10 +301,8 @@ async fn post_sample(client: &HttpClient, relay: &str, time: UnixMillis) -> Resu
 #[cfg(test)]
 mod tests {
     use super::{POLICY, Seen};
-    use crate::{
-        config::PolicyFile,
-        types::{CycleNumber, WindowIndex},
-    };
+    use quorate_config::PolicyFile;
+    use quorate_types::{CycleNumber, WindowIndex};
     use std::time::Duration;
     use tokio::time::Instant;
 

@@ -5,12 +5,11 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::{
-    analyze::series::{Incidents, Sample, clean::Clean},
-    process::clock::Stopwatch,
+use quorate_analyze::series::{
+    Incidents, Sample,
+    clean::{Clean, CleanSeries},
 };
-
-pub use crate::analyze::series::clean::CleanSeries;
+use quorate_runtime::clock::Stopwatch;
 
 const SERIES: u64 = 100;
 const SAMPLES: u64 = 10_000;

@@ -4,10 +4,8 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::{
-    process::{clock::Stopwatch, edge::EdgeLimits, edges::SharedEdge},
-    types::Millis,
-};
+use quorate_runtime::{clock::Stopwatch, edge::EdgeLimits, edges::SharedEdge};
+use quorate_types::Millis;
 
 const ATTEMPTS: u64 = 2_000_000;
 

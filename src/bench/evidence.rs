@@ -3,13 +3,11 @@
 use serde::Serialize;
 use std::fmt;
 
-use crate::{
-    knowledge::evidence::{VerifiedEvidence, false_signature},
-    process::clock::Stopwatch,
-    types::{
-        Committee, CommitteeSize, Digest, Epoch, Evidence, Height, ReplicaIndex, SecretKey, SignedStatement,
-        StatementKind, View, statement_bytes,
-    },
+use quorate_knowledge::evidence::{VerifiedEvidence, false_signature};
+use quorate_runtime::clock::Stopwatch;
+use quorate_types::{
+    Committee, CommitteeSize, Digest, Epoch, Evidence, Height, ReplicaIndex, SecretKey, SignedStatement,
+    StatementKind, View, statement_bytes,
 };
 
 const REPEATS: u64 = 2_000;

@@ -6,11 +6,11 @@ use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use tokio::time::Instant;
 
-use super::{
+use crate::{
     Usage, UsageError,
     ingest::{self, IngestBenchError},
 };
-use crate::dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, Shown};
+use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, Shown};
 
 /// How long before anything is counted: start-up is over, and the first windows are closed.
 const SETTLING: Duration = Duration::from_secs(30);

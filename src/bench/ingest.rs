@@ -23,17 +23,18 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Quantiles, Usage, UsageError, quantiles::Durations};
-use crate::{
+use crate::{Quantiles, Usage, UsageError, quantiles::Durations};
+use quorate_documents::{genesis::Parameters, rules::Rules};
+use quorate_ingest::otlp;
+use quorate_monitor::{Monitor, MonitorParameters};
+use quorate_runtime::{
+    clock,
     http::{
         client::{Bounds, HttpClient, HttpError},
         server::{self, ListenError},
     },
-    knowledge::{genesis::Parameters, rules::Rules},
-    monitor::{self, Monitor, MonitorParameters, otlp},
-    process::clock,
-    types::{Millis, UnixMillis, WindowIndex},
 };
+use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// Points in one request: what a collector's batch processor makes of a fast engine's.
 pub const POINTS_PER_REQUEST: usize = METRICS * POINTS_PER_METRIC;
@@ -46,20 +47,20 @@ const POINTS_PER_METRIC: usize = 100;
 const REQUESTS: usize = 5;
 
 /// The default window.
-pub(super) const WINDOW: Millis = Millis::from_secs(10);
+pub(crate) const WINDOW: Millis = Millis::from_secs(10);
 
 /// How often every series is exported: what fast engines do.
 const EXPORT_INTERVAL: Millis = Millis::from_secs(1);
 
 /// Stands in the bodies where a point's time belongs; no other field has this value.
-pub(super) const TIME_MARK: u64 = 0x0123_4567_89ab_cdef;
+pub(crate) const TIME_MARK: u64 = 0x0123_4567_89ab_cdef;
 
 /// A start long before: the streams are old.
 const STREAM_START_NANOS: u64 = 1_000_000_000_000_000_000;
 
-pub(super) const PROTOBUF: &str = "application/x-protobuf";
+pub(crate) const PROTOBUF: &str = "application/x-protobuf";
 
-pub(super) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
+pub(crate) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
 /// What was measured without HTTP, on one thread.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -148,21 +149,21 @@ pub enum IngestBenchError {
 
 /// Requests that together carry every series once, with the places of their times.
 #[derive(Clone, Debug)]
-pub(super) struct Bodies(Vec<(Vec<u8>, Vec<usize>)>);
+pub(crate) struct Bodies(Vec<(Vec<u8>, Vec<usize>)>);
 
 impl Bodies {
     /// Requests of [`METRICS`] metrics with so many points each.
-    pub(super) fn new(points_per_metric: usize) -> Self {
+    pub(crate) fn new(points_per_metric: usize) -> Self {
         Self::of((0..REQUESTS).map(|request| request_of(request, points_per_metric)))
     }
 
     /// Requests of [`POINTS_PER_REQUEST`] different series each.
-    pub(super) fn many(requests: usize) -> Self {
+    pub(crate) fn many(requests: usize) -> Self {
         Self::of((0..requests).map(|request| request_of(request, POINTS_PER_METRIC)))
     }
 
     /// These requests, whose points have [`TIME_MARK`] as their time.
-    pub(super) fn of(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
+    pub(crate) fn of(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
         let body = |request: ExportMetricsServiceRequest| {
             let bytes = request.encode_to_vec();
             let mark = TIME_MARK.to_le_bytes();
@@ -173,22 +174,22 @@ impl Bodies {
     }
 
     /// These, then those.
-    pub(super) fn and(mut self, others: Self) -> Self {
+    pub(crate) fn and(mut self, others: Self) -> Self {
         self.0.extend(others.0);
         self
     }
 
-    pub(super) const fn requests(&self) -> usize {
+    pub(crate) const fn requests(&self) -> usize {
         self.0.len()
     }
 
     /// How many points each has.
-    pub(super) fn points_per_request(&self) -> usize {
+    pub(crate) fn points_per_request(&self) -> usize {
         self.0.first().map_or(0, |(_, places)| places.len())
     }
 
     /// A request's body with this time.
-    pub(super) fn at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
+    pub(crate) fn at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
         let request = request % self.requests();
         let (bytes, places) = &mut self.0[request];
         let nanos = (time.as_millis() * 1_000_000).to_le_bytes();
@@ -199,7 +200,7 @@ impl Bodies {
     }
 }
 
-pub(super) fn attribute(key: &str, value: String) -> KeyValue {
+pub(crate) fn attribute(key: &str, value: String) -> KeyValue {
     KeyValue {
         key: key.to_owned(),
         value: Some(AnyValue { value: Some(Value::StringValue(value)) }),
@@ -236,7 +237,7 @@ fn request_of(request: usize, points_per_metric: usize) -> ExportMetricsServiceR
     from_airflow((0..METRICS).map(metric).collect())
 }
 
-pub(super) fn from_airflow(metrics: Vec<Metric>) -> ExportMetricsServiceRequest {
+pub(crate) fn from_airflow(metrics: Vec<Metric>) -> ExportMetricsServiceRequest {
     let scope_metrics = vec![ScopeMetrics { metrics, ..Default::default() }];
     let resource =
         Resource { attributes: vec![attribute("service.name", "airflow".to_owned())], ..Default::default() };
@@ -314,8 +315,8 @@ pub struct DoorAddress {
 pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> Result<(), IngestBenchError> {
     let listener = server::listen(([127, 0, 0, 1], 0).into()).await?;
     let url = format!("http://{}/v1/metrics", listener.local_addr()?);
-    let (monitor, _) = monitor::task::spawn(new_monitor(clock::wall_clock()), clock::wall_clock);
-    let (router, _) = monitor::door::routes(monitor.clone());
+    let (monitor, _) = quorate_ingest::task::spawn(new_monitor(clock::wall_clock()), clock::wall_clock);
+    let (router, _) = quorate_ingest::door::routes(monitor.clone());
     let (stop, stopping) = watch::channel(false);
     let server = tokio::spawn(server::serve(listener, router, stopping));
     let close = async move {
@@ -344,15 +345,15 @@ pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> R
 
 /// A door in a process of its own.
 #[derive(Debug)]
-pub(super) struct DoorProcess {
+pub(crate) struct DoorProcess {
     child: Child,
     id: u32,
     /// Where it takes metrics.
-    pub(super) url: String,
+    pub(crate) url: String,
 }
 
 impl DoorProcess {
-    pub(super) async fn start() -> Result<Self, IngestBenchError> {
+    pub(crate) async fn start() -> Result<Self, IngestBenchError> {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["bench", "door"])
             .stdin(Stdio::piped())
@@ -367,17 +368,17 @@ impl DoorProcess {
         Ok(Self { child, id, url })
     }
 
-    pub(super) fn usage(&self) -> Result<Usage, IngestBenchError> {
+    pub(crate) fn usage(&self) -> Result<Usage, IngestBenchError> {
         Ok(Usage::of(self.id)?)
     }
 
-    pub(super) async fn stop(mut self) -> Result<(), IngestBenchError> {
+    pub(crate) async fn stop(mut self) -> Result<(), IngestBenchError> {
         drop(self.child.stdin.take());
         self.child.wait().await?;
         Ok(())
     }
 
-    pub(super) fn gone(what: &str) -> IngestBenchError {
+    pub(crate) fn gone(what: &str) -> IngestBenchError {
         IngestBenchError::Door { what: what.to_owned() }
     }
 }
@@ -417,7 +418,7 @@ pub async fn measure_door(measure: Duration, connections: usize) -> Result<DoorF
 }
 
 /// Posts every series once in each window, until it fails.
-pub(super) async fn post_every_window(url: &str) -> Result<std::convert::Infallible, IngestBenchError> {
+pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infallible, IngestBenchError> {
     let (client, mut bodies) = (HttpClient::new(), Bodies::new(POINTS_PER_METRIC));
     loop {
         for request in 0..REQUESTS {
@@ -448,7 +449,7 @@ async fn post_for(
     Ok(durations)
 }
 
-pub(super) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<(), IngestBenchError> {
+pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<(), IngestBenchError> {
     let answer = client.post(url, PROTOBUF, body.to_vec(), BOUNDS).await?;
     let response = ExportMetricsServiceResponse::decode(answer.body);
     let refused =
@@ -462,7 +463,7 @@ pub(super) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::{Bodies, POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUESTS, SERIES, new_monitor, otlp};
-    use crate::types::{Millis, UnixMillis};
+    use quorate_types::{Millis, UnixMillis};
 
     #[test]
     fn every_point_of_the_load_counts_and_is_a_series_of_its_own() {

@@ -8,9 +8,11 @@ use serde_json::Value;
 use std::{fmt, io, time::Duration};
 use tokio::time::Instant;
 
-use super::ingest::{BOUNDS, DoorProcess, IngestBenchError, WINDOW};
-use crate::{
-    http::client::HttpClient, lineage::LAG, monitor::lineage::LINEAGE_PATHS, process::clock::wall_clock,
+use crate::ingest::{BOUNDS, DoorProcess, IngestBenchError, WINDOW};
+use quorate_lineage::LAG;
+use quorate_runtime::{
+    clock::wall_clock,
+    http::{client::HttpClient, server::LINEAGE_PATHS},
 };
 
 const RECORDING: &[u8] = include_bytes!("../../examples/lineage/airflow-races.jsonl.gz");

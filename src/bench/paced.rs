@@ -17,12 +17,12 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{
+use crate::{
     Quantiles,
     ingest::{BOUNDS, Bodies, DoorProcess, IngestBenchError, PROTOBUF},
     quantiles::Durations,
 };
-use crate::{http::client::HttpClient, process::clock};
+use quorate_runtime::{clock, http::client::HttpClient};
 
 /// The most connections that post at once; the server allows some more. Below it one is there for every 10
 /// requests a second, so that none is

@@ -5,8 +5,9 @@
 
 use std::fmt;
 
-use super::output::OutputError;
-use crate::{api::client::ReplicaClientError, process::causes::with_causes};
+use crate::output::OutputError;
+use quorate_api::client::ReplicaClientError;
+use quorate_runtime::causes::with_causes;
 
 /// What the process tells its caller. The numbers are part of the interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,7 +124,7 @@ impl From<ReplicaClientError> for Failure {
 #[cfg(test)]
 mod tests {
     use super::{ExitCode, Failure};
-    use crate::cli::output::OutputError;
+    use crate::output::OutputError;
 
     #[test]
     fn a_failure_names_its_causes_and_what_to_do_next() {

@@ -12,10 +12,11 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{process::clock::wall_clock, types::Utc};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::Utc;
 
 /// Stands for standard input or output among files.
-pub(super) const STREAM: &str = "-";
+pub(crate) const STREAM: &str = "-";
 
 /// For whom a command writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -116,21 +117,21 @@ impl Output {
 }
 
 /// The time of day (UTC), to the second.
-pub(super) fn time_of_day() -> String {
+pub(crate) fn time_of_day() -> String {
     let now = Utc(wall_clock()).to_string();
     now.get(11..19).unwrap_or_default().to_owned()
 }
 
 /// Whether a file for a result is standard output, by whatever name: `-`, `/dev/stdout`, or the file that it is redirected to.
 /// Two handles would write over each other there, so the result is a [`Output::document`] and nothing follows it.
-pub(super) fn is_stdout(path: &Path) -> bool {
+pub(crate) fn is_stdout(path: &Path) -> bool {
     let place = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
     let stdout = || rustix::fs::fstat(io::stdout()).map(place);
     path == Path::new(STREAM) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(place(found)))
 }
 
 /// How many characters fit in a line where standard output is a terminal that says so; `None` elsewhere.
-pub(super) fn terminal_width() -> Option<usize> {
+pub(crate) fn terminal_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     // Some terminals know of no size and say 0.
     Some(usize::from(size.ws_col)).filter(|columns| *columns >= 20)
@@ -143,7 +144,7 @@ pub fn complain(text: impl Display) {
 }
 
 /// What the argument parser has to say: help and versions to standard output, mistakes to standard error.
-pub(super) fn parser_message(error: &clap::Error) {
+pub(crate) fn parser_message(error: &clap::Error) {
     // As above; a closed pipe after `--help | head` is not a failure either.
     let _ = error.print();
 }

@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use super::{error::ConfigError, policy_file::PolicyFile, replica::ReplicaConfig};
+use crate::{policy_file::PolicyFile, replica::ReplicaConfig};
+use quorate_runtime::config_file::ConfigError;
 
 /// A file that is correct.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ fn check_text(file: &str, text: &str) -> Result<Checked, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::{Checked, check_text};
-    use crate::config::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
+    use crate::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 
     #[test]
     fn the_kind_of_a_file_follows_from_its_keys() {

@@ -8,27 +8,27 @@ use std::{
     fmt,
 };
 
-use crate::{
-    knowledge::{
-        genesis::{Genesis, Template, some_names},
-        policy::{Change, Mode, Selector, matches},
-    },
-    types::TargetId,
+use quorate_documents::{
+    genesis::{Genesis, Template, some_names},
+    policy::{Change, Mode, Selector, matches},
 };
+use quorate_types::TargetId;
 
 /// A template covers far more than before when it at least doubles and gains this many targets: fewer are read one by one.
 const MANY_MORE: usize = 10;
 
 /// What the templates of a genesis cover.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Coverage {
-    pub(crate) templates: Vec<Covered>,
-    pub(crate) warnings: Vec<String>,
+pub struct Coverage {
+    /// What each template covers.
+    pub templates: Vec<Covered>,
+    /// Probable mistakes, in words.
+    pub warnings: Vec<String>,
 }
 
 /// What one template covers.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Covered {
+pub struct Covered {
     policy: String,
     instances: usize,
     /// How many of them only advise.
@@ -40,7 +40,7 @@ pub(crate) struct Covered {
 
 impl Coverage {
     /// Of this genesis, compared with the one before it if that is known.
-    pub(crate) fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
+    pub fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
         let mut coverage = Self::default();
         for template in genesis.templates() {
             let name = &template.policy.name;
@@ -80,7 +80,8 @@ impl Coverage {
         coverage
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
+    /// Returns whether there is nothing to show.
+    pub const fn is_empty(&self) -> bool {
         self.templates.is_empty() && self.warnings.is_empty()
     }
 }

@@ -14,27 +14,26 @@ use serde::Deserialize;
 pub use closings::NoRecovery;
 use closings::{ClosedText, recovery};
 
-use super::{
-    duration::SpanText,
-    error::{ConfigError, Source},
+use crate::{
     policy_file::{Completion, IncompleteTarget, PolicyFile},
     policy_text::policy_text,
 };
-use crate::{
-    consensus::{Closing, limits::LEAST_CHECKPOINT_INTERVAL},
-    knowledge::{
-        genesis::Genesis,
-        root::{
-            EpochParameters, Root, RootOperator, RootOwner, RootReplica, UnsignedRootError, VerifiedRoot,
-            is_address,
-        },
-        rules::Rules,
+use quorate_consensus::{Closing, limits::LEAST_CHECKPOINT_INTERVAL};
+use quorate_documents::{
+    genesis::Genesis,
+    root::{
+        EpochParameters, Root, RootOperator, RootOwner, RootReplica, UnsignedRootError, VerifiedRoot,
+        is_address,
     },
-    process::durable::replace_file,
-    types::{
-        CommitteeSize, CommitteeSizeError, Digest, Epoch, KeyError, Millis, Protocol, PublicKey, SecretKey,
-        Signature, UnixMillis, pae,
-    },
+    rules::Rules,
+};
+use quorate_runtime::{
+    config_file::{ConfigError, Source, SpanText},
+    durable::replace_file,
+};
+use quorate_types::{
+    CommitteeSize, CommitteeSizeError, Digest, Epoch, KeyError, Millis, Protocol, PublicKey, SecretKey,
+    Signature, UnixMillis, pae,
 };
 
 /// Under which a key signs that its holder drafts with it.
@@ -574,14 +573,12 @@ fn signature(hex: &str) -> Option<Signature> {
 #[cfg(test)]
 mod tests {
     use super::{Completion, Draft, DraftError, PolicyFile, Role};
-    use crate::{
-        knowledge::{
-            fixtures::verified_root,
-            root::{EpochParameters, Root},
-            rules::Rules,
-        },
-        types::{Digest, Millis, SecretKey, UnixMillis},
+    use quorate_documents::{
+        fixtures::verified_root,
+        root::{EpochParameters, Root},
+        rules::Rules,
     };
+    use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
 
     const POLICIES: &str = include_str!("../../examples/policies/airflow.toml");
 
@@ -640,7 +637,7 @@ mod tests {
     fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
         let text = complete().to_string();
         let (ours, theirs) = (key(12).public(), key(11).public());
-        let hex = |key: crate::types::PublicKey| Digest::from_bytes(key.to_bytes()).to_string();
+        let hex = |key: quorate_types::PublicKey| Digest::from_bytes(key.to_bytes()).to_string();
         let rows = [
             // Someone claims another's key, or changes where a replica is.
             (text.replace(&hex(ours), &hex(theirs)), "has not signed this entry"),

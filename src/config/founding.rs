@@ -12,21 +12,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::key_file::{KeyFileError, generate_secret_key, read_secret_key};
 use crate::{
-    config::{Completion, ConfigError, IncompleteTarget, PolicyFile, Speed, policy_text, scaled},
-    consensus::limits::LEAST_CHECKPOINT_INTERVAL,
-    knowledge::{
-        genesis::{Genesis, Parameters},
-        root::{
-            EpochParameters, GenesisMismatch, Root, RootError, RootOperator, RootOwner, RootReplica,
-            VerifiedRoot,
-        },
-        rules::Rules,
-    },
-    process::durable::replace_file,
-    types::{CommitteeSize, Digest, Epoch, Millis, Protocol, SecretKey, TargetId, UnixMillis},
+    Completion, IncompleteTarget, PolicyFile, Speed,
+    key_file::{KeyFileError, generate_secret_key, read_secret_key},
+    policy_text, scaled,
 };
+use quorate_consensus::limits::LEAST_CHECKPOINT_INTERVAL;
+use quorate_documents::{
+    genesis::{Genesis, Parameters},
+    root::{
+        EpochParameters, GenesisMismatch, Root, RootError, RootOperator, RootOwner, RootReplica, VerifiedRoot,
+    },
+    rules::Rules,
+};
+use quorate_runtime::{config_file::ConfigError, durable::replace_file};
+use quorate_types::{CommitteeSize, Digest, Epoch, Millis, Protocol, SecretKey, TargetId, UnixMillis};
 
 /// How long the first root is trusted.
 const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
@@ -178,7 +178,7 @@ pub enum FoundingError {
     Interval(u64),
     /// The number of replicas.
     #[error(transparent)]
-    Size(#[from] crate::types::CommitteeSizeError),
+    Size(#[from] quorate_types::CommitteeSizeError),
     /// The root that was made is not valid.
     #[error(transparent)]
     Root(#[from] RootError),
@@ -403,7 +403,8 @@ fn make_folder_of(path: &Path) -> Result<(), FoundingError> {
 #[cfg(test)]
 mod tests {
     use super::{FoundingError, LEAST_CHECKPOINT_INTERVAL, ReplicaFile, check_parameters};
-    use crate::{knowledge::genesis::Parameters, types::Millis};
+    use quorate_documents::genesis::Parameters;
+    use quorate_types::Millis;
 
     #[test]
     fn a_replica_file_has_one_line_for_each_key_that_is_set() {

@@ -1,7 +1,7 @@
 //! Keys in files: one line with the secret key's 32-byte seed, or the raw public key, as 64 lower-case
 //! hexadecimal characters.
 //!
-//! Invariant: a secret key is read as [`secret_file`](crate::process::secret_file) demands, and a key is never overwritten.
+//! Invariant: a secret key is read as [`secret_file`](quorate_runtime::secret_file) demands, and a key is never overwritten.
 
 use std::{
     fs::File,
@@ -9,13 +9,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
-    process::{
-        durable::{Readers, create_file},
-        secret_file::{SecretFileError, open_secret},
-    },
-    types::{Digest, KeyError, PublicKey, SecretKey},
+use quorate_runtime::{
+    durable::{Readers, create_file},
+    secret_file::{SecretFileError, open_secret},
 };
+use quorate_types::{Digest, KeyError, PublicKey, SecretKey};
 
 /// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +108,8 @@ fn write_line(path: &Path, readers: Readers, line: Digest) -> Result<(), KeyFile
 #[cfg(test)]
 mod tests {
     use super::{KeyFileError, read_secret_key, write_secret_key};
-    use crate::{process::secret_file::SecretFileError, types::SecretKey};
+    use quorate_runtime::secret_file::SecretFileError;
+    use quorate_types::SecretKey;
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     #[test]

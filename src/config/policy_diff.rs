@@ -9,8 +9,8 @@ use std::{
     fmt,
 };
 
-use super::policy_text::flat_policy_text;
-use crate::knowledge::genesis::Genesis;
+use crate::policy_text::flat_policy_text;
+use quorate_documents::genesis::Genesis;
 
 /// The tables of a policy file that hold policies.
 const POLICIES: [&str; 2] = ["policy", "conservation"];
@@ -221,11 +221,9 @@ impl fmt::Display for PolicyDiff {
 #[cfg(test)]
 mod tests {
     use super::{DifferenceKind, PolicyDiff};
-    use crate::{
-        config::{Completion, POLICY_EXAMPLE, PolicyFile},
-        knowledge::{genesis::Genesis, rules::Rules},
-        types::{Millis, SecretKey},
-    };
+    use crate::{Completion, POLICY_EXAMPLE, PolicyFile};
+    use quorate_documents::{genesis::Genesis, rules::Rules};
+    use quorate_types::{Millis, SecretKey};
 
     fn example() -> Genesis {
         let file = PolicyFile::parse("example", POLICY_EXAMPLE).expect("the example is correct");

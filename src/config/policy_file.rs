@@ -10,29 +10,24 @@ use std::{
 use toml::Spanned;
 
 use self::action::check_then;
-pub(super) use self::each::ROW_KEYS;
+pub(crate) use self::each::ROW_KEYS;
 use self::expression::Written;
-pub(crate) use self::proposal::{Found, Listing, Proposal};
+pub use self::proposal::{Found, Listing, Proposal};
 use self::target::FileTarget;
 use self::text::{CapacityText, CycleText, FileText, ForEachText, PolicyText, SeriesText, WhenText};
-use super::{
-    duration::SpanText,
-    error::{ConfigError, Source},
-    values::Decimal,
-};
-use crate::{
-    knowledge::{
-        genesis::{
-            Genesis, GenesisError, Parameters, REMEMBERED, check_capacity, check_detection, check_fallback,
-            check_over, some_names,
-        },
-        plan::Measure,
-        policy::{Capacity, Combine, Condition, ForEach, Indicator, Policy, Selector, Side, Statistic},
-        rules::Rules,
+use crate::values::Decimal;
+use quorate_documents::{
+    genesis::{
+        Genesis, GenesisError, Parameters, REMEMBERED, check_capacity, check_detection, check_fallback,
+        check_over, some_names,
     },
-    plan::{Unwitnessed, witnessed},
-    types::{Millis, PublicKey, SecretKey, ShortName, TargetId},
+    plan::Measure,
+    policy::{Capacity, Combine, Condition, ForEach, Indicator, Policy, Selector, Side, Statistic},
+    rules::Rules,
 };
+use quorate_plan::{Unwitnessed, witnessed};
+use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_types::{Millis, PublicKey, SecretKey, ShortName, TargetId};
 
 /// The longest name of a metric: OpenTelemetry's own bound for instruments.
 const MAX_METRIC_NAME_BYTES: usize = 255;
@@ -107,7 +102,7 @@ impl PolicyFile {
     }
 
     /// Its genesis, to look at: owners and agents' keys in it are stand-ins.
-    pub(crate) const fn outline(&self) -> &Genesis {
+    pub const fn outline(&self) -> &Genesis {
         &self.outline
     }
 

@@ -4,19 +4,17 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use super::policy_file::ROW_KEYS;
-use crate::{
-    knowledge::{
-        genesis::Genesis,
-        observation::AttributeValue,
-        policy::{
-            Action, Approvals, BoundSource, Capacity, Change, Condition, Controls, Detection, Fallback,
-            IfWorse, Indicator, Judged, Labels, Mode, OwnersApproval, Policy, Selector, Side, Target,
-            TargetKind, Tunable, Way,
-        },
+use crate::policy_file::ROW_KEYS;
+use quorate_documents::{
+    genesis::Genesis,
+    observation::AttributeValue,
+    policy::{
+        Action, Approvals, BoundSource, Capacity, Change, Condition, Controls, Detection, Fallback, IfWorse,
+        Indicator, Judged, Labels, Mode, OwnersApproval, Policy, Selector, Side, Target, TargetKind, Tunable,
+        Way,
     },
-    types::{Digest, Millis, Quantity, span_text},
 };
+use quorate_types::{Digest, Millis, Quantity, span_text};
 
 /// The text of a policy file that gives this genesis.
 #[must_use]
@@ -35,7 +33,7 @@ pub fn policy_text(genesis: &Genesis) -> String {
 }
 
 /// The same with a table of its own for each target.
-pub(super) fn flat_policy_text(genesis: &Genesis) -> String {
+pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
     text_with(genesis, |lines| genesis.present_targets().for_each(|(_, target)| put_target(lines, target)))
 }
 
@@ -360,7 +358,7 @@ fn put_controls(lines: &mut Lines, controls: &Controls, kind: Option<&TargetKind
 }
 
 /// An attribute's value as a policy file has it.
-pub(crate) fn attribute_text(value: &AttributeValue) -> String {
+pub fn attribute_text(value: &AttributeValue) -> String {
     match value {
         AttributeValue::Text(words) | AttributeValue::Other(words) => text(words),
         AttributeValue::Bool(truth) => text(truth),
@@ -371,6 +369,6 @@ pub(crate) fn attribute_text(value: &AttributeValue) -> String {
 /// A word, a number or a truth value. TOML writes them as JSON does, but escapes the control character 0x7F as well.
 ///
 /// `toml_writer` would change the text of a genesis: it writes `\u001B` where this writes `\u001b`.
-pub(super) fn text(value: impl Serialize) -> String {
+pub(crate) fn text(value: impl Serialize) -> String {
     serde_json::to_string(&value).expect("it is one value").replace('\u{7f}', "\\u007F")
 }

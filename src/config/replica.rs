@@ -12,16 +12,12 @@ use std::{
 };
 use toml::Spanned;
 
-use super::error::{ConfigError, Source};
-use crate::{
-    http::{
-        entrance::{EntranceConfig, EntranceFlags},
-        server::TlsFiles,
-    },
-    process::{
-        secret_file::{SecretFileError, open_secret},
-        telemetry::LogFormat,
-    },
+use quorate_api::entrance::{EntranceConfig, EntranceFlags};
+use quorate_runtime::{
+    config_file::{ConfigError, Source},
+    http::server::TlsFiles,
+    secret_file::{SecretFileError, open_secret},
+    telemetry::LogFormat,
 };
 
 /// How many days of windows a database keeps.
@@ -179,7 +175,7 @@ struct TlsText {
 
 impl ReplicaConfig {
     /// The keys of which a replica file has at least one.
-    pub(super) const KEYS: [&str; 17] = [
+    pub(crate) const KEYS: [&str; 17] = [
         "data_dir",
         "key_file",
         "root_file",

@@ -2,11 +2,11 @@
 //! of time and nothing else; what a policy asks for and what a target allows stay as they are. Invariant: a
 //! genesis that was allowed is allowed when scaled.
 
-use crate::knowledge::{
+use quorate_documents::{
     genesis::{Genesis, Parameters},
     policy::{Condition, Detection},
 };
-use crate::types::Millis;
+use quorate_types::Millis;
 
 /// Real exporters, relays and disks do not run faster with the replay: no scaled grace is shorter than this,
 /// or than a whole window if that is shorter.
@@ -51,7 +51,7 @@ impl Speed {
 
 impl std::fmt::Display for Speed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        crate::types::Quantity::from_nanos(i128::from(self.0) * 1_000_000).fmt(f)
+        quorate_types::Quantity::from_nanos(i128::from(self.0) * 1_000_000).fmt(f)
     }
 }
 
@@ -60,7 +60,7 @@ impl std::str::FromStr for Speed {
 
     fn from_str(text: &str) -> Result<Self, SpeedError> {
         let refused = || SpeedError(text.to_owned());
-        let quantity: crate::types::Quantity = text.parse().map_err(|_| refused())?;
+        let quantity: quorate_types::Quantity = text.parse().map_err(|_| refused())?;
         let thousandths = quantity.times(1000).to_i64().and_then(|number| u32::try_from(number).ok());
         thousandths.filter(|number| (1000..=Self::MAX * 1000).contains(number)).map(Self).ok_or_else(refused)
     }

@@ -6,16 +6,16 @@ use serde::{
 };
 use std::fmt;
 
-use crate::knowledge::observation::AttributeValue;
-use crate::types::Quantity;
+use quorate_documents::observation::AttributeValue;
+use quorate_types::Quantity;
 
 /// A decimal number, as a TOML number or, where every digit counts, as a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Decimal(pub(super) Quantity);
+pub(crate) struct Decimal(pub(crate) Quantity);
 
 /// An attribute's value to compare with: a string, an integer or a truth value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Attribute(pub(super) AttributeValue);
+pub(crate) struct Attribute(pub(crate) AttributeValue);
 
 impl<'de> Deserialize<'de> for Decimal {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
@@ -67,11 +67,9 @@ impl<'de> Deserialize<'de> for Attribute {
 #[cfg(test)]
 mod tests {
     use super::{Attribute, Decimal};
-    use crate::{
-        config::duration::SpanText,
-        knowledge::observation::AttributeValue,
-        types::{Millis, Quantity, span_text},
-    };
+    use quorate_documents::observation::AttributeValue;
+    use quorate_runtime::config_file::SpanText;
+    use quorate_types::{Millis, Quantity, span_text};
 
     fn read<T: serde::de::DeserializeOwned>(value: &str) -> Option<T> {
         #[derive(serde::Deserialize)]

@@ -1,6 +1,6 @@
 //! The bounds on everything a peer or a client can make a replica hold, each with its reason.
 
-use crate::types::Millis;
+use quorate_types::Millis;
 
 /// The most bytes a command may have: a report of 10,000 series at some 300 bytes.
 pub const MAX_COMMAND_BYTES: usize = 3 * 1024 * 1024;

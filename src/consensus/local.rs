@@ -8,11 +8,11 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use crate::{
     Caution, Command, CommittedBlock, Config, Core, Input, Message, Output, PeerAnswer, Recovery, Rejected,
     ViewTimes, limits::MAX_FETCHED_BLOCKS,
 };
-use crate::types::{Committee, CommitteeError, Digest, Epoch, Millis, Protocol, ReplicaIndex, SecretKey};
+use quorate_types::{Committee, CommitteeError, Digest, Epoch, Millis, Protocol, ReplicaIndex, SecretKey};
 
 /// After so long nothing more is expected: the longest views and many of them fit.
 const PATIENCE: Millis = Millis::from_secs(3_600);
@@ -290,10 +290,8 @@ impl LocalCommittee {
 #[cfg(test)]
 mod tests {
     use super::{Behaviour, Conditions, LocalCommittee, NotCommitted};
-    use crate::{
-        consensus::Command,
-        types::{Protocol, ReplicaIndex},
-    };
+    use crate::Command;
+    use quorate_types::{Protocol, ReplicaIndex};
 
     fn command(number: u16) -> Command {
         Command::new(number.to_le_bytes().to_vec(), Vec::new()).expect("small")

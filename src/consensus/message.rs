@@ -4,20 +4,26 @@
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
 
-use super::limits::{MAX_FETCHED_BLOCKS, MAX_GOSSIP_COMMANDS, MAX_SENT_CHUNKS};
-use super::{
-    block::{Block, bounded_list},
-    certificate::{
-        BlockId, CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signature,
-        proposal_statement, timeout_statement,
+use crate::{
+    chain::{
+        block::{Block, bounded_list},
+        command::Command,
     },
-    checkpoint::{CheckpointVote, StableCheckpoint},
-    command::Command,
+    checkpoints::{
+        checkpoint::{CheckpointVote, StableCheckpoint},
+        snapshot::ProvenChunk,
+    },
+    limits::{MAX_FETCHED_BLOCKS, MAX_GOSSIP_COMMANDS, MAX_SENT_CHUNKS},
     pbft::PbftMessage,
-    snapshot::ProvenChunk,
-    vote::Vote,
+    voting::{
+        certificate::{
+            BlockId, CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signature,
+            proposal_statement, timeout_statement,
+        },
+        vote::Vote,
+    },
 };
-use crate::types::{Committee, Digest, Height, ReplicaIndex, Signature, View};
+use quorate_types::{Committee, Digest, Height, ReplicaIndex, Signature, View};
 
 /// Anything that one replica sends another for consensus.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -92,7 +98,7 @@ impl Proposal {
 }
 
 /// The canonical bytes of a proposal's certificates.
-pub(super) fn certificates_bytes(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -> Vec<u8> {
+pub(crate) fn certificates_bytes(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -> Vec<u8> {
     borsh::to_vec(&(justify, entry)).expect("writing to memory does not fail")
 }
 

@@ -2,23 +2,21 @@
 //!
 //! It counts only endorsements itself. Invariant: totals never fall, also across a restart, because the newest are sealed.
 
-use super::{Cycle, Output, Seal};
-use crate::{
-    consensus::Caution,
-    knowledge::{
-        command::ControlCommand,
-        conduct::{ConductStatement, Response},
-    },
-    types::{ConductCounts, WindowIndex},
+use crate::{Cycle, Output, Seal};
+use quorate_consensus::Caution;
+use quorate_knowledge::{
+    conduct::{ConductStatement, Response},
+    log::command::ControlCommand,
 };
+use quorate_types::{ConductCounts, WindowIndex};
 
 /// What is added to consensus' counts.
 #[derive(Debug, Default)]
-pub(super) struct OwnCounts {
+pub(crate) struct OwnCounts {
     /// The totals that were signed last before this start, once they were looked up.
     before_start: Option<ConductCounts>,
     /// Of peers' endorsements, since the start.
-    pub(super) endorsements: ConductCounts,
+    pub(crate) endorsements: ConductCounts,
 }
 
 impl Cycle {

@@ -7,16 +7,18 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
 
-use super::Cycle;
-use super::snapshot::{end_chunk, end_of, take_next};
 use crate::{
-    consensus::{Base, CertificateError, CommittedBlock, EpochEnd, Heirs, ProvenChunk, StableCheckpoint},
-    knowledge::{
-        root::{RootError, VerifiedRoot},
-        rules::Rules,
-    },
-    types::{Epoch, InclusionProof, View, leaf_hash},
+    Cycle,
+    snapshot::{end_chunk, end_of, take_next},
 };
+use quorate_consensus::{
+    Base, CertificateError, CommittedBlock, EpochEnd, Heirs, ProvenChunk, StableCheckpoint,
+};
+use quorate_documents::{
+    root::{RootError, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_types::{Epoch, InclusionProof, View, leaf_hash};
 
 /// An epoch's end.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -2,10 +2,8 @@
 //!
 //! Invariant: windows are given in order, each once, none before its close + grace, none past its deadline.
 
-use crate::{
-    knowledge::genesis::Parameters,
-    types::{Millis, UnixMillis, WindowIndex},
-};
+use quorate_documents::genesis::Parameters;
+use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// How often in a window a replica looks at its clock, and the bounds of that.
 const BEATS_A_WINDOW: u64 = 20;
@@ -64,10 +62,8 @@ impl Reporting {
 #[cfg(test)]
 mod tests {
     use super::Reporting;
-    use crate::{
-        knowledge::genesis::Parameters,
-        types::{Millis, UnixMillis, WindowIndex},
-    };
+    use quorate_documents::genesis::Parameters;
+    use quorate_types::{Millis, UnixMillis, WindowIndex};
 
     const PARAMETERS: Parameters = Parameters::for_window(Millis::from_secs(10));
 

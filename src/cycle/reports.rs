@@ -6,10 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    knowledge::{change::Change, command::ControlCommand, observation::SignedReport, refusal::ReportRefusal},
-    types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex},
-};
+use quorate_documents::observation::SignedReport;
+use quorate_knowledge::log::{change::Change, command::ControlCommand, refusal::ReportRefusal};
+use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex};
 
 /// How many windows before the newest closed one are kept in any case: twice as many as can be open, so that a report
 /// which is ordered late still meets the first.
@@ -19,14 +18,14 @@ const PAST_WINDOWS: u64 = 16;
 const MAX_WINDOWS: usize = 33;
 
 #[derive(Debug, Default)]
-pub(super) struct HeardReports {
+pub(crate) struct HeardReports {
     by_replica: BTreeMap<ReplicaIndex, BTreeMap<WindowIndex, SignedReport>>,
 }
 
 impl HeardReports {
     /// Looks at an ordered command and what the fold made of it, `closed` being the newest closed window; gives the
     /// evidence of a second report on a window.
-    pub(super) fn hear(
+    pub(crate) fn hear(
         &mut self,
         head: &[u8],
         changes: &[Change],
@@ -71,17 +70,15 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{HeardReports, MAX_WINDOWS};
-    use crate::{
-        knowledge::{
-            change::Change,
-            command::ControlCommand,
-            evidence::{EvidenceKind, VerifiedEvidence},
-            fixtures::{committee, replica_keys},
-            observation::{Missed, ReportHeader, WindowSummary},
-            refusal::ReportRefusal,
-        },
-        types::{Digest, ReplicaIndex, UnixMillis, WindowIndex},
+    use quorate_documents::{
+        fixtures::{committee, replica_keys},
+        observation::{Missed, ReportHeader, WindowSummary},
     };
+    use quorate_knowledge::{
+        evidence::{EvidenceKind, VerifiedEvidence},
+        log::{change::Change, command::ControlCommand, refusal::ReportRefusal},
+    };
+    use quorate_types::{Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
     fn head(window: u64, signed_at: u64) -> Vec<u8> {
         let header = ReportHeader {

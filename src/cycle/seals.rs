@@ -5,11 +5,9 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use crate::{
-    certify::{Subject, SubjectKind},
-    knowledge::command::EncodedCommand,
-    types::{ConductCounts, Digest, WindowIndex},
-};
+use quorate_consensus::certify::{Subject, SubjectKind};
+use quorate_knowledge::log::command::EncodedCommand;
+use quorate_types::{ConductCounts, Digest, WindowIndex};
 
 /// How many subjects are remembered of each target, shard and policy. A plan lapses within two or three cycles, and a head
 /// is superseded by the next one. What is older is never signed again, whatever it says.
@@ -47,7 +45,7 @@ pub enum Seal {
 
 /// What is known of a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Known {
+pub(crate) enum Known {
     /// It was never signed.
     New,
     /// This digest was signed for it.
@@ -57,7 +55,7 @@ pub(super) enum Known {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Seals {
+pub(crate) struct Seals {
     /// By kind, and by the target's, the shard's or the policy's name. Names are the genesis'.
     endorsed: BTreeMap<(SubjectKind, String), Numbers>,
     newest_report: Option<(WindowIndex, EncodedCommand)>,
@@ -92,7 +90,7 @@ impl Numbers {
 }
 
 impl Seals {
-    pub(super) fn keep(&mut self, seal: Seal) {
+    pub(crate) fn keep(&mut self, seal: Seal) {
         match seal {
             Seal::Report { window, head, body } => {
                 self.newest_report = Some((window, EncodedCommand { head, body }));
@@ -112,13 +110,13 @@ impl Seals {
         }
     }
 
-    pub(super) fn endorsed(&self, subject: &Subject) -> Known {
+    pub(crate) fn endorsed(&self, subject: &Subject) -> Known {
         let of_name = self.endorsed.get(&(subject.kind, subject.of.clone()));
         of_name.map_or(Known::New, |numbers| numbers.known(subject.number))
     }
 
     /// Everything that must be known again after a restart, in an order in which it can be kept.
-    pub(super) fn all(&self) -> Vec<Seal> {
+    pub(crate) fn all(&self) -> Vec<Seal> {
         let endorsed = self.endorsed.iter().flat_map(|((kind, of), numbers)| {
             let subject = move |number| Subject { kind: *kind, number, of: of.clone() };
             let forgotten = numbers.forgotten.map(move |number| Seal::Forgotten(subject(number)));
@@ -138,18 +136,18 @@ impl Seals {
         report.chain(conduct).chain(endorsed).collect()
     }
 
-    pub(super) const fn newest_conduct(&self) -> Option<&(WindowIndex, ConductCounts)> {
+    pub(crate) const fn newest_conduct(&self) -> Option<&(WindowIndex, ConductCounts)> {
         self.newest_conduct.as_ref()
     }
 
-    pub(super) const fn newest_report(&self) -> Option<WindowIndex> {
+    pub(crate) const fn newest_report(&self) -> Option<WindowIndex> {
         match &self.newest_report {
             Some((window, _)) => Some(*window),
             None => None,
         }
     }
 
-    pub(super) fn newest_report_command(&self) -> Option<EncodedCommand> {
+    pub(crate) fn newest_report_command(&self) -> Option<EncodedCommand> {
         self.newest_report.as_ref().map(|(_, command)| command.clone())
     }
 }
@@ -157,10 +155,8 @@ impl Seals {
 #[cfg(test)]
 mod tests {
     use super::{Known, MAX_SUBJECTS_PER_NAME, Seal, Seals};
-    use crate::{
-        certify::{Subject, SubjectKind},
-        types::{Digest, WindowIndex},
-    };
+    use quorate_consensus::certify::{Subject, SubjectKind};
+    use quorate_types::{Digest, WindowIndex};
 
     fn subject(of: &str, number: u64) -> Subject {
         Subject { kind: SubjectKind::Plan, number, of: of.to_owned() }

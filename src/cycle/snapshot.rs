@@ -7,16 +7,12 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
 
-use super::Cycle;
-use crate::{
-    analyze::Analyzer,
-    consensus::{Snapshot, SnapshotId, SnapshotTooLarge},
-    knowledge::{
-        fold::{RestoreError, State},
-        root::VerifiedRoot,
-    },
-    types::Digest,
-};
+use crate::Cycle;
+use quorate_analyze::Analyzer;
+use quorate_consensus::{Snapshot, SnapshotId, SnapshotTooLarge};
+use quorate_documents::root::VerifiedRoot;
+use quorate_knowledge::fold::{RestoreError, State};
+use quorate_types::Digest;
 
 /// How the state at an epoch's end begins. Any other begins with the small number of its form.
 const END: [u8; 12] = *b"quorate end\0";
@@ -30,12 +26,12 @@ struct End {
 }
 
 /// The chunk that the state at an epoch's end begins with.
-pub(super) fn end_of(next: Vec<u8>) -> Vec<u8> {
+pub(crate) fn end_of(next: Vec<u8>) -> Vec<u8> {
     borsh::to_vec(&End { mark: END, next }).expect("writing to memory does not fail")
 }
 
 /// Takes the root that follows off the bytes of a state; `None` when the epoch went on.
-pub(super) fn take_next(bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, RestoreError> {
+pub(crate) fn take_next(bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, RestoreError> {
     if !bytes.starts_with(&END) {
         return Ok(None);
     }
@@ -125,6 +121,6 @@ fn in_chunks(end: &[u8], state: &[u8]) -> Result<Snapshot, SnapshotTooLarge> {
 }
 
 /// The chunk that the ended state of a snapshot begins with, if it is one.
-pub(super) fn end_chunk(snapshot: &Snapshot) -> Option<&Arc<[u8]>> {
+pub(crate) fn end_chunk(snapshot: &Snapshot) -> Option<&Arc<[u8]>> {
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&END))
 }

@@ -2,12 +2,11 @@
 //!
 //! It logs nothing. Invariant: a replica submits a certificate at most once.
 
-use super::{Cycle, Output};
-use crate::{
-    certify::Subject,
-    knowledge::{certified::Certified, command::ControlCommand, plan::Plan},
-    types::{CycleNumber, Millis, TargetId, UnixMillis},
-};
+use crate::{Cycle, Output};
+use quorate_consensus::certify::Subject;
+use quorate_documents::{certified::Certified, plan::Plan};
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{CycleNumber, Millis, TargetId, UnixMillis};
 
 /// The turns lie this far apart, so that usually one replica submits.
 const STAGGER: Millis = Millis::new(400);
@@ -26,7 +25,7 @@ const LULL: Millis = Millis::new(300);
 const LONGEST_GATHERING: Millis = Millis::from_secs(2);
 
 #[derive(Debug)]
-pub(super) struct Submission {
+pub(crate) struct Submission {
     target: TargetId,
     seq: CycleNumber,
     /// Until it is submitted: consensus keeps a command until it is committed.
@@ -39,12 +38,12 @@ pub(super) struct Submission {
 
 impl Cycle {
     /// Plans that are logged, or older than their target's newest one, are not submitted any more.
-    pub(super) fn forget_logged(&mut self) {
+    pub(crate) fn forget_logged(&mut self) {
         let state = &self.state;
         self.submissions.retain(|_, submission| !state.is_logged(&submission.target, submission.seq));
     }
 
-    pub(super) fn await_logging(&mut self, subject: Subject, envelope: Vec<u8>, certified: &Certified<Plan>) {
+    pub(crate) fn await_logging(&mut self, subject: Subject, envelope: Vec<u8>, certified: &Certified<Plan>) {
         let replicas = self.committee.size().replicas() as u64;
         let place = u64::from(self.me.place());
         let turn = (place + replicas - subject.number % replicas) % replicas;
@@ -72,7 +71,7 @@ impl Cycle {
         }
     }
 
-    pub(super) fn submit_due(&mut self) {
+    pub(crate) fn submit_due(&mut self) {
         let limit = self.state.genesis().parameters.activation_limit;
         let agreed = self.state.now().unwrap_or_default();
         self.submissions.retain(|_, submission| agreed <= submission.issued_at.plus(limit));

@@ -7,7 +7,6 @@ mod detectors;
 mod ending;
 mod expressions;
 mod fleet;
-#[cfg(feature = "service")]
 mod instances;
 #[path = "../../tests/support/outline.rs"]
 mod outline;
@@ -22,29 +21,33 @@ use std::{collections::BTreeMap, sync::Arc};
 use base64::Engine as _;
 
 use super::{Alarm, Cycle, CycleConfig, Output, Seal};
-use crate::{
+use quorate_consensus::{
+    Block, Command, Payload, QuorumCertificate,
     certify::{Endorsement, pledge_bytes},
-    consensus::{Block, Command, Payload, QuorumCertificate},
-    knowledge::{
-        advice::Advice,
-        certified::Certified,
-        change::Change,
-        command::{ControlCommand, EncodedCommand},
-        finding::Symptom,
-        fixtures::{agent_key, committee, operators, receipt, replica_keys, seal, target},
-        genesis::{Genesis, Parameters},
-        head::Head,
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        plan::{DesiredState, OnStale, Plan},
-        policy::{
-            Action, Change as PolicyChange, Combine, Condition, Controls, Indicator, Mode, Policy, Risk,
-            Selector, Side, Statistic, Target, TargetKind,
-        },
-        receipt::{Outcome, RECEIPT_TYPE, Receipt},
-        rules::Rules,
+};
+use quorate_documents::{
+    advice::Advice,
+    certified::Certified,
+    finding::Symptom,
+    fixtures::{agent_key, committee, operators, receipt, replica_keys, seal, target},
+    genesis::{Genesis, Parameters},
+    head::Head,
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::{DesiredState, OnStale, Plan},
+    policy::{
+        Action, Change as PolicyChange, Combine, Condition, Controls, Indicator, Mode, Policy, Risk,
+        Selector, Side, Statistic, Target, TargetKind,
     },
-    monitor::Unseen,
-    types::{Committee, Digest, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View, WindowIndex},
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    rules::Rules,
+};
+use quorate_knowledge::log::{
+    change::Change,
+    command::{ControlCommand, EncodedCommand},
+};
+use quorate_monitor::Unseen;
+use quorate_types::{
+    Committee, Digest, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View, WindowIndex,
 };
 
 const WINDOW: Millis = Millis::from_secs(10);

@@ -4,28 +4,26 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use super::error::DevError;
-use crate::{
-    config::{
-        PolicyFile,
-        founding::{AgentKeys, Layout},
-        key_file::read_secret_key,
-    },
-    knowledge::{
-        genesis::Genesis,
-        policy::{Target, TargetKind},
-    },
-    process::{causes::with_causes, durable::replace_file},
-    types::TargetId,
+use crate::error::DevError;
+use quorate_config::{
+    PolicyFile,
+    founding::{AgentKeys, Layout},
+    key_file::read_secret_key,
 };
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Target, TargetKind},
+};
+use quorate_runtime::{causes::with_causes, durable::replace_file};
+use quorate_types::TargetId;
 
 /// What the names of agents begin with.
-pub(super) const AGENT: &str = "agent";
+pub(crate) const AGENT: &str = "agent";
 
 /// Up to so many targets each have a process, so that people can kill one and watch.
 const MOST_SEPARATE: usize = 16;
 
-pub(super) fn keys_for(policies: &PolicyFile) -> AgentKeys {
+pub(crate) fn keys_for(policies: &PolicyFile) -> AgentKeys {
     if policies.targets_without_agent().count() > MOST_SEPARATE {
         AgentKeys::Shared
     } else {
@@ -34,20 +32,20 @@ pub(super) fn keys_for(policies: &PolicyFile) -> AgentKeys {
 }
 
 /// An agent to start.
-pub(super) struct DevAgent {
-    pub(super) name: String,
+pub(crate) struct DevAgent {
+    pub(crate) name: String,
     /// What it serves, in words.
-    pub(super) serves: String,
+    pub(crate) serves: String,
     /// Its flags, but for the root and the replicas.
-    pub(super) flags: Vec<(&'static str, String)>,
+    pub(crate) flags: Vec<(&'static str, String)>,
     /// Where it keeps the documents of each target.
-    pub(super) envelopes: BTreeMap<TargetId, PathBuf>,
+    pub(crate) envelopes: BTreeMap<TargetId, PathBuf>,
     /// The event by which it says that it runs.
-    pub(super) ready: &'static str,
+    pub(crate) ready: &'static str,
 }
 
 /// The agents, whose pools post their metrics to `otlp`.
-pub(super) fn agents(layout: &Layout, genesis: &Genesis, otlp: &str) -> Result<Vec<DevAgent>, DevError> {
+pub(crate) fn agents(layout: &Layout, genesis: &Genesis, otlp: &str) -> Result<Vec<DevAgent>, DevError> {
     let path = layout.shared_agent_key();
     if path.exists() {
         let key = read_secret_key(&path)

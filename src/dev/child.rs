@@ -14,8 +14,8 @@ use tokio::{
     sync::mpsc,
 };
 
-use super::{folder::open_log, leftovers::FOLDER_VARIABLE};
-use crate::process::lifecycle::END_WITH_PARENT;
+use crate::{folder::open_log, leftovers::FOLDER_VARIABLE};
+use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 const LOG_TARGET: &str = "quorate::dev::child";
 
@@ -34,7 +34,7 @@ const MAX_LINE_BYTES: usize = 64 * 1024;
 
 /// Something that a child said or did.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(crate) enum Heard {
     /// A line on its standard output.
     Line {
         /// The child.
@@ -51,9 +51,9 @@ pub(super) enum Heard {
 
 /// A running child.
 #[derive(Debug)]
-pub(super) struct Child {
-    pub(super) name: String,
-    pub(super) log: PathBuf,
+pub(crate) struct Child {
+    pub(crate) name: String,
+    pub(crate) log: PathBuf,
     process: Process,
 }
 
@@ -68,7 +68,7 @@ pub struct SpawnError {
 
 impl Child {
     /// Starts this program again with other arguments; its log goes to a file.
-    pub(super) fn start(
+    pub(crate) fn start(
         name: &str,
         folder: &Path,
         arguments: &[String],
@@ -111,12 +111,12 @@ impl Child {
         Ok(Self { name: name.to_owned(), log, process })
     }
 
-    pub(super) fn id(&self) -> Option<u32> {
+    pub(crate) fn id(&self) -> Option<u32> {
         self.process.id()
     }
 
     /// Whether it has ended, and how.
-    pub(super) fn has_ended(&mut self) -> Option<String> {
+    pub(crate) fn has_ended(&mut self) -> Option<String> {
         match self.process.try_wait() {
             Ok(Some(status)) => Some(status.to_string()),
             Ok(None) => None,
@@ -125,7 +125,7 @@ impl Child {
     }
 
     /// The end of its log, for a message.
-    pub(super) fn last_words(&self) -> String {
+    pub(crate) fn last_words(&self) -> String {
         const LINES: usize = 3;
         let bytes = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(MAX_LINE_BYTES)..]);
@@ -134,7 +134,7 @@ impl Child {
     }
 
     /// Asks it to end and waits for it; one that does not is killed.
-    pub(super) async fn end(mut self) {
+    pub(crate) async fn end(mut self) {
         drop(self.process.stdin.take());
         if tokio::time::timeout(END_TIMEOUT, self.process.wait()).await.is_err() {
             tracing::warn!(target: LOG_TARGET, child = self.name, "does not end and is killed");

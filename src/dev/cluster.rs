@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
+use crate::{
     agents::{AGENT, agents, keys_for},
     child::{Child, Heard},
     database::{DatabaseTemplate, ReplicaDatabase},
@@ -23,19 +23,17 @@ use super::{
     leftovers,
     plan::{Asked, DatabaseKind, DevPlan, Resolved},
     ports,
+    postgres::PrivatePostgres,
 };
-use crate::{
-    config::{
-        Completion, PolicyFile, Speed,
-        founding::{Founding, Layout, ReplicaPlace, check_parameters, found_with, write_replica_files},
-        key_file::read_secret_key,
-        scaled,
-    },
-    dev::postgres::PrivatePostgres,
-    knowledge::{genesis::Genesis, root::VerifiedRoot},
-    process::{causes::with_causes, clock, durable::replace_private_file},
-    types::{Digest, ReplicaIndex, TargetId},
+use quorate_config::{
+    Completion, PolicyFile, Speed,
+    founding::{Founding, Layout, ReplicaPlace, check_parameters, found_with, write_replica_files},
+    key_file::read_secret_key,
+    scaled,
 };
+use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
+use quorate_runtime::{causes::with_causes, clock, durable::replace_private_file};
+use quorate_types::{Digest, ReplicaIndex, TargetId};
 
 const LOG_TARGET: &str = "quorate::dev::cluster";
 
@@ -43,7 +41,7 @@ const LOG_TARGET: &str = "quorate::dev::cluster";
 const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml");
 
 /// For how long a process may say nothing before it is ready: a replica reads its whole journal first.
-pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What there is to say of the policy file that a cluster was founded with, when it is not as it was then.
 fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {

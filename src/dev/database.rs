@@ -6,10 +6,8 @@
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgConnectOptions};
 use std::{fmt, str::FromStr, time::Duration};
 
-use crate::{
-    knowledge::store::connect_options,
-    types::{Digest, ReplicaIndex},
-};
+use quorate_store::connect_options;
+use quorate_types::{Digest, ReplicaIndex};
 
 /// What a template holds where a replica's name (r0, r1, ..) goes.
 const PLACEHOLDER: &str = "{replica}";
@@ -54,7 +52,7 @@ pub enum DatabaseTemplateError {
 
 impl DatabaseTemplate {
     /// The URL of one replica's database.
-    pub(super) fn url(&self, place: u16) -> String {
+    pub(crate) fn url(&self, place: u16) -> String {
         self.0.replace(PLACEHOLDER, &ReplicaIndex::new(place).to_string())
     }
 }
@@ -156,13 +154,13 @@ pub enum DevDatabaseError {
 
 /// One replica's database.
 #[derive(Debug)]
-pub(super) struct ReplicaDatabase {
+pub(crate) struct ReplicaDatabase {
     replica: ReplicaIndex,
     options: PgConnectOptions,
 }
 
 impl ReplicaDatabase {
-    pub(super) fn of(place: u16, url: &str) -> Result<Self, DevDatabaseError> {
+    pub(crate) fn of(place: u16, url: &str) -> Result<Self, DevDatabaseError> {
         let replica = ReplicaIndex::new(place);
         let options = connect_options(url).map_err(|_| DevDatabaseError::Url { replica })?;
         Ok(Self { replica, options })
@@ -170,7 +168,7 @@ impl ReplicaDatabase {
 
     /// Makes sure that the database is there, and that nobody but this replica of this cluster uses it; without
     /// a cluster, nobody may have used it.
-    pub(super) async fn make_sure(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
+    pub(crate) async fn make_sure(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
         let mut connection = match connect(&self.options).await {
             Ok(connection) => connection,
             Err(error) if is_missing(&error) => self.create().await?,

@@ -2,14 +2,17 @@
 
 use std::{io, path::PathBuf};
 
-use super::{
-    child::SpawnError, cluster::READY_TIMEOUT, database::DevDatabaseError, folder::DevFolderError,
-    plan::DevPlanError, ports::PortsTaken,
-};
 use crate::{
-    config::{ConfigError, IncompleteTarget, SpeedError, founding::FoundingError},
-    dev::postgres::{EnsureDatabaseError, PostgresError},
+    child::SpawnError,
+    cluster::READY_TIMEOUT,
+    database::DevDatabaseError,
+    folder::DevFolderError,
+    plan::DevPlanError,
+    ports::PortsTaken,
+    postgres::{EnsureDatabaseError, PostgresError},
 };
+use quorate_config::{IncompleteTarget, SpeedError, founding::FoundingError};
+use quorate_runtime::config_file::ConfigError;
 
 /// Why a development cluster does not start.
 #[derive(Debug, thiserror::Error)]

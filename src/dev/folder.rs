@@ -83,7 +83,7 @@ impl DevFolder {
     }
 
     /// Says in the lock file who has the folder and where the cluster answers.
-    pub(super) fn tell(&mut self, status: Option<String>) -> io::Result<()> {
+    pub(crate) fn tell(&mut self, status: Option<String>) -> io::Result<()> {
         let text = serde_json::to_vec(&Holder { process: std::process::id(), status })?;
         self.lock.set_len(0)?;
         self.lock.rewind()?;
@@ -102,7 +102,7 @@ impl DevFolder {
 }
 
 /// See [`DevFolder::open_log`].
-pub(super) fn open_log(path: &Path) -> io::Result<File> {
+pub(crate) fn open_log(path: &Path) -> io::Result<File> {
     if path.metadata().is_ok_and(|metadata| metadata.len() > MAX_LOG_BYTES) {
         let mut previous = path.as_os_str().to_owned();
         previous.push(".previous");

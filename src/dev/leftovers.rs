@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::{fs, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 /// Stands in the environment of every child with the folder as its value, by which a later start knows it.
-pub(super) const FOLDER_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
+pub(crate) const FOLDER_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
 
 /// How long processes without a parent may take to end by themselves: longer than they give themselves.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Waits until no process of the folder is left. One that does not end by itself, for example because it was
 /// stopped, is killed; how many were.
-pub(super) async fn await_end(folder: &Path) -> usize {
+pub(crate) async fn await_end(folder: &Path) -> usize {
     await_end_within(folder, PATIENCE).await
 }
 

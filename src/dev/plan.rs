@@ -10,8 +10,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::database::DatabaseTemplate;
-use crate::{config::founding::Layout, process::durable::replace_file};
+use crate::database::DatabaseTemplate;
+use quorate_config::founding::Layout;
+use quorate_runtime::durable::replace_file;
 
 /// The version of the folder: its layout and the formats of everything in it.
 const VERSION: u32 = 2;
@@ -72,10 +73,10 @@ struct AnyVersion {
 
 /// A folder's plan, and how far its founding came.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Resolved {
-    pub(super) plan: DevPlan,
+pub(crate) struct Resolved {
+    pub(crate) plan: DevPlan,
     /// Whether there is a root: then the founding came to its end.
-    pub(super) founded: bool,
+    pub(crate) founded: bool,
 }
 
 /// Why a folder cannot be used as asked.
@@ -178,7 +179,7 @@ impl DevPlan {
     ///
     /// # Errors
     /// [`DevPlanError`] when the folder was made otherwise, or is none of ours.
-    pub(super) fn resolve(folder: &Path, asked: &Asked) -> Result<Resolved, DevPlanError> {
+    pub(crate) fn resolve(folder: &Path, asked: &Asked) -> Result<Resolved, DevPlanError> {
         let layout = Layout::of(folder.to_owned());
         let founded = layout.root().exists();
         let made = Self::read(folder)?;
@@ -274,7 +275,7 @@ impl DevPlan {
     ///
     /// # Errors
     /// [`DevPlanError::Io`].
-    pub(super) fn keep(&self, folder: &Path) -> Result<(), DevPlanError> {
+    pub(crate) fn keep(&self, folder: &Path) -> Result<(), DevPlanError> {
         let path = Self::file(folder);
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other);
         text.and_then(|text| replace_file(&path, &text)).map_err(|error| DevPlanError::Io { path, error })
@@ -298,7 +299,7 @@ impl DevPlan {
     }
 
     /// Every address that must be free, with the flag that moves it.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
         let replicas = (0..self.replicas).flat_map(|place| {
             let (peer, http) = self.replica(place);
             [(peer, "--base-port"), (http, "--base-port")]

@@ -1,6 +1,6 @@
 //! A plant that others wrote, as a process: orders to its standard input, answers from its standard output.
 //!
-//! What the lines mean is read in [`crate::backtest::protocol`]. Invariant: no answer is waited for longer than the time-out,
+//! What the lines mean is read in [`quorate_backtest::protocol`]. Invariant: no answer is waited for longer than the time-out,
 //! whatever the plant reads or writes, and no process that it started is left behind.
 
 use std::{
@@ -18,13 +18,11 @@ use std::{
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
-use crate::{
-    backtest::{
-        Plant, PlantFailure,
-        protocol::{MAX_LINE_BYTES, Order, PlantAnswer, Span},
-    },
-    types::Millis,
+use quorate_backtest::{
+    Plant, PlantFailure,
+    protocol::{MAX_LINE_BYTES, Order, PlantAnswer, Span},
 };
+use quorate_types::Millis;
 
 /// How long a plant that was told that all is over may take to end by itself.
 const FAREWELL: Duration = Duration::from_secs(2);

@@ -55,7 +55,7 @@ impl fmt::Display for PortsTaken {
 impl std::error::Error for PortsTaken {}
 
 /// Looks at every address: the replicas' from `base_port` on, and the relay's.
-pub(super) fn check_free(
+pub(crate) fn check_free(
     addresses: impl Iterator<Item = (SocketAddr, &'static str)>,
     base_port: u16,
     otlp_port: u16,

@@ -10,17 +10,15 @@ use std::{
     sync::Arc,
 };
 
-use crate::{
-    knowledge::{
-        advice::Advice,
-        certified::Certified,
-        head::Head,
-        plan::Plan,
-        policy::Policy,
-        root::{Roots, VerifiedRoot},
-    },
-    types::{CycleNumber, Digest, Epoch, HeadNumber, Shard, TargetId},
+use quorate_documents::{
+    advice::Advice,
+    certified::Certified,
+    head::Head,
+    plan::Plan,
+    policy::Policy,
+    root::{Roots, VerifiedRoot},
 };
+use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Shard, TargetId};
 
 /// The header in which an agent names its target when it asks for heads, so that replicas notice when nobody does. It lets nobody in.
 pub const TARGET_HEADER: &str = "quorate-target";
@@ -218,14 +216,12 @@ mod tests {
     use std::sync::Arc;
 
     use super::{BUNDLE_BYTES_KEPT, BUNDLES_KEPT, Feed, PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, Recalled};
-    use crate::{
-        knowledge::{
-            fixtures::{certified_head, certified_plan, head, plan, target, verified_root},
-            head::Mode,
-            plan::Plan,
-        },
-        types::{CycleNumber, Digest, Epoch, HeadNumber, Shard, TargetId},
+    use quorate_documents::{
+        fixtures::{certified_head, certified_plan, head, plan, target, verified_root},
+        head::Mode,
+        plan::Plan,
     };
+    use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Shard, TargetId};
 
     fn feed() -> Feed {
         Feed::new(verified_root(), [target()])

@@ -3,16 +3,14 @@
 //!
 //! Invariant: what passes here is what AGENT-1 and AGENT-7 would pass, but for time.
 
-use super::agent::{entry_of, keeps_limits, times_in_order};
-use crate::{
-    knowledge::{
-        certified::{CertificateError, Certified},
-        head::Head,
-        plan::Plan,
-        root::{RootError, Roots, VerifiedRoot},
-    },
-    types::TargetId,
+use crate::agent::{entry_of, keeps_limits, times_in_order};
+use quorate_documents::{
+    certified::{CertificateError, Certified},
+    head::Head,
+    plan::Plan,
+    root::{RootError, Roots, VerifiedRoot},
 };
+use quorate_types::TargetId;
 
 /// Documents that belong together.
 #[derive(Clone, Debug, PartialEq, Eq)]

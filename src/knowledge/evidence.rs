@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 use strum::IntoStaticStr;
 
-use super::{observation::ReportHeader, rules::Rules};
-use crate::types::{
+use quorate_documents::{observation::ReportHeader, rules::Rules};
+use quorate_types::{
     Committee, Digest, Epoch, Evidence, Height, KeyId, MAX_CERTIFICATES_BYTES, Protocol, ReplicaIndex,
     Signature, SignedStatement, Statement, StatementKind, StrictJsonError, View, WindowIndex,
     from_strict_json, statement_bytes,
@@ -52,7 +52,7 @@ const NO_PROTOCOL: u8 = 0;
     Deserialize,
     IntoStaticStr,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum EvidenceKind {
@@ -340,9 +340,9 @@ impl VerifiedEvidence {
 
 /// What leaves the quorum: the exact bytes in base64, and beside them what they prove, for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct EvidenceDocument {
+pub struct EvidenceDocument {
     #[serde(rename = "type")]
     document_type: String,
     cluster: Digest,
@@ -358,7 +358,7 @@ pub(crate) struct EvidenceDocument {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "SignedStatement"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "SignedStatement"))]
 #[serde(deny_unknown_fields)]
 struct SignedText {
     statement: String,

@@ -1,8 +1,13 @@
 //! An operator's request: a signed command that stops or resumes targets, binds agents' keys to them, approves a plan, or
 //! asks for other policies.
 //!
-//! Whether the operator may ask for that is the fold's to say (rules O and G of [`fold`](super::fold)). Invariant: a
+//! Whether the operator may ask for that is the fold's to say (rules O and G of [`fold`](crate::fold)). Invariant: a
 //! [`VerifiedOperatorRequest`] carries exactly one signature, by the operator that it names.
+
+pub mod policy_list;
+pub mod source_owners;
+pub mod target_list;
+pub mod times_change;
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -10,18 +15,20 @@ use std::{
     fmt,
 };
 
-use super::{
+use crate::{
     conduct::Motion,
+    operator_request::{
+        policy_list::PolicyList, source_owners::SourceChange, target_list::TargetChange,
+        times_change::TimesChange,
+    },
+};
+use quorate_documents::{
     genesis::{MAX_OPERATORS, some_names},
     head::Mode,
-    policy_list::PolicyList,
     root::{Operator, Operators},
     rules::Rules,
-    source_owners::SourceChange,
-    target_list::TargetChange,
-    times_change::TimesChange,
 };
-use crate::types::{
+use quorate_types::{
     Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, TargetId, UnixMillis, from_strict_json, pae,
 };
 
@@ -55,7 +62,7 @@ pub use OperatorAction as Request;
 
 /// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "OperatorRequest"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "OperatorRequest"))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum OperatorAction {
     /// Agents apply nothing new to these targets.
@@ -161,7 +168,7 @@ impl OperatorAction {
 
 /// Which targets a stop or a resume is about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Selection {
     /// Every target that the request can be about, written `"all"`.
@@ -172,7 +179,7 @@ pub enum Selection {
 
 /// The one word for every target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum All {
     /// Every one.
@@ -181,7 +188,7 @@ pub enum All {
 
 /// How far a stop goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum StopMode {
     /// Agents apply nothing new and keep what is applied.
@@ -443,13 +450,11 @@ mod tests {
         All, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, OperatorRequestError, Selection,
         StopMode, VerifiedOperatorRequest,
     };
-    use crate::{
-        knowledge::{
-            fixtures::{committee, finding_policy, operator_keys, owner_keys, seal, target, verified_root},
-            policy_list::PolicyList,
-        },
-        types::{Digest, EnvelopeError, Epoch, SecretKey, UnixMillis},
+    use crate::operator_request::policy_list::PolicyList;
+    use quorate_documents::fixtures::{
+        committee, finding_policy, operator_keys, owner_keys, seal, target, verified_root,
     };
+    use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey, UnixMillis};
 
     fn stop() -> OperatorRequest {
         OperatorRequest {

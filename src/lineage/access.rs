@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
+use crate::{
     event::{Dataset, Mention, Phase},
     flaws::{Flaw, Flaws},
     order::Order,
@@ -12,32 +12,32 @@ use super::{
     run::{Run, Runs},
     sql::{Effect, Write},
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// How many earlier accesses of its workflow are searched for the first half of a write.
 const MAX_EARLIER: usize = 16;
 
 /// The end of what has not ended.
-pub(super) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
+pub(crate) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
 
-pub(super) struct Access<'a> {
-    pub(super) run: &'a Run,
-    pub(super) from: UnixMillis,
-    pub(super) to: UnixMillis,
-    pub(super) effect: Effect,
-    pub(super) read_version: Option<&'a str>,
-    pub(super) written_version: Option<&'a str>,
+pub(crate) struct Access<'a> {
+    pub(crate) run: &'a Run,
+    pub(crate) from: UnixMillis,
+    pub(crate) to: UnixMillis,
+    pub(crate) effect: Effect,
+    pub(crate) read_version: Option<&'a str>,
+    pub(crate) written_version: Option<&'a str>,
     /// An upstream task that read or deleted what this one writes. To other workflows the two are one access.
-    pub(super) opening: Option<Opening<'a>>,
+    pub(crate) opening: Option<Opening<'a>>,
     /// It deletes, and is the opening of another access, which stands for both.
-    pub(super) is_refilled: bool,
+    pub(crate) is_refilled: bool,
 }
 
-pub(super) struct Opening<'a> {
-    pub(super) run: &'a Run,
-    pub(super) from: UnixMillis,
-    pub(super) own: Effect,
-    pub(super) together: Effect,
+pub(crate) struct Opening<'a> {
+    pub(crate) run: &'a Run,
+    pub(crate) from: UnixMillis,
+    pub(crate) own: Effect,
+    pub(crate) together: Effect,
 }
 
 impl<'a> Access<'a> {
@@ -81,11 +81,11 @@ impl<'a> Access<'a> {
         })
     }
 
-    pub(super) fn how(&self) -> Option<Write> {
+    pub(crate) fn how(&self) -> Option<Write> {
         self.effect.write.as_ref().map(|(how, _)| *how)
     }
 
-    pub(super) fn earliest(&self) -> UnixMillis {
+    pub(crate) fn earliest(&self) -> UnixMillis {
         self.opening.as_ref().map_or(self.from, |opening| opening.from)
     }
 
@@ -105,7 +105,7 @@ impl<'a> Access<'a> {
 }
 
 /// The accesses to each data set, the earliest first.
-pub(super) fn accesses<'a>(
+pub(crate) fn accesses<'a>(
     runs: &'a Runs,
     order: &Order<'_>,
     flaws: &mut Flaws,

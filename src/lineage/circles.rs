@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
+use crate::{
     event::{Claim, Content, Dataset, Event, Pool},
     hazard::{Confidence, Hazard, HazardKind, Party},
     rows::Key,
     run::{Ending, GRACE, Run, Runs},
 };
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 /// How soon a scheduler gives a free slot to a task that waits.
 const HANDOVER: Millis = Millis::from_secs(10);
@@ -28,7 +28,7 @@ fn awaits(run: &Run) -> &[String] {
     run.facts.task.as_ref().map_or(&[], |task| &task.awaits)
 }
 
-pub(super) fn sensors(runs: &Runs) -> Vec<&Run> {
+pub(crate) fn sensors(runs: &Runs) -> Vec<&Run> {
     runs.sound().filter(|run| !awaits(run).is_empty()).collect()
 }
 
@@ -46,7 +46,7 @@ struct Node<'a> {
 }
 
 /// One hazard for each pool in which a task is stuck when the engine is asked.
-pub(super) fn in_pools(asked: &Event, sensors: &[&Run]) -> Vec<Hazard> {
+pub(crate) fn in_pools(asked: &Event, sensors: &[&Run]) -> Vec<Hazard> {
     let Content::Pools(pools) = &asked.content else { return Vec::new() };
     let nodes = graph(asked, pools, sensors);
     let stuck = reduce(&nodes);
@@ -164,7 +164,7 @@ fn witness(asked: &Event, nodes: &[Node<'_>], stuck: &BTreeSet<usize>, first: us
 }
 
 /// CIRCLE-4
-pub(super) fn in_hindsight(runs: &Runs, sensors: &[&Run]) -> Vec<Hazard> {
+pub(crate) fn in_hindsight(runs: &Runs, sensors: &[&Run]) -> Vec<Hazard> {
     let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&Run>> = BTreeMap::new();
     for sensor in sensors {
         if let Some((at, Ending::Failed)) = sensor.end() {

@@ -4,7 +4,7 @@
 
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
-use super::{
+use crate::{
     event::{
         Claim, Content, Dataset, Event, Facts, MAX_LISTED, Mention, NANOS_PER_MILLI, Operation, Phase, Pool,
         RunName, Task, weight,

@@ -4,28 +4,28 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
 use std::fmt;
 
-use super::{
+use crate::{
     rows::{Key, Rows},
     sql::{Script, Write},
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
-pub(super) const NANOS_PER_MILLI: u64 = 1_000_000;
+pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The most items of a list in an event: inputs, outputs, upstream tasks, tasks in pools.
-pub(super) const MAX_LISTED: usize = 1_024;
+pub(crate) const MAX_LISTED: usize = 1_024;
 
 /// One event, without what no rule asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Event {
     /// Since 1970. A program's steps may lie within one millisecond.
-    pub(super) nanos: u64,
+    pub(crate) nanos: u64,
     /// Orders steps of the same time.
-    pub(super) sequence: u64,
-    pub(super) run: RunName,
-    pub(super) content: Content,
+    pub(crate) sequence: u64,
+    pub(crate) run: RunName,
+    pub(crate) content: Content,
     /// Its time is far from that at which it arrived.
-    pub(super) is_clock_off: bool,
+    pub(crate) is_clock_off: bool,
 }
 
 impl Event {
@@ -37,16 +37,16 @@ impl Event {
 }
 
 /// The bytes that a value counts for against a bound: those of its encoding, which are the same on every machine.
-pub(super) fn weight(value: &impl BorshSerialize) -> usize {
+pub(crate) fn weight(value: &impl BorshSerialize) -> usize {
     borsh::object_length(value).expect("what fits into memory has a length")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct RunName {
-    pub(super) key: Key,
-    pub(super) id: String,
-    pub(super) namespace: String,
-    pub(super) job: String,
+pub(crate) struct RunName {
+    pub(crate) key: Key,
+    pub(crate) id: String,
+    pub(crate) namespace: String,
+    pub(crate) job: String,
 }
 
 impl fmt::Display for RunName {
@@ -56,7 +56,7 @@ impl fmt::Display for RunName {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) enum Content {
+pub(crate) enum Content {
     Run(Phase, Box<Facts>),
     /// What a program did to a named resource.
     Step(Operation, String),
@@ -65,7 +65,7 @@ pub(super) enum Content {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Start,
     Running,
     Complete,
@@ -75,7 +75,7 @@ pub(super) enum Phase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     Acquire,
     Read,
     Write,
@@ -84,20 +84,20 @@ pub(super) enum Operation {
 
 /// What events say of a run. Each may say a part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Facts {
-    pub(super) parent: Option<Key>,
+pub(crate) struct Facts {
+    pub(crate) parent: Option<Key>,
     /// Runs that end before this one starts, and runs that start after it has ended.
-    pub(super) after: Vec<Key>,
-    pub(super) before: Vec<Key>,
-    pub(super) task: Option<Task>,
-    pub(super) pool: Option<String>,
-    pub(super) mentions: Vec<Mention>,
-    pub(super) script: Option<Script>,
+    pub(crate) after: Vec<Key>,
+    pub(crate) before: Vec<Key>,
+    pub(crate) task: Option<Task>,
+    pub(crate) pool: Option<String>,
+    pub(crate) mentions: Vec<Mention>,
+    pub(crate) script: Option<Script>,
 }
 
 impl Facts {
     /// Adds what another event says. Neither order nor repetition changes the result.
-    pub(super) fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         self.parent = self.parent.max(other.parent);
         self.task = self.task.take().max(other.task);
         self.pool = self.pool.take().max(other.pool);
@@ -119,14 +119,14 @@ fn unite<T: Ord>(list: &mut Vec<T>, more: Vec<T>) {
 
 /// A run's place in an Airflow DAG.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Task {
-    pub(super) id: Key,
+pub(crate) struct Task {
+    pub(crate) id: Key,
     /// The tasks that end before it starts.
-    pub(super) upstream: Vec<Key>,
-    pub(super) map_index: Option<u64>,
-    pub(super) attempt: Option<u64>,
+    pub(crate) upstream: Vec<Key>,
+    pub(crate) map_index: Option<u64>,
+    pub(crate) attempt: Option<u64>,
     /// The jobs that a sensor waits for: tasks, groups of tasks, or whole workflows.
-    pub(super) awaits: Vec<String>,
+    pub(crate) awaits: Vec<String>,
 }
 
 /// A table, a file, a pool, or a program's resource.
@@ -146,30 +146,30 @@ impl fmt::Display for Dataset {
 
 /// One of an event's inputs or outputs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Mention {
-    pub(super) dataset: Dataset,
+pub(crate) struct Mention {
+    pub(crate) dataset: Dataset,
     /// Of the name as it was written.
-    pub(super) spelling: Key,
-    pub(super) symlinks: Vec<Dataset>,
+    pub(crate) spelling: Key,
+    pub(crate) symlinks: Vec<Dataset>,
     /// None for an input.
-    pub(super) write: Option<Write>,
-    pub(super) version: Option<(Phase, String)>,
-    pub(super) rows: Rows,
+    pub(crate) write: Option<Write>,
+    pub(crate) version: Option<(Phase, String)>,
+    pub(crate) rows: Rows,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Pool {
-    pub(super) name: String,
-    pub(super) slots: u32,
-    pub(super) running: Vec<Claim>,
-    pub(super) waiting: Vec<Claim>,
+pub(crate) struct Pool {
+    pub(crate) name: String,
+    pub(crate) slots: u32,
+    pub(crate) running: Vec<Claim>,
+    pub(crate) waiting: Vec<Claim>,
 }
 
 /// The slots that the running tasks of a job hold together, or that one of its waiting tasks needs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Claim {
-    pub(super) job: String,
-    pub(super) slots: u32,
+pub(crate) struct Claim {
+    pub(crate) job: String,
+    pub(crate) slots: u32,
     /// The jobs that cannot start before it has ended.
-    pub(super) downstream: Vec<String>,
+    pub(crate) downstream: Vec<String>,
 }

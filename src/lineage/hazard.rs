@@ -4,8 +4,8 @@ use serde::Serialize;
 use std::fmt;
 use strum::IntoStaticStr;
 
-use super::event::{Dataset, RunName};
-use crate::types::{UnixMillis, Utc};
+use crate::event::{Dataset, RunName};
+use quorate_types::{UnixMillis, Utc};
 
 /// What went wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, IntoStaticStr)]
@@ -87,7 +87,7 @@ pub struct Hazard {
 }
 
 impl Hazard {
-    pub(super) fn new(
+    pub(crate) fn new(
         kind: HazardKind,
         confidence: Confidence,
         dataset: Dataset,
@@ -98,7 +98,7 @@ impl Hazard {
     }
 
     /// The place of a run, which is added if it is new.
-    pub(super) fn place(&mut self, party: impl Into<Party>) -> usize {
+    pub(crate) fn place(&mut self, party: impl Into<Party>) -> usize {
         let party = party.into();
         self.runs.iter().position(|known| *known == party).unwrap_or_else(|| {
             self.runs.push(party);
@@ -107,13 +107,13 @@ impl Hazard {
     }
 
     /// Adds a line to the timeline, after those of the same time.
-    pub(super) fn add(&mut self, at_ms: UnixMillis, party: impl Into<Party>, what: impl Into<String>) {
+    pub(crate) fn add(&mut self, at_ms: UnixMillis, party: impl Into<Party>, what: impl Into<String>) {
         let moment = Moment { at_ms, run: self.place(party), what: what.into() };
         self.timeline.insert(self.timeline.partition_point(|earlier| earlier.at_ms <= at_ms), moment);
     }
 
     /// Adds a note that begins with a run's letter.
-    pub(super) fn note(&mut self, party: impl Into<Party>, what: &str) {
+    pub(crate) fn note(&mut self, party: impl Into<Party>, what: &str) {
         let letter = letter(self.place(party));
         self.notes.push(format!("{letter} {what}"));
     }

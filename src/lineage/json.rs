@@ -11,27 +11,27 @@ use std::fmt;
 
 /// The text of one valid value; empty when there is none.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Json<'a>(&'a str);
+pub(crate) struct Json<'a>(&'a str);
 
 impl<'a> Json<'a> {
-    pub(super) fn parse(text: &'a str) -> serde_json::Result<Self> {
+    pub(crate) fn parse(text: &'a str) -> serde_json::Result<Self> {
         serde_json::from_str::<&RawValue>(text).map(|raw| Self(raw.get()))
     }
 
-    pub(super) fn is_object(self) -> bool {
+    pub(crate) fn is_object(self) -> bool {
         self.0.starts_with('{')
     }
 
-    pub(super) fn is_list(self) -> bool {
+    pub(crate) fn is_list(self) -> bool {
         self.0.starts_with('[')
     }
 
-    pub(super) fn is_false(self) -> bool {
+    pub(crate) fn is_false(self) -> bool {
         self.0 == "false"
     }
 
     /// These members of an object, in one pass.
-    pub(super) fn fields<const N: usize>(self, names: [&str; N]) -> [Self; N] {
+    pub(crate) fn fields<const N: usize>(self, names: [&str; N]) -> [Self; N] {
         let mut found = [Self::default(); N];
         self.each(&mut |name, value| {
             if let Some(place) = names.iter().position(|wanted| *wanted == name) {
@@ -41,12 +41,12 @@ impl<'a> Json<'a> {
         found
     }
 
-    pub(super) fn field(self, name: &str) -> Self {
+    pub(crate) fn field(self, name: &str) -> Self {
         self.fields([name])[0]
     }
 
     /// The items of a list, unless there are more than `most`.
-    pub(super) fn items(self, most: usize) -> Option<Vec<Self>> {
+    pub(crate) fn items(self, most: usize) -> Option<Vec<Self>> {
         let mut items = Vec::new();
         if self.is_list() {
             self.each(&mut |_, item| {
@@ -59,7 +59,7 @@ impl<'a> Json<'a> {
     }
 
     /// Visits the members of an object, or the items of a list under an empty name.
-    pub(super) fn each(self, visit: &mut dyn FnMut(&str, Self)) {
+    pub(crate) fn each(self, visit: &mut dyn FnMut(&str, Self)) {
         if self.is_object() || self.is_list() {
             // Only a name that is no Unicode fails here; what follows it is absent.
             let _ = Deserializer::from_str(self.0).deserialize_any(Each(visit));
@@ -67,7 +67,7 @@ impl<'a> Json<'a> {
     }
 
     /// A text that is not empty, or a number as it is written.
-    pub(super) fn text(self) -> Option<String> {
+    pub(crate) fn text(self) -> Option<String> {
         match self.0.as_bytes().first()? {
             b'"' => serde_json::from_str(self.0).ok().filter(|text: &String| !text.is_empty()),
             b'-' | b'0'..=b'9' => Some(self.0.to_owned()),
@@ -76,12 +76,12 @@ impl<'a> Json<'a> {
     }
 
     /// A name out of a fixed set, in upper case; empty when there is none.
-    pub(super) fn word(self) -> String {
+    pub(crate) fn word(self) -> String {
         self.text().unwrap_or_default().to_ascii_uppercase()
     }
 
     /// The whole part of a number that is not negative.
-    pub(super) fn whole(self) -> Option<u64> {
+    pub(crate) fn whole(self) -> Option<u64> {
         self.0.split('.').next().filter(|_| !self.0.contains(['e', 'E']))?.parse().ok()
     }
 }

@@ -16,7 +16,7 @@ use std::{
 };
 use strum::VariantArray as _;
 
-use super::{
+use crate::{
     circles,
     event::{Content, Dataset, Event, NANOS_PER_MILLI, Operation, Phase, weight},
     flaws::{Flaw, Flaws},
@@ -26,7 +26,7 @@ use super::{
     rows::Key,
     run::{GRACE, MAX_DELAY, Runs},
 };
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 /// How long after its own time an event counts. Airflow posts a START some 3 s late.
 pub const LAG: Millis = Millis::from_secs(10);
@@ -36,11 +36,11 @@ const MAX_WAITING: usize = 120_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 
 /// The most open runs and their bytes. Ended runs, programs' steps, engines' pools and known names each have as much again.
-pub(super) const MAX_KEPT: usize = 20_000;
+pub(crate) const MAX_KEPT: usize = 20_000;
 const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
 
 /// The most data sets with series of their own, and as many resources and pools.
-pub(super) const MAX_DATASETS: usize = 1_000;
+pub(crate) const MAX_DATASETS: usize = 1_000;
 
 /// How long a silent run stays open, and an unused data set keeps its series: longer than between two daily runs.
 const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);

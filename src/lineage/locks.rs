@@ -12,14 +12,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
+use crate::{
     event::{Content, Dataset, Event, Operation},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     rows::Key,
     run::Runs,
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// The length of a vector clock. With one run more, clocks and accesses begin anew.
 const MAX_RUNS: usize = 256;
@@ -120,7 +120,7 @@ struct Checker<'a> {
 }
 
 /// The hazards whose last step lies at `since` or later.
-pub(super) fn find(
+pub(crate) fn find(
     events: &BTreeSet<Event>,
     runs: &Runs,
     since: UnixMillis,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
+use crate::{
     circles,
     event::{Content, Dataset, Event},
     flaws::{Flaw, Flaws},
@@ -11,7 +11,7 @@ use super::{
     races::{self, Search},
     run::Runs,
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// What a recording shows.
 #[derive(Clone, Debug, PartialEq, Eq)]

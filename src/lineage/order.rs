@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{
+use crate::{
     rows::Key,
     run::{Run, Runs},
 };
@@ -26,7 +26,7 @@ enum Node {
     Task(Key, Key),
 }
 
-pub(super) struct Order<'a> {
+pub(crate) struct Order<'a> {
     runs: &'a Runs,
     /// What has ended before a node starts.
     before: BTreeMap<Node, Vec<Node>>,
@@ -34,7 +34,7 @@ pub(super) struct Order<'a> {
 }
 
 impl<'a> Order<'a> {
-    pub(super) fn new(runs: &'a Runs) -> Self {
+    pub(crate) fn new(runs: &'a Runs) -> Self {
         let mut before: BTreeMap<Node, Vec<Node>> = BTreeMap::new();
         for (key, Run { facts, .. }) in &runs.0 {
             let after = facts.after.iter().map(|earlier| (earlier, key));
@@ -51,12 +51,12 @@ impl<'a> Order<'a> {
     }
 
     /// The runs that a run is part of, the nearest first.
-    pub(super) fn ancestors(&self, run: &Run) -> impl Iterator<Item = Key> {
+    pub(crate) fn ancestors(&self, run: &Run) -> impl Iterator<Item = Key> {
         std::iter::successors(run.facts.parent, |key| self.runs.0.get(key)?.facts.parent).take(MAX_ANCESTORS)
     }
 
     /// Whether two runs cannot race. Once the searches are exhausted, that is assumed where there is a graph to search.
-    pub(super) fn separates(&self, one: &Run, other: &Run) -> bool {
+    pub(crate) fn separates(&self, one: &Run, other: &Run) -> bool {
         let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
         one.contains(&other[0])
             || other.contains(&one[0])
@@ -64,11 +64,11 @@ impl<'a> Order<'a> {
             || self.reaches(&other, &one) != Some(false)
     }
 
-    pub(super) fn is_before(&self, earlier: &Run, later: &Run) -> bool {
+    pub(crate) fn is_before(&self, earlier: &Run, later: &Run) -> bool {
         self.reaches(&self.nodes(later.name.key), &self.nodes(earlier.name.key)) == Some(true)
     }
 
-    pub(super) const fn is_exhausted(&self) -> bool {
+    pub(crate) const fn is_exhausted(&self) -> bool {
         self.edges_left.get() == 0
     }
 

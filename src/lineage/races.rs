@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     access::{Access, NEVER, Opening, accesses},
     event::Dataset,
     flaws::{Flaw, Flaws},
@@ -25,7 +25,7 @@ use super::{
     run::{Ending, Runs},
     sql::{Effect, Write},
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// With how many running accesses of each class a new one is compared: those that began last.
 const MAX_COMPARED: usize = 256;
@@ -38,37 +38,37 @@ const DEFAULT_POOL: &str = "default_pool";
 
 /// An access as the other one of a pair sees it.
 #[derive(Clone, Copy)]
-pub(super) struct Side<'a> {
-    pub(super) access: &'a Access<'a>,
+pub(crate) struct Side<'a> {
+    pub(crate) access: &'a Access<'a>,
     opening: Option<&'a Opening<'a>>,
 }
 
 impl<'a> Side<'a> {
-    pub(super) fn from(self) -> UnixMillis {
+    pub(crate) fn from(self) -> UnixMillis {
         self.opening.map_or(self.access.from, |opening| opening.from)
     }
 
-    pub(super) fn effect(self) -> &'a Effect {
+    pub(crate) fn effect(self) -> &'a Effect {
         self.opening.map_or(&self.access.effect, |opening| &opening.together)
     }
 }
 
-pub(super) struct Race<'a> {
-    pub(super) kind: HazardKind,
+pub(crate) struct Race<'a> {
+    pub(crate) kind: HazardKind,
     confidence: Confidence,
-    pub(super) sides: [Side<'a>; 2],
+    pub(crate) sides: [Side<'a>; 2],
 }
 
 /// What is asked for.
 #[derive(Clone, Copy)]
-pub(super) struct Search {
-    pub(super) least: Confidence,
+pub(crate) struct Search {
+    pub(crate) least: Confidence,
     /// Runs without an end still run. In a recording nobody knows.
-    pub(super) is_live: bool,
+    pub(crate) is_live: bool,
 }
 
 /// Visits every data set that is written, with its races.
-pub(super) fn find(
+pub(crate) fn find(
     runs: &Runs,
     search: Search,
     flaws: &mut Flaws,
@@ -196,13 +196,13 @@ impl<'a> Race<'a> {
     }
 
     /// The pool whose single slot would have prevented it. A slot is free between two tasks, so none protects a change that spans them.
-    pub(super) fn shared_pool(&self) -> Option<&'a str> {
+    pub(crate) fn shared_pool(&self) -> Option<&'a str> {
         let [one, other] =
             self.sides.map(|side| side.access.run.facts.pool.as_deref().filter(|_| side.opening.is_none()));
         one.filter(|pool| one == other && *pool != DEFAULT_POOL)
     }
 
-    pub(super) fn witness(&self, dataset: &Dataset) -> Hazard {
+    pub(crate) fn witness(&self, dataset: &Dataset) -> Hazard {
         let remedy = match self.shared_pool() {
             Some(pool) => format!("give pool {pool} one slot"),
             None if self.sides.iter().any(|side| side.opening.is_some()) => {

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use std::ops::Bound;
 
-use crate::types::Digest;
+use quorate_types::Digest;
 
 /// Beyond so many ranges of a column, one range covers them all.
 const MAX_RANGES: usize = 32;
@@ -16,15 +16,15 @@ const MAX_COLUMNS: usize = 16;
 
 /// Stands for a name that is only ever compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Key(i128);
+pub(crate) struct Key(i128);
 
 impl Key {
-    pub(super) fn exact(name: &str) -> Self {
+    pub(crate) fn exact(name: &str) -> Self {
         let digest = Digest::of(name.as_bytes());
         Self(i128::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes")))
     }
 
-    pub(super) fn caseless(name: &str) -> Self {
+    pub(crate) fn caseless(name: &str) -> Self {
         Self::exact(&name.to_lowercase())
     }
 }
@@ -60,7 +60,7 @@ fn point(constant: &str) -> Option<(Scale, i128)> {
 
 /// The rows whose columns all lie in their ranges; by default all rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Rows(Vec<Column>);
+pub(crate) struct Rows(Vec<Column>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 struct Column {
@@ -91,16 +91,16 @@ impl Column {
 }
 
 impl Rows {
-    pub(super) fn equal(name: Key, constant: &str) -> Self {
+    pub(crate) fn equal(name: Key, constant: &str) -> Self {
         let column = point(constant).map(|(scale, at)| Column { name, scale, ranges: vec![(at, at)] });
         Self(column.into_iter().collect())
     }
 
-    pub(super) fn above(name: Key, low: Bound<&str>) -> Self {
+    pub(crate) fn above(name: Key, low: Bound<&str>) -> Self {
         Self::beyond(name, low, |at, gap| (at + gap, i128::MAX))
     }
 
-    pub(super) fn below(name: Key, high: Bound<&str>) -> Self {
+    pub(crate) fn below(name: Key, high: Bound<&str>) -> Self {
         Self::beyond(name, high, |at, gap| (i128::MIN, at - gap))
     }
 
@@ -119,11 +119,11 @@ impl Rows {
         )
     }
 
-    pub(super) const fn is_all(&self) -> bool {
+    pub(crate) const fn is_all(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn and(mut self, other: Self) -> Self {
+    pub(crate) fn and(mut self, other: Self) -> Self {
         for column in other.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {
                 own.set(own.common(&column).collect());
@@ -134,13 +134,13 @@ impl Rows {
         self
     }
 
-    pub(super) fn or(mut self, other: Self) -> Self {
+    pub(crate) fn or(mut self, other: Self) -> Self {
         self.0.retain(|own| other.0.iter().any(|column| own.is_like(column)));
         self.refilled(other)
     }
 
     /// These rows are deleted and others inserted. In a column of which the insert says nothing, it puts back what was deleted.
-    pub(super) fn refilled(mut self, inserted: Self) -> Self {
+    pub(crate) fn refilled(mut self, inserted: Self) -> Self {
         for column in inserted.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {
                 own.set([&own.ranges[..], &column.ranges].concat());
@@ -150,12 +150,12 @@ impl Rows {
     }
 
     /// The rows after this column has been set to anything.
-    pub(super) fn without(mut self, name: Key) -> Self {
+    pub(crate) fn without(mut self, name: Key) -> Self {
         self.0.retain(|column| column.name != name);
         self
     }
 
-    pub(super) fn is_disjoint(&self, other: &Self) -> bool {
+    pub(crate) fn is_disjoint(&self, other: &Self) -> bool {
         let parts =
             |own: &Column| other.0.iter().any(|it| own.is_like(it) && own.common(it).next().is_none());
         self.0.iter().any(parts)

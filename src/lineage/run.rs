@@ -5,22 +5,22 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     event::{Content, Event, Facts, Phase, RunName},
     flaws::{Flaw, Flaws},
     rows::Key,
 };
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 /// How long after its workflow's end a task may still report, and by how much their clocks may differ.
-pub(super) const GRACE: Millis = Millis::from_secs(30);
+pub(crate) const GRACE: Millis = Millis::from_secs(30);
 
 /// The longest that an event takes to arrive: the relay's default `--max-age`. Beyond it a clock is off.
-pub(super) const MAX_DELAY: Millis = Millis::from_secs(600);
+pub(crate) const MAX_DELAY: Millis = Millis::from_secs(600);
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     Completed,
     Failed,
     /// It reported no end, and its next attempt started.
@@ -30,11 +30,11 @@ pub(super) enum Ending {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Run {
-    pub(super) name: RunName,
-    pub(super) facts: Facts,
+pub(crate) struct Run {
+    pub(crate) name: RunName,
+    pub(crate) facts: Facts,
     /// Of its latest event of any type.
-    pub(super) heard_at: UnixMillis,
+    pub(crate) heard_at: UnixMillis,
     /// The first and the last event of each type: Spark starts and completes a run several times.
     starts: Option<Span>,
     runs: Option<Span>,
@@ -54,28 +54,28 @@ fn widen(span: &mut Option<Span>, at: UnixMillis) {
 }
 
 impl Run {
-    pub(super) fn start(&self) -> Option<UnixMillis> {
+    pub(crate) fn start(&self) -> Option<UnixMillis> {
         self.starts.map(|(first, _)| first)
     }
 
     /// From the first to the last of its own events that show it running.
-    pub(super) fn seen(&self) -> Option<Span> {
+    pub(crate) fn seen(&self) -> Option<Span> {
         Some((self.starts.or(self.runs).or(self.ends)?.0, self.ends.or(self.runs).or(self.starts)?.1))
     }
 
-    pub(super) fn end(&self) -> Option<(UnixMillis, Ending)> {
+    pub(crate) fn end(&self) -> Option<(UnixMillis, Ending)> {
         let ending = if self.has_failed { Ending::Failed } else { Ending::Completed };
         self.ends.map(|(_, last)| (last, ending)).or(self.presumed)
     }
 
-    pub(super) fn is_open(&self, now: UnixMillis) -> bool {
+    pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
         let may_report =
             |(at, ending): (UnixMillis, Ending)| ending == Ending::Orphaned && now < at.plus(GRACE);
         self.seen().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
     }
 
     /// Why its times say nothing.
-    pub(super) fn defect(&self) -> Option<Flaw> {
+    pub(crate) fn defect(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
         if self.has_two_jobs {
             Some(Flaw::ReusedRunId)
@@ -99,11 +99,11 @@ impl Run {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct Runs(pub(super) BTreeMap<Key, Run>);
+pub(crate) struct Runs(pub(crate) BTreeMap<Key, Run>);
 
 impl Runs {
     /// Takes up an event of a run. Returns whether it may show an overlap in the past that was unknown.
-    pub(super) fn add(&mut self, event: Event) -> bool {
+    pub(crate) fn add(&mut self, event: Event) -> bool {
         let at = event.at();
         let Content::Run(phase, facts) = event.content else { return false };
         let run = self.0.entry(event.run.key).or_insert_with(|| Run {
@@ -140,7 +140,7 @@ impl Runs {
     }
 
     /// Notes in each run what its workflow and its retries say of it. An end stays noted when they are forgotten.
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         let mut attempts: BTreeMap<_, BTreeMap<UnixMillis, Option<u64>>> = BTreeMap::new();
         for run in self.sound() {
             if let Some((instance, start)) = run.instance().zip(run.start()) {
@@ -173,17 +173,17 @@ impl Runs {
         }
     }
 
-    pub(super) fn parent(&self, run: &Run) -> Option<&Run> {
+    pub(crate) fn parent(&self, run: &Run) -> Option<&Run> {
         self.0.get(&run.facts.parent?)
     }
 
     /// Those whose times can be believed.
-    pub(super) fn sound(&self) -> impl Iterator<Item = &Run> {
+    pub(crate) fn sound(&self) -> impl Iterator<Item = &Run> {
         self.0.values().filter(|run| run.defect().is_none())
     }
 
     /// `now` is none for a recording, after which no end will come.
-    pub(super) fn note_flaws(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
+    pub(crate) fn note_flaws(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
         for run in self.0.values() {
             let Facts { script, mentions, .. } = &run.facts;
             let is_over = now.is_none_or(|now| !run.is_open(now));

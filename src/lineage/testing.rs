@@ -2,33 +2,33 @@
 
 use serde_json::{Value, json};
 
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
-pub(crate) const REBUILD: &str = "DELETE FROM t; INSERT INTO t SELECT * FROM u WHERE name = 'Ada Private'";
+pub const REBUILD: &str = "DELETE FROM t; INSERT INTO t SELECT * FROM u WHERE name = 'Ada Private'";
 
-pub(crate) const fn at(second: u64) -> UnixMillis {
+pub const fn at(second: u64) -> UnixMillis {
     UnixMillis::new(1_800_000_000_000).plus(Millis::from_secs(second))
 }
 
 /// An event of a run whose job has the same name.
-pub(crate) fn event(second: u64, kind: &str, run: &str) -> Value {
+pub fn event(second: u64, kind: &str, run: &str) -> Value {
     let time =
         jiff::Timestamp::from_millisecond(at(second).as_millis().cast_signed()).expect("it is in range");
     json!({"eventTime": time.to_string(), "eventType": kind, "run": {"runId": run}, "job": {"namespace": "shop", "name": run}})
 }
 
 /// The start of a run on the table `t`.
-pub(crate) fn start(second: u64, run: &str, sql: &str) -> Value {
+pub fn start(second: u64, run: &str, sql: &str) -> Value {
     let side = if sql.starts_with("SELECT") && !sql.contains(';') { "inputs" } else { "outputs" };
     let table = json!([{"namespace": "postgres://db:5432", "name": "shop.public.t"}]);
     event(second, "START", run).with("job.facets.sql.query", sql).with(side, table)
 }
 
-pub(crate) fn end(second: u64, run: &str) -> Value {
+pub fn end(second: u64, run: &str) -> Value {
     event(second, "COMPLETE", run)
 }
 
-pub(super) trait Edit: Sized {
+pub trait Edit: Sized {
     /// Sets what a dotted path leads to.
     fn with(self, path: &str, value: impl Into<Value>) -> Self;
 

@@ -5,25 +5,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{room::Room, series::MAX_SOURCES};
-use crate::{
-    knowledge::observation::{Attributes, SeriesKey, SeriesSummary, WindowSummary},
-    types::{Quantity, SourceId, WindowIndex},
-};
+use crate::{room::Room, series::MAX_SOURCES};
+use quorate_documents::observation::{Attributes, SeriesKey, SeriesSummary, WindowSummary};
+use quorate_types::{Quantity, SourceId, WindowIndex};
 
 /// The name of that series, a level of 1.
 const HEARTBEAT: &str = "quorate.heartbeat";
 
 #[derive(Clone, Debug)]
-pub(super) struct Alive(BTreeMap<WindowIndex, BTreeSet<SourceId>>);
+pub(crate) struct Alive(BTreeMap<WindowIndex, BTreeSet<SourceId>>);
 
 impl Alive {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
     /// A point of this source counts. Sources without a share of their own are noted while there are few.
-    pub(super) fn note(&mut self, window: WindowIndex, source: &str, has_share: impl FnOnce() -> bool) {
+    pub(crate) fn note(&mut self, window: WindowIndex, source: &str, has_share: impl FnOnce() -> bool) {
         let sources = self.0.entry(window).or_default();
         if !sources.contains(source) && (sources.len() < MAX_SOURCES || has_share()) {
             sources.extend(SourceId::new(source));
@@ -31,7 +29,7 @@ impl Alive {
     }
 
     /// Closes a window and those before it, and adds its heartbeats as far as there is room.
-    pub(super) fn close(&mut self, window: WindowIndex, summary: &mut WindowSummary, room: Room) {
+    pub(crate) fn close(&mut self, window: WindowIndex, summary: &mut WindowSummary, room: Room) {
         let sources = self.0.remove(&window).unwrap_or_default();
         self.0.retain(|open, _| *open > window);
         let (one, mut bytes) = (Quantity::ONE, borsh::object_length(summary).unwrap_or(room.bytes));

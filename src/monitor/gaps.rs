@@ -1,22 +1,22 @@
 //! Spans of time of which samples may have been missed. It does not know whose. Invariant: a span that was noted is forgotten
 //! only once every window that it touches is closed; at worst it has grown.
 
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// How many gaps are remembered; more of them within one deadline are one long gap.
 const MAX_GAPS: usize = 64;
 
 /// Spans from a first to a last time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gaps(Vec<(UnixMillis, UnixMillis)>);
+pub(crate) struct Gaps(Vec<(UnixMillis, UnixMillis)>);
 
 impl Gaps {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self(Vec::new())
     }
 
     /// Notes that samples with times from `from` to `to` may have been missed.
-    pub(super) fn note(&mut self, from: UnixMillis, to: UnixMillis) {
+    pub(crate) fn note(&mut self, from: UnixMillis, to: UnixMillis) {
         let full = self.0.len() >= MAX_GAPS;
         match self.0.last_mut() {
             Some((start, end)) if full || (*start <= from && from <= *end) => {
@@ -28,12 +28,12 @@ impl Gaps {
     }
 
     /// Whether one touches the span from `start` to just before `close`.
-    pub(super) fn touch(&self, start: UnixMillis, close: UnixMillis) -> bool {
+    pub(crate) fn touch(&self, start: UnixMillis, close: UnixMillis) -> bool {
         self.0.iter().any(|(from, to)| *from < close && *to >= start)
     }
 
     /// Forgets those that ended before this time.
-    pub(super) fn forget_before(&mut self, time: UnixMillis) {
+    pub(crate) fn forget_before(&mut self, time: UnixMillis) {
         self.0.retain(|(_, to)| *to >= time);
     }
 }

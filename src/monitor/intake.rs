@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use crate::{
     alive::Alive,
     gaps::Gaps,
     point::{Batch, Example, Examples, Point, Refused},
@@ -22,16 +22,13 @@ use super::{
     unselected::UnselectedSeries,
     windows::{MAX_OPEN_WINDOWS, ShareLimits},
 };
-use crate::{
-    knowledge::{
-        fold::MAX_REPORT_BODY_BYTES,
-        genesis::Parameters,
-        observation::{SeriesKey, WindowSummary},
-        rules::Rules,
-        selection::SeriesSelection,
-    },
-    types::{Digest, Millis, SourceId, UnixMillis, WindowIndex},
+use quorate_documents::{
+    genesis::Parameters,
+    observation::{SeriesKey, WindowSummary},
+    rules::Rules,
 };
+use quorate_knowledge::{fold::MAX_REPORT_BODY_BYTES, windows::selection::SeriesSelection};
+use quorate_types::{Digest, Millis, SourceId, UnixMillis, WindowIndex};
 
 /// How many samples of a level or of a cumulative stream are kept in a window: the newest ones. An engine
 /// that exports every second fills a sixth of it in ten seconds; of a stream that only rises, the newest

@@ -12,11 +12,9 @@ use std::{
     sync::Arc,
 };
 
-use super::reason::Reason;
-use crate::{
-    knowledge::{buckets::Buckets, observation::SeriesKey},
-    types::{Quantity, SourceId, UnixMillis},
-};
+use crate::reason::Reason;
+use quorate_documents::observation::{SeriesKey, buckets::Buckets};
+use quorate_types::{Quantity, SourceId, UnixMillis};
 
 /// A point in time as OTLP writes it: nanoseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +75,7 @@ pub const MAX_POINTS: usize = 100_000;
 pub const MAX_BATCH_BYTES: usize = 32 * 1024 * 1024;
 
 /// The source of all lineage events, whichever engine posts them: races cross engines.
-pub(super) const LINEAGE_SOURCE: &str = "lineage";
+pub const LINEAGE_SOURCE: &str = "lineage";
 
 const BUCKET_BYTES: usize = 16;
 
@@ -246,17 +244,15 @@ pub struct Batch {
     refused_by_source: RefusedBySource,
     examples: Examples,
     /// Of which metrics the request says whether they only rise.
-    #[cfg(feature = "service")]
-    pub(super) metric_types: Vec<(String, bool)>,
+    pub metric_types: Vec<(String, bool)>,
     /// The events of a request of lineage, which has no points.
-    #[cfg(feature = "service")]
-    pub(super) events: Vec<crate::lineage::Event>,
+    #[cfg(feature = "lineage")]
+    pub events: Vec<quorate_lineage::Event>,
 }
 
 /// How much a batch held at some time.
-#[cfg(feature = "service")]
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mark {
+pub struct Mark {
     entries: usize,
     identities: usize,
     bucket_count: usize,
@@ -265,21 +261,18 @@ pub(super) struct Mark {
 impl Batch {
     /// An empty batch with room for a body of so many bytes. An identity takes about as many bytes as its
     /// point; a point of a counter takes some 150.
-    #[cfg(feature = "service")]
-    pub(super) fn for_body(bytes: usize) -> Self {
+    pub fn for_body(bytes: usize) -> Self {
         let points = bytes / 128;
         Self { identities: Vec::with_capacity(bytes), entries: Vec::with_capacity(points), ..Self::default() }
     }
 
     /// Whether another point would be one too many, or one too large.
-    #[cfg(feature = "service")]
-    pub(super) const fn is_full(&self) -> bool {
+    pub const fn is_full(&self) -> bool {
         self.entries.len() >= MAX_POINTS || self.used_bytes() >= MAX_BATCH_BYTES
     }
 
     /// Where it stands, to go back to.
-    #[cfg(feature = "service")]
-    pub(super) const fn mark(&self) -> Mark {
+    pub const fn mark(&self) -> Mark {
         Mark {
             entries: self.entries.len(),
             identities: self.identities.len(),
@@ -288,15 +281,14 @@ impl Batch {
     }
 
     /// Takes out what was added since `mark`.
-    #[cfg(feature = "service")]
-    pub(super) fn go_back(&mut self, mark: Mark) {
+    pub fn go_back(&mut self, mark: Mark) {
         self.entries.truncate(mark.entries);
         self.identities.truncate(mark.identities);
         self.bucket_count = mark.bucket_count;
     }
 
     /// Adds a point of the series whose canonical bytes these are. The caller answers for the bytes.
-    pub(super) fn push_encoded(&mut self, identity: &[u8], sample: Sample, continues: bool) {
+    pub fn push_encoded(&mut self, identity: &[u8], sample: Sample, continues: bool) {
         if let Measure::Growth(_, amount) = &sample.measure {
             self.bucket_count += amount.bucket_count();
         }
@@ -352,9 +344,9 @@ impl Batch {
     }
 
     const fn event_count(&self) -> usize {
-        #[cfg(feature = "service")]
+        #[cfg(feature = "lineage")]
         return self.events.len();
-        #[cfg(not(feature = "service"))]
+        #[cfg(not(feature = "lineage"))]
         0
     }
 
@@ -394,7 +386,6 @@ impl Batch {
         self.entries.is_empty() && self.event_count() == 0
     }
 
-    #[cfg(feature = "service")]
     const fn used_bytes(&self) -> usize {
         self.identities.len() + self.entries.len() * size_of::<Entry>() + self.bucket_count * BUCKET_BYTES
     }
@@ -408,10 +399,10 @@ impl Batch {
     }
 }
 
-#[cfg(all(test, feature = "service"))]
+#[cfg(test)]
 mod tests {
     use super::{Batch, Measure, MetricKind, Sample, UnixNanos};
-    use crate::types::Quantity;
+    use quorate_types::Quantity;
 
     #[test]
     fn what_is_taken_out_again_takes_no_room() {

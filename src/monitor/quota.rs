@@ -6,19 +6,19 @@
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-use super::{
+use crate::{
     point::Batch,
     series::{MAX_SERIES_PER_SOURCE, MAX_SOURCES},
     streams::MAX_STREAMS,
 };
-use crate::types::{Millis, SourceId, UnixMillis};
+use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// For how long it is told: longer than any usual export interval, so that the exporter's next request hears of it.
 const TOLD_FOR: Millis = Millis::from_secs(300);
 
 /// What a source lost in the newest window in which it reached a quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OverQuota {
     /// Data points of series beyond the most that a source may have.
     pub too_many_series: u64,
@@ -76,7 +76,7 @@ impl Batch {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Quotas {
+pub(crate) struct Quotas {
     /// Since the newest window closed.
     lost: OverQuotas,
     /// With the close of the window.
@@ -84,31 +84,31 @@ pub(super) struct Quotas {
 }
 
 impl Quotas {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { lost: BTreeMap::new(), reached: BTreeMap::new() }
     }
 
     /// What a source with series or a name of its own has lost since the newest window closed.
-    pub(super) fn of(&mut self, source: &SourceId) -> &mut OverQuota {
+    pub(crate) fn of(&mut self, source: &SourceId) -> &mut OverQuota {
         self.lost.entry(source.clone()).or_default()
     }
 
     /// Whether there is room for a source that anybody may have invented.
-    pub(super) fn has_room_for(&self, source: &SourceId) -> bool {
+    pub(crate) fn has_room_for(&self, source: &SourceId) -> bool {
         self.lost.len() + self.reached.len() < MAX_SOURCES
             || self.lost.contains_key(source)
             || self.reached.contains_key(source)
     }
 
     /// A window has closed at this time.
-    pub(super) fn close(&mut self, close: UnixMillis) {
+    pub(crate) fn close(&mut self, close: UnixMillis) {
         let lost =
             std::mem::take(&mut self.lost).into_iter().filter(|(_, lost)| *lost != OverQuota::default());
         self.reached.extend(lost.map(|(source, lost)| (source, (lost, close))));
         self.reached.retain(|_, (_, at)| close.since(*at) < TOLD_FOR);
     }
 
-    pub(super) fn reached(&self) -> OverQuotas {
+    pub(crate) fn reached(&self) -> OverQuotas {
         self.reached.iter().map(|(source, (over, _))| (source.clone(), *over)).collect()
     }
 }

@@ -76,7 +76,7 @@ impl Reason {
 }
 
 /// How many points do not count for which reasons, with an example of each that has one.
-pub(super) fn refused_in_words<'a>(
+pub(crate) fn refused_in_words<'a>(
     refused: &BTreeMap<Reason, u64>,
     example: impl Fn(&Reason) -> Option<&'a str>,
 ) -> String {

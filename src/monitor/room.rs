@@ -7,23 +7,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::share::Kinds;
-use crate::{
-    knowledge::{
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        rules::Rules,
-    },
-    types::SourceId,
+use crate::share::Kinds;
+use quorate_documents::{
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    rules::Rules,
 };
+use quorate_types::SourceId;
 
 /// The part of a report that the sources which no policy names may always have: policies can read series of whatever source.
 const KEPT_FOR_OTHERS: usize = 8;
 
 /// What a report has room for.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Room {
-    pub(super) series: usize,
-    pub(super) bytes: usize,
+pub(crate) struct Room {
+    pub(crate) series: usize,
+    pub(crate) bytes: usize,
 }
 
 struct Waiting {
@@ -48,7 +46,7 @@ impl Room {
 
     /// The series that find room, those of the sources in `first` before all others, and how many of each source find none. Of
     /// two kinds under one identity the first has the place.
-    pub(super) fn share(
+    pub(crate) fn share(
         self,
         kinds: Kinds,
         first: &BTreeSet<SourceId>,
@@ -102,7 +100,8 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::{Room, Rules, SeriesKey, SeriesSummary, SourceId};
-    use crate::{monitor::MetricKind, types::Quantity};
+    use crate::MetricKind;
+    use quorate_types::Quantity;
 
     fn source(name: &str) -> SourceId {
         SourceId::new(name).expect("it is a valid name")

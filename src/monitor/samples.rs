@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 
-use super::point::{Amount, UnixNanos};
-use crate::types::Quantity;
+use crate::point::{Amount, UnixNanos};
+use quorate_types::Quantity;
 
 /// How much memory a sample takes, in the size of one without buckets.
-pub(super) trait Weigh {
+pub(crate) trait Weigh {
     fn weight(&self) -> usize;
 }
 
@@ -34,7 +34,7 @@ impl Weigh for (UnixNanos, Amount) {
 /// Distinct samples in the order of their time, then of their value. Adding at either end is cheap: a client may well send the newest
 /// first.
 #[derive(Clone, Debug)]
-pub(super) struct Samples<V> {
+pub(crate) struct Samples<V> {
     newest: VecDeque<(UnixNanos, V)>,
 }
 
@@ -47,7 +47,7 @@ impl<V> Default for Samples<V> {
 impl<V: Clone + Ord + Weigh> Samples<V> {
     /// Adds a sample, and says by how much the set's weight changed: by nothing when it was there before, or is
     /// older than all of a full set.
-    pub(super) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
+    pub(crate) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
         let sample = (time, value);
         let place = match self.newest.back() {
             Some(last) if *last >= sample => match self.newest.binary_search(&sample) {
@@ -69,14 +69,14 @@ impl<V: Clone + Ord + Weigh> Samples<V> {
         gained - oldest
     }
 
-    pub(super) const fn all(&self) -> &VecDeque<(UnixNanos, V)> {
+    pub(crate) const fn all(&self) -> &VecDeque<(UnixNanos, V)> {
         &self.newest
     }
 }
 
 impl Samples<Amount> {
     /// One value for each time, oldest first: of two with the same time the larger one.
-    pub(super) fn by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
+    pub(crate) fn by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
         let next = self.newest.iter().skip(1).map(|(time, _)| Some(*time)).chain([None]);
         self.newest
             .iter()

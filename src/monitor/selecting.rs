@@ -5,13 +5,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{
-    knowledge::{observation::SeriesKey, selection::SeriesSelection},
-    types::WindowIndex,
-};
+use quorate_documents::observation::SeriesKey;
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::WindowIndex;
 
 #[derive(Clone, Debug)]
-pub(super) struct Selecting {
+pub(crate) struct Selecting {
     /// Without one, all series are wanted.
     in_force: Option<Arc<SeriesSelection>>,
     of_windows: BTreeMap<WindowIndex, Arc<SeriesSelection>>,
@@ -20,12 +19,12 @@ pub(super) struct Selecting {
 }
 
 impl Selecting {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { in_force: None, of_windows: BTreeMap::new(), has_leftovers: false }
     }
 
     /// Puts a selection in force; whether it is another one.
-    pub(super) fn follow(&mut self, selection: Arc<SeriesSelection>) -> bool {
+    pub(crate) fn follow(&mut self, selection: Arc<SeriesSelection>) -> bool {
         let differs = !self.is_in_force(&selection);
         self.in_force = Some(selection);
         self.has_leftovers |= differs;
@@ -33,7 +32,7 @@ impl Selecting {
     }
 
     /// Whether there is a selection at all.
-    pub(super) const fn selects(&self) -> bool {
+    pub(crate) const fn selects(&self) -> bool {
         self.in_force.is_some()
     }
 
@@ -45,27 +44,27 @@ impl Selecting {
         self.of_windows.values().filter(|selection| !self.is_in_force(selection))
     }
 
-    pub(super) fn wants(&self, key: &SeriesKey) -> bool {
+    pub(crate) fn wants(&self, key: &SeriesKey) -> bool {
         self.in_force.as_ref().is_none_or(|selection| selection.has(key))
             || self.earlier().any(|selection| selection.has(key))
     }
 
     /// Samples of this window are not kept.
-    pub(super) fn pass_over(&mut self, window: WindowIndex) {
+    pub(crate) fn pass_over(&mut self, window: WindowIndex) {
         if let Some(in_force) = &self.in_force {
             self.of_windows.entry(window).or_insert_with(|| Arc::clone(in_force));
         }
     }
 
     /// Closes a window and those before it; its selection.
-    pub(super) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
+    pub(crate) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
         let selection = self.of_windows.get(&window).or(self.in_force.as_ref()).cloned();
         self.of_windows.retain(|open, _| *open > window);
         selection
     }
 
     /// Whether to look for series that are not wanted any more; whoever is told so does it.
-    pub(super) fn take_leftovers(&mut self) -> bool {
+    pub(crate) fn take_leftovers(&mut self) -> bool {
         let will_have_more = self.earlier().next().is_some();
         std::mem::replace(&mut self.has_leftovers, will_have_more)
     }

@@ -6,14 +6,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
+use crate::{
     point::{MetricKind, Point, UnixNanos},
     reason::Reason,
 };
-use crate::{
-    knowledge::observation::SeriesKey,
-    types::{Millis, SourceId, UnixMillis},
-};
+use quorate_documents::observation::SeriesKey;
+use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// The most sources without a share of their own that one monitor keeps apart: a handful is usual, and each may hold ten thousand series.
 pub const MAX_SOURCES: usize = 64;
@@ -60,18 +58,18 @@ pub fn names_a_process(attribute: &str) -> bool {
 
 /// A series' place in the index. It says nothing outside the one monitor that gave it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SeriesId(u32);
+pub(crate) struct SeriesId(u32);
 
 /// What the index knows of a series.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) key: Arc<SeriesKey>,
-    pub(super) kind: MetricKind,
-    pub(super) identity: Box<[u8]>,
-    pub(super) fingerprint: u64,
-    pub(super) last_sample: UnixMillis,
+pub(crate) struct Entry {
+    pub(crate) key: Arc<SeriesKey>,
+    pub(crate) kind: MetricKind,
+    pub(crate) identity: Box<[u8]>,
+    pub(crate) fingerprint: u64,
+    pub(crate) last_sample: UnixMillis,
     /// Streams of the series that started no later than this may have been forgotten.
-    pub(super) forgotten: UnixNanos,
+    pub(crate) forgotten: UnixNanos,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -83,7 +81,7 @@ struct Source {
 
 /// All series with samples in the last hour.
 #[derive(Clone, Debug)]
-pub(super) struct SeriesIndex {
+pub(crate) struct SeriesIndex {
     by_fingerprint: BTreeMap<u64, Vec<SeriesId>>,
     entries: Vec<Option<Entry>>,
     free: Vec<SeriesId>,
@@ -95,7 +93,7 @@ pub(super) struct SeriesIndex {
 }
 
 impl SeriesIndex {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             by_fingerprint: BTreeMap::new(),
             entries: Vec::new(),
@@ -107,7 +105,7 @@ impl SeriesIndex {
     }
 
     /// Takes out a source, with the new place of each of its series. Nothing is forgotten by that.
-    pub(super) fn split(&mut self, source: &SourceId) -> (Self, BTreeMap<SeriesId, SeriesId>) {
+    pub(crate) fn split(&mut self, source: &SourceId) -> (Self, BTreeMap<SeriesId, SeriesId>) {
         let (mut own, mut moved) = (Self::new(), BTreeMap::new());
         own.forgotten = self.forgotten;
         let is_its = |entry: &Option<Entry>| entry.as_ref().is_some_and(|entry| entry.key.source == *source);
@@ -125,7 +123,7 @@ impl SeriesIndex {
     }
 
     /// The place of the point's series, if it is known.
-    pub(super) fn find(&mut self, point: &Point<'_>) -> Option<SeriesId> {
+    pub(crate) fn find(&mut self, point: &Point<'_>) -> Option<SeriesId> {
         let time = point.sample.time.to_millis();
         let candidates = self.by_fingerprint.get(&point.fingerprint).map_or(&[][..], Vec::as_slice);
         for id in candidates {
@@ -141,7 +139,7 @@ impl SeriesIndex {
     }
 
     /// Gives the point's series a place.
-    pub(super) fn add(&mut self, point: &Point<'_>, key: SeriesKey) -> Result<SeriesId, Reason> {
+    pub(crate) fn add(&mut self, point: &Point<'_>, key: SeriesKey) -> Result<SeriesId, Reason> {
         if self.identities + point.identity.len() > MAX_IDENTITIES_BYTES {
             return Err(Reason::TooManySources);
         }
@@ -193,17 +191,17 @@ impl SeriesIndex {
     }
 
     /// What is known of a series that a window or a stream holds.
-    pub(super) fn entry(&self, id: SeriesId) -> Option<&Entry> {
+    pub(crate) fn entry(&self, id: SeriesId) -> Option<&Entry> {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
     }
 
     /// How many series a source has.
-    pub(super) fn series_of(&self, source: &str) -> usize {
+    pub(crate) fn series_of(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.series)
     }
 
     /// The newest start of a stream of this series that may have been seen and forgotten.
-    pub(super) fn forgotten(&self, id: SeriesId) -> UnixNanos {
+    pub(crate) fn forgotten(&self, id: SeriesId) -> UnixNanos {
         self.entry(id).map_or(UnixNanos::ZERO, |entry| {
             let source = self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |s| s.forgotten);
             entry.forgotten.max(source)
@@ -211,20 +209,20 @@ impl SeriesIndex {
     }
 
     /// Notes that a stream of this series is no longer kept.
-    pub(super) fn forget_stream(&mut self, id: SeriesId, start: UnixNanos) {
+    pub(crate) fn forget_stream(&mut self, id: SeriesId, start: UnixNanos) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
             entry.forgotten = entry.forgotten.max(start);
         }
     }
 
     /// The series of which this holds.
-    pub(super) fn those(&self, holds: impl Fn(&Entry) -> bool) -> Vec<SeriesId> {
+    pub(crate) fn those(&self, holds: impl Fn(&Entry) -> bool) -> Vec<SeriesId> {
         let places = (0..).map(SeriesId).zip(&self.entries);
         places.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
     }
 
     /// Drops a series, of whose streams the newest started at `newest_start`.
-    pub(super) fn drop_series(&mut self, id: SeriesId, newest_start: UnixNanos) {
+    pub(crate) fn drop_series(&mut self, id: SeriesId, newest_start: UnixNanos) {
         let Some(entry) = self.take_out(id) else { return };
         if let Some(source) = self.sources.get_mut(&entry.key.source) {
             source.series -= 1;
@@ -237,7 +235,7 @@ impl SeriesIndex {
     }
 
     /// How many series there are.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     gaps::Gaps,
     point::{MetricKind, Point, UnixNanos},
     reason::Reason,
@@ -15,30 +15,28 @@ use super::{
     unselected::{Unselected, UnselectedSeries},
     windows::{ClosedWindow, ShareLimits, Windows},
 };
-use crate::{
-    knowledge::{
-        observation::{SeriesKey, SeriesSummary},
-        rules::Rules,
-    },
-    types::{Millis, SourceId, UnixMillis, WindowIndex},
+use quorate_documents::{
+    observation::{SeriesKey, SeriesSummary},
+    rules::Rules,
 };
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 /// Every series of a closed window with its kind.
-pub(super) type Kinds = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
+pub(crate) type Kinds = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
 
 /// What is kept of one source, or of several.
 #[derive(Clone, Debug)]
-pub(super) struct Share {
+pub(crate) struct Share {
     index: SeriesIndex,
     streams: Streams,
     windows: Windows,
     gaps: Gaps,
-    pub(super) unselected: Unselected,
+    pub(crate) unselected: Unselected,
 }
 
 impl Share {
     /// That of all sources without their own, for a monitor that began to listen then.
-    pub(super) const fn of_others(rules: Rules, limits: ShareLimits, started_at: UnixMillis) -> Self {
+    pub(crate) const fn of_others(rules: Rules, limits: ShareLimits, started_at: UnixMillis) -> Self {
         Self {
             index: SeriesIndex::new(),
             streams: Streams::new(rules, limits.streams, UnixNanos::from_millis(started_at)),
@@ -49,7 +47,7 @@ impl Share {
     }
 
     /// Takes out what is known of a source, which has a share of its own from now on.
-    pub(super) fn split(&mut self, limits: ShareLimits, source: &SourceId) -> Self {
+    pub(crate) fn split(&mut self, limits: ShareLimits, source: &SourceId) -> Self {
         let (index, moved) = self.index.split(source);
         Self {
             index,
@@ -62,7 +60,7 @@ impl Share {
     }
 
     /// Takes a point of this source into its window, or passes over it if nobody wants its series.
-    pub(super) fn take(
+    pub(crate) fn take(
         &mut self,
         point: &Point<'_>,
         source: &str,
@@ -105,7 +103,7 @@ impl Share {
     }
 
     /// Series that nobody wants any more give up their samples and their part of the quota.
-    pub(super) fn drop_leftovers(&mut self, selecting: &mut Selecting) {
+    pub(crate) fn drop_leftovers(&mut self, selecting: &mut Selecting) {
         let leftovers = self.index.those(|entry| !selecting.wants(&entry.key));
         self.windows.drop_series(&leftovers).into_iter().for_each(|window| selecting.pass_over(window));
         for series in leftovers {
@@ -123,18 +121,18 @@ impl Share {
         }
     }
 
-    pub(super) const fn gaps(&mut self) -> &mut Gaps {
+    pub(crate) const fn gaps(&mut self) -> &mut Gaps {
         &mut self.gaps
     }
 
     /// Whether samples from `start` to just before `close` may have been missed.
-    pub(super) fn missed(&self, start: UnixMillis, close: UnixMillis) -> bool {
+    pub(crate) fn missed(&self, start: UnixMillis, close: UnixMillis) -> bool {
         self.gaps.touch(start, close)
     }
 
     /// Closes a window, and those before it that are still open, into `kinds`. Gives how many streams of each source were forgotten for
     /// want of room.
-    pub(super) fn close(
+    pub(crate) fn close(
         &mut self,
         window: WindowIndex,
         length: Millis,
@@ -179,17 +177,17 @@ impl Share {
     }
 
     /// How many series a source has, selected or not.
-    pub(super) fn series_of(&self, source: &str) -> usize {
+    pub(crate) fn series_of(&self, source: &str) -> usize {
         self.index.series_of(source) + self.unselected.series_of(source)
     }
 
     /// How many series there are.
-    pub(super) fn series_count(&self) -> usize {
+    pub(crate) fn series_count(&self) -> usize {
         self.index.len() + self.unselected.len()
     }
 
     /// How many cumulative streams it knows the last value of.
-    pub(super) fn stream_count(&self) -> usize {
+    pub(crate) fn stream_count(&self) -> usize {
         self.streams.len()
     }
 }

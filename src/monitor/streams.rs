@@ -20,18 +20,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     point::{Amount, UnixNanos},
     samples::Samples,
     series::{SeriesId, SeriesIndex},
 };
-use crate::{
-    knowledge::rules::Rules,
-    types::{Quantity, SourceId, UnixMillis},
-};
+use quorate_documents::rules::Rules;
+use quorate_types::{Quantity, SourceId, UnixMillis};
 
 /// The most cumulative streams of a share whose last value is kept. Past it the ones that were silent for longest are
-/// forgotten; those that were for [`super::SERIES_IDLE`] are in any case. A process for every task, ten streams each and twenty tasks a second fill it in eight minutes.
+/// forgotten; those that were for [`crate::SERIES_IDLE`] are in any case. A process for every task, ten streams each and twenty tasks a second fill it in eight minutes.
 pub const MAX_STREAMS: usize = 100_000;
 
 /// And the most buckets of histograms in those last values, for each stream that there may be: 32 MB in all. Past it they are forgotten
@@ -39,7 +37,7 @@ pub const MAX_STREAMS: usize = 100_000;
 const BUCKETS_A_STREAM: usize = 20;
 
 /// A series and the start of one of its streams.
-pub(super) type StreamKey = (SeriesId, UnixNanos);
+pub(crate) type StreamKey = (SeriesId, UnixNanos);
 
 #[derive(Clone, Debug)]
 struct Position {
@@ -49,10 +47,10 @@ struct Position {
 
 /// What a window has of a cumulative stream.
 #[derive(Clone, Debug, Default)]
-pub(super) struct StreamSamples {
-    pub(super) samples: Samples<Amount>,
+pub(crate) struct StreamSamples {
+    pub(crate) samples: Samples<Amount>,
     /// Whether a value that falls began again at zero.
-    pub(super) restarts: bool,
+    pub(crate) restarts: bool,
 }
 
 /// What it means that a stream falls which one process alone tells.
@@ -79,7 +77,7 @@ impl Fall {
 
 /// The last value of every cumulative stream of a share, as of the newest closed window.
 #[derive(Clone, Debug)]
-pub(super) struct Streams {
+pub(crate) struct Streams {
     rules: Rules,
     positions: BTreeMap<StreamKey, Position>,
     /// How many buckets all positions hold.
@@ -90,12 +88,12 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    pub(super) const fn new(rules: Rules, most: usize, started_at: UnixNanos) -> Self {
+    pub(crate) const fn new(rules: Rules, most: usize, started_at: UnixNanos) -> Self {
         Self { rules, positions: BTreeMap::new(), buckets: 0, most, started_at }
     }
 
     /// Takes out the streams of series that have other places now.
-    pub(super) fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
+    pub(crate) fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
         let mut own = Self::new(self.rules, self.most, self.started_at);
         let keys: Vec<StreamKey> =
             self.positions.keys().filter(|(series, _)| moved.contains_key(series)).copied().collect();
@@ -110,7 +108,7 @@ impl Streams {
 
     /// How much the stream rose in the window of these samples, which is the next one to close; nothing when its
     /// counting only begins here.
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         key: StreamKey,
         told: &StreamSamples,
@@ -149,7 +147,7 @@ impl Streams {
     }
 
     /// Forgets the streams that were silent since before a time: tasks come and go while their series stays.
-    pub(super) fn forget_idle(&mut self, index: &mut SeriesIndex, since: UnixMillis) {
+    pub(crate) fn forget_idle(&mut self, index: &mut SeriesIndex, since: UnixMillis) {
         let buckets = &mut self.buckets;
         self.positions.retain(|(series, start), position| {
             let stays = position.time.to_millis() >= since;
@@ -163,7 +161,7 @@ impl Streams {
 
     /// Forgets streams down to the limits: of whichever source has most, the ones that were silent for longest. Gives how many of
     /// each.
-    pub(super) fn evict(&mut self, index: &mut SeriesIndex) -> BTreeMap<SourceId, u64> {
+    pub(crate) fn evict(&mut self, index: &mut SeriesIndex) -> BTreeMap<SourceId, u64> {
         let mut forgotten = BTreeMap::new();
         let (most, most_buckets) = (self.most, self.most.saturating_mul(BUCKETS_A_STREAM));
         if self.positions.len() <= most && self.buckets <= most_buckets {
@@ -217,7 +215,7 @@ impl Streams {
     }
 
     /// Forgets all streams of a series; the newest start among them, or zero when there is none.
-    pub(super) fn drop_series(&mut self, series: SeriesId) -> UnixNanos {
+    pub(crate) fn drop_series(&mut self, series: SeriesId) -> UnixNanos {
         let range = (series, UnixNanos::ZERO)..=(series, UnixNanos::new(u64::MAX));
         let starts: Vec<UnixNanos> = self.positions.range(range).map(|((_, start), _)| *start).collect();
         for start in &starts {
@@ -226,7 +224,7 @@ impl Streams {
         starts.last().copied().unwrap_or_default()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.positions.len()
     }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     point::Refused,
     quota::OverQuota,
     reason::{Reason, refused_in_words},
 };
-use crate::types::SourceId;
+use quorate_types::SourceId;
 
 /// What became of a source's points since it was first seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         let counts = SourceCounts {
             series: 0,
             unselected: 0,
@@ -76,7 +76,7 @@ impl Tally {
     }
 
     /// So many points of a source count.
-    pub(super) fn accept(&mut self, source: &str, has_series: bool, points: u64) {
+    pub(crate) fn accept(&mut self, source: &str, has_series: bool, points: u64) {
         if has_series
             && !self.by_source.contains_key(source)
             && let Ok(source) = SourceId::new(source)
@@ -87,18 +87,18 @@ impl Tally {
     }
 
     /// From now on this source has counts of its own.
-    pub(super) fn tell_apart(&mut self, source: &SourceId) {
+    pub(crate) fn tell_apart(&mut self, source: &SourceId) {
         if !self.by_source.contains_key(source) {
             self.by_source.insert(source.clone(), SourceCounts::default());
         }
     }
 
-    pub(super) fn refuse(&mut self, source: Option<&SourceId>, reason: Reason, points: u64) {
+    pub(crate) fn refuse(&mut self, source: Option<&SourceId>, reason: Reason, points: u64) {
         *self.of(source).refused.entry(reason).or_default() += points;
     }
 
     /// Takes up an example of refused points.
-    pub(super) fn explain(&mut self, source: Option<&SourceId>, reason: Reason, example: &str) {
+    pub(crate) fn explain(&mut self, source: Option<&SourceId>, reason: Reason, example: &str) {
         self.of(source).examples.insert(reason, example.to_owned());
     }
 
@@ -107,14 +107,14 @@ impl Tally {
     }
 
     /// Takes up how many series of each source the newest report leaves out.
-    pub(super) fn leave_out(&mut self, left_out: &BTreeMap<SourceId, usize>) {
+    pub(crate) fn leave_out(&mut self, left_out: &BTreeMap<SourceId, usize>) {
         for (source, counts) in &mut self.by_source {
             counts.left_out = left_out.get(source).copied().unwrap_or_default();
         }
     }
 
     /// Counts streams that were forgotten for want of room.
-    pub(super) fn forget(&mut self, forgotten: &BTreeMap<SourceId, u64>) {
+    pub(crate) fn forget(&mut self, forgotten: &BTreeMap<SourceId, u64>) {
         for (source, streams) in forgotten {
             if let Some(counts) = self.by_source.get_mut(source) {
                 counts.forgotten += streams;
@@ -123,7 +123,7 @@ impl Tally {
     }
 
     /// Takes up how many series each source has; the counts of those that have none and are not named are no longer their own.
-    pub(super) fn settle(
+    pub(crate) fn settle(
         &mut self,
         series_of: impl Fn(&SourceId) -> usize,
         is_named: impl Fn(&SourceId) -> bool,

@@ -10,15 +10,12 @@ use super::{
     Amount, Batch, Closed, Measure, MetricKind, Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM,
     Sample, ShareLimits, Temporality, UnixNanos,
 };
-use crate::{
-    knowledge::{
-        buckets::Buckets,
-        fold::MAX_REPORT_BODY_BYTES,
-        observation::{SeriesKey, SeriesSummary},
-        rules::Rules,
-    },
-    types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex},
+use quorate_documents::{
+    observation::{SeriesKey, SeriesSummary, buckets::Buckets},
+    rules::Rules,
 };
+use quorate_knowledge::fold::MAX_REPORT_BODY_BYTES;
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);

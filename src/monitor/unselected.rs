@@ -5,14 +5,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
+use crate::{
     point::{MetricKind, Point},
     series::MAX_SOURCES,
 };
-use crate::{
-    knowledge::observation::SeriesKey,
-    types::{Millis, SourceId, UnixMillis},
-};
+use quorate_documents::observation::SeriesKey;
+use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// The most memory that a share's list takes: some 250,000 series with five short attributes. Further ones are only passed over.
 const MAX_LIST_BYTES: usize = 64 * 1024 * 1024;
@@ -35,7 +33,7 @@ pub struct UnselectedSeries {
 }
 
 impl UnselectedSeries {
-    pub(super) fn new(identity: &[u8], kind: MetricKind, last: UnixMillis) -> Self {
+    pub(crate) fn new(identity: &[u8], kind: MetricKind, last: UnixMillis) -> Self {
         Self { identity: identity.into(), kind, last, apart: Millis::ZERO, is_settled: true }
     }
 
@@ -65,7 +63,7 @@ impl UnselectedSeries {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Unselected {
+pub(crate) struct Unselected {
     /// By source and fingerprint.
     listed: BTreeMap<SourceId, BTreeMap<u64, UnselectedSeries>>,
     bytes: usize,
@@ -76,12 +74,12 @@ pub(super) struct Unselected {
 }
 
 impl Unselected {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { listed: BTreeMap::new(), bytes: 0, unlisted: None, unlisted_before: None }
     }
 
     /// Takes out a source.
-    pub(super) fn split(&mut self, source: &SourceId) -> Self {
+    pub(crate) fn split(&mut self, source: &SourceId) -> Self {
         let mut own = Self { listed: self.listed.remove_entry(source).into_iter().collect(), ..*self };
         own.bytes = own.iter().map(UnselectedSeries::bytes).sum();
         self.bytes -= own.bytes;
@@ -89,13 +87,13 @@ impl Unselected {
     }
 
     /// Another selection is in force.
-    pub(super) fn unsettle(&mut self) {
+    pub(crate) fn unsettle(&mut self) {
         self.listed.values_mut().flat_map(BTreeMap::values_mut).for_each(|series| series.is_settled = false);
         self.unlisted_before = self.unlisted;
     }
 
     /// Notes a point if its series is known not to be selected; whether it is.
-    pub(super) fn passes_over(&mut self, point: &Point<'_>, source: &str) -> bool {
+    pub(crate) fn passes_over(&mut self, point: &Point<'_>, source: &str) -> bool {
         let listed = self.listed.get_mut(source).and_then(|listed| listed.get_mut(&point.fingerprint));
         let Some(series) =
             listed.filter(|series| series.is_settled && series.is(point.identity, point.sample.kind))
@@ -107,7 +105,7 @@ impl Unselected {
     }
 
     /// Notes a series that is not selected.
-    pub(super) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
+    pub(crate) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
         let has_room = self.bytes + series.bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
         match self.listed.get_mut(&source).and_then(|listed| listed.get_mut(&fingerprint)) {
@@ -121,7 +119,7 @@ impl Unselected {
     }
 
     /// The point's series is selected. Gives the time up to which samples of it may have been passed over.
-    pub(super) fn remove(&mut self, point: &Point<'_>, source: &str) -> Option<UnixMillis> {
+    pub(crate) fn remove(&mut self, point: &Point<'_>, source: &str) -> Option<UnixMillis> {
         let is_it = |_: &u64, series: &mut UnselectedSeries| series.is(point.identity, point.sample.kind);
         let only = point.fingerprint..=point.fingerprint;
         let Some((_, series)) =
@@ -134,7 +132,7 @@ impl Unselected {
     }
 
     /// Forgets the series without samples since then.
-    pub(super) fn forget_idle(&mut self, since: UnixMillis) {
+    pub(crate) fn forget_idle(&mut self, since: UnixMillis) {
         for (_, idle) in
             self.listed.values_mut().flat_map(|listed| listed.extract_if(.., |_, series| series.last < since))
         {
@@ -147,15 +145,15 @@ impl Unselected {
         self.listed.retain(|_, listed| !listed.is_empty());
     }
 
-    pub(super) fn series_of(&self, source: &str) -> usize {
+    pub(crate) fn series_of(&self, source: &str) -> usize {
         self.listed.get(source).map_or(0, BTreeMap::len)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.listed.values().map(BTreeMap::len).sum()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &UnselectedSeries> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &UnselectedSeries> {
         self.listed.values().flat_map(BTreeMap::values)
     }
 }

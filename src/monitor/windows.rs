@@ -5,20 +5,18 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
+use crate::{
     point::{Amount, Measure, MetricKind, Point, Temporality, UnixNanos},
     reason::Reason,
     samples::{Samples, Weigh},
     series::{SeriesId, SeriesIndex},
     streams::{MAX_STREAMS, StreamKey, StreamSamples, Streams},
 };
-use crate::{
-    knowledge::{
-        buckets::{Buckets, MAX_REPORTED_BUCKETS},
-        observation::SeriesSummary,
-    },
-    types::{Quantity, SourceId, WindowIndex},
+use quorate_documents::observation::{
+    SeriesSummary,
+    buckets::{Buckets, MAX_REPORTED_BUCKETS},
 };
+use quorate_types::{Quantity, SourceId, WindowIndex};
 
 /// The most windows that are open at once: the one that fills, those that wait for late samples, and those
 /// that fast clocks fill early; the state keeps as many of each replica.
@@ -66,15 +64,15 @@ struct Taken {
 
 /// What a window held.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ClosedWindow {
-    pub(super) summaries: BTreeMap<SeriesId, SeriesSummary>,
+pub(crate) struct ClosedWindow {
+    pub(crate) summaries: BTreeMap<SeriesId, SeriesSummary>,
     /// When each of these series said that it ended.
-    pub(super) ended: BTreeMap<SeriesId, UnixNanos>,
+    pub(crate) ended: BTreeMap<SeriesId, UnixNanos>,
 }
 
 /// All windows of a share that are still open and have samples.
 #[derive(Clone, Debug)]
-pub(super) struct Windows {
+pub(crate) struct Windows {
     open: BTreeMap<WindowIndex, Window>,
     held: usize,
     limits: ShareLimits,
@@ -83,18 +81,18 @@ pub(super) struct Windows {
 }
 
 impl Windows {
-    pub(super) const fn new(limits: ShareLimits) -> Self {
+    pub(crate) const fn new(limits: ShareLimits) -> Self {
         Self { open: BTreeMap::new(), held: 0, limits, is_shared: false }
     }
 
     /// The windows of several sources, with twice the room, so that each has at most what one with a share of its own has.
-    pub(super) const fn of_several(limits: ShareLimits) -> Self {
+    pub(crate) const fn of_several(limits: ShareLimits) -> Self {
         let limits = ShareLimits { streams: 2 * limits.streams, samples: 2 * limits.samples };
         Self { open: BTreeMap::new(), held: 0, limits, is_shared: true }
     }
 
     /// Takes out the samples of a source, whose series have other places now.
-    pub(super) fn split(
+    pub(crate) fn split(
         &mut self,
         source: &SourceId,
         moved: &BTreeMap<SeriesId, SeriesId>,
@@ -113,7 +111,7 @@ impl Windows {
     }
 
     /// Drops the samples of these series. Gives the windows that had some.
-    pub(super) fn drop_series(&mut self, series: &[SeriesId]) -> Vec<WindowIndex> {
+    pub(crate) fn drop_series(&mut self, series: &[SeriesId]) -> Vec<WindowIndex> {
         let dropped = series.iter().map(|series| (*series, *series)).collect();
         let windows = self.open.iter_mut().filter_map(|(index, window)| {
             let held = window.split(&dropped).held;
@@ -124,7 +122,7 @@ impl Windows {
     }
 
     /// Puts a point's sample into its window; `per_stream` is how many of a stream or level are kept.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         window: WindowIndex,
         series: SeriesId,
@@ -192,13 +190,13 @@ impl Windows {
     }
 
     /// The oldest window that has samples.
-    pub(super) fn oldest(&self) -> Option<WindowIndex> {
+    pub(crate) fn oldest(&self) -> Option<WindowIndex> {
         self.open.keys().next().copied()
     }
 
     /// Takes a window out and sums it up; the streams move on. Windows must be closed in order. A level that
     /// ended and did not come back is left out: it has no value at the window's end.
-    pub(super) fn close(
+    pub(crate) fn close(
         &mut self,
         window: WindowIndex,
         streams: &mut Streams,

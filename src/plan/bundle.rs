@@ -11,15 +11,16 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use super::planner::{Planned, plan};
-use crate::knowledge::{
+use crate::planner::{Planned, plan};
+use quorate_documents::{
     finding::Finding,
     genesis::{Genesis, GenesisError},
     observation::Missed,
+    reading::Reading,
     rules::Rules,
-    snapshot::{Finality, Reading, Snapshot, TargetState},
 };
-use crate::types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
+use quorate_knowledge::windows::snapshot::{Finality, Snapshot, TargetState};
+use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
 /// The longest bundle that is kept, served or read: 20,000 targets and instances, and what is known of each.
 pub const MAX_BUNDLE_BYTES: usize = 32 * 1024 * 1024;
@@ -71,7 +72,7 @@ impl EvidenceBundle {
     /// # Panics
     /// Never: writing to memory does not fail.
     #[must_use]
-    pub(super) fn encode(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Vec<u8> {
+    pub(crate) fn encode(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Vec<u8> {
         borsh::to_vec(&(snapshot.genesis.rules, snapshot, findings)).expect("writing to memory does not fail")
     }
 

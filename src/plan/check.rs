@@ -55,7 +55,7 @@
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-use crate::knowledge::{
+use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::LONGEST_EXPIRY,
     plan::{DesiredState, Limits, Plan, Reason},
@@ -63,9 +63,9 @@ use crate::knowledge::{
         Action, Change, Condition, Controls, Direction, IfWorse, Mode, Policy, Risk, Target, TargetKind, Way,
         notice_name,
     },
-    snapshot::{Finality, Snapshot, TargetState},
 };
-use crate::types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
+use quorate_knowledge::windows::snapshot::{Finality, Snapshot, TargetState};
+use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 
 /// An invariant that a plan breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, thiserror::Error)]

@@ -2,33 +2,33 @@
 //! PLAN-13, PLAN-17, PLAN-19, PLAN-20, PLAN-23 and PLAN-24). It does not say whether the policy may plan now.
 //! Invariant: what it gives lies within all of them.
 
-use super::{
+use crate::{
     report::{Hold, Limit},
     rest::HOUR,
 };
-use crate::knowledge::{
+use quorate_documents::{
     finding::{Finding, Interval},
     plan::{DesiredState, Reason},
     policy::{Action, Change, Direction, TargetKind, Way, notice_name},
-    snapshot::{RecentPlan, TargetState},
 };
-use crate::types::{Quantity, UnixMillis};
+use quorate_knowledge::windows::snapshot::{RecentPlan, TargetState};
+use quorate_types::{Quantity, UnixMillis};
 
 /// What a policy's change starts from.
 #[derive(Clone, Copy)]
-pub(super) struct Start<'a> {
-    pub(super) now: UnixMillis,
-    pub(super) policy: &'a str,
-    pub(super) target: &'a TargetState,
+pub(crate) struct Start<'a> {
+    pub(crate) now: UnixMillis,
+    pub(crate) policy: &'a str,
+    pub(crate) target: &'a TargetState,
     /// The symptom that it acts on.
-    pub(super) finding: &'a Finding,
+    pub(crate) finding: &'a Finding,
 }
 
 /// The state, and the limit that made the change smaller, if one did.
 ///
 /// # Errors
 /// [`Hold`] says why there is none.
-pub(super) fn desired(
+pub(crate) fn desired(
     action: &Action,
     kind: &TargetKind,
     start: Start<'_>,
@@ -86,7 +86,7 @@ pub(super) fn desired(
 ///
 /// # Errors
 /// [`Hold`] says why there is none.
-pub(super) fn fall_back(
+pub(crate) fn fall_back(
     action: &Action,
     kind: &TargetKind,
     start: Start<'_>,

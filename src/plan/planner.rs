@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
 };
 
-use super::{
+use crate::{
     bundle::{EvidenceBundle, MAX_BUNDLE_BYTES},
     check::{Facts, Violation, check_with},
     desired::{Start, desired, fall_back},
@@ -15,16 +15,21 @@ use super::{
     rest::rested,
     witness::witnessed,
 };
-use crate::knowledge::{
+use quorate_documents::{
     advice::Advice,
-    expression::{Expression, Step, Truth, Value},
     finding::{Certainty, Finding, Symptom},
     genesis::Changing,
     plan::{DesiredState, Measure, OnStale, Plan, Preconditions, Reason, Verify, VerifyElse, VerifyOp},
-    policy::{Action, Change, Condition, IfWorse, Mode, Policy, Side, Target, TargetKind},
-    snapshot::{Contradiction, FailedPlan, Finality, Reading, Snapshot, StandingAdvice, TargetState},
+    policy::{
+        Action, Change, Condition, IfWorse, Mode, Policy, Side, Target, TargetKind,
+        expression::{Expression, Step, Truth, Value},
+    },
+    reading::Reading,
 };
-use crate::types::{Digest, Millis, Quantity, TargetId, UnixMillis};
+use quorate_knowledge::windows::snapshot::{
+    Contradiction, FailedPlan, Finality, Snapshot, StandingAdvice, TargetState,
+};
+use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
 /// What planning gives: plans to sign, and an account for people.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,9 +4,9 @@
 use serde::Serialize;
 use std::fmt;
 
-use super::check::Violation;
-use crate::knowledge::plan::DesiredState;
-use crate::types::{TargetId, UnixMillis, Utc};
+use crate::check::Violation;
+use quorate_documents::plan::DesiredState;
+use quorate_types::{TargetId, UnixMillis, Utc};
 
 /// What planning did in one cycle.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

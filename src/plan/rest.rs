@@ -2,15 +2,15 @@
 //! longer ones after failures, and the plans of an hour. It does not look at what the plan would change. Invariant:
 //! what is counted are logged plans.
 
-use super::report::Hold;
-use crate::knowledge::{
+use crate::report::Hold;
+use quorate_documents::{
     genesis::REMEMBERED,
     policy::{Action, Policy, Target},
-    snapshot::{Snapshot, TargetState},
 };
-use crate::types::{Digest, Millis, UnixMillis};
+use quorate_knowledge::windows::snapshot::{Snapshot, TargetState};
+use quorate_types::{Digest, Millis, UnixMillis};
 
-pub(super) const HOUR: Millis = Millis::from_secs(60 * 60);
+pub(crate) const HOUR: Millis = Millis::from_secs(60 * 60);
 
 /// A policy that failed so often in a row is not tried again before people have looked: by then it has rested for one, two,
 /// four and eight cooldowns.
@@ -20,7 +20,7 @@ pub const MOST_FAILURES: u32 = 4;
 ///
 /// # Errors
 /// [`Hold`] says what they wait for.
-pub(super) fn rested(
+pub(crate) fn rested(
     snapshot: &Snapshot<'_>,
     policy: &Policy,
     action: &Action,

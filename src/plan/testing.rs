@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use crate::knowledge::{
+use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, Parameters},
     observation::{Attributes, Missed},
@@ -11,21 +11,22 @@ use crate::knowledge::{
         Action, Approvals, BoundSource, Change, Combine, Condition, Controls, Indicator, Mode,
         OwnersApproval, Policy, Risk, Selector, Side, Statistic, Target, TargetKind,
     },
+    reading::Reading,
     rules::Rules,
-    snapshot::{Finality, Reading, RecentPlan, Snapshot, TargetState},
 };
-use crate::types::{
+use quorate_knowledge::windows::snapshot::{Finality, RecentPlan, Snapshot, TargetState};
+use quorate_types::{
     CycleNumber, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, ShortName, SourceId, TargetId,
     UnixMillis, WindowIndex,
 };
 
-pub(super) const NOW: UnixMillis = UnixMillis::new(1_800_000_000_000);
+pub(crate) const NOW: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
-pub(super) fn id(name: &str) -> TargetId {
+pub(crate) fn id(name: &str) -> TargetId {
     TargetId::new(name).expect("a valid name")
 }
 
-pub(super) fn target(name: &str, kind: TargetKind) -> Target {
+pub(crate) fn target(name: &str, kind: TargetKind) -> Target {
     Target {
         id: id(name),
         kind,
@@ -39,28 +40,28 @@ pub(super) fn target(name: &str, kind: TargetKind) -> Target {
     }
 }
 
-pub(super) const POOL: TargetKind = TargetKind::Pool { initial: 3, min: 2, max: 10, max_step: 4 };
+pub(crate) const POOL: TargetKind = TargetKind::Pool { initial: 3, min: 2, max: 10, max_step: 4 };
 
 /// Runs at once, from 2 to 10, by at most 4 a plan.
-pub(super) fn number() -> TargetKind {
+pub(crate) fn number() -> TargetKind {
     TargetKind::Number { unit: "runs at once".to_owned(), initial: 3, min: 2, max: 10, max_step: 4 }
 }
 
-pub(super) fn name(name: &str) -> ShortName {
+pub(crate) fn name(name: &str) -> ShortName {
     ShortName::new(name).expect("a valid name")
 }
 
 /// Two versions.
-pub(super) fn versions() -> TargetKind {
+pub(crate) fn versions() -> TargetKind {
     TargetKind::Choice { initial: name("v12"), values: vec![name("v12"), name("v11")] }
 }
 
-pub(super) const SWITCH: TargetKind = TargetKind::Switch { initially_paused: false };
+pub(crate) const SWITCH: TargetKind = TargetKind::Switch { initially_paused: false };
 
 /// A retry of at most 20 tasks that failed within the last ten minutes.
-pub(super) const TASKS: TargetKind = TargetKind::Tasks { most: 20, within: Millis::from_secs(600) };
+pub(crate) const TASKS: TargetKind = TargetKind::Tasks { most: 20, within: Millis::from_secs(600) };
 
-pub(super) fn policy(name: &str, target: &str, change: Change) -> Policy {
+pub(crate) fn policy(name: &str, target: &str, change: Change) -> Policy {
     Policy {
         name: name.to_owned(),
         indicator: Indicator {
@@ -94,7 +95,7 @@ pub(super) fn policy(name: &str, target: &str, change: Change) -> Policy {
     }
 }
 
-pub(super) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
+pub(crate) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
     Genesis {
         rules: Rules::NEWEST,
         parameters: Parameters::for_window(Millis::from_secs(10)),
@@ -106,16 +107,16 @@ pub(super) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
 }
 
 /// A pool with three slots and a policy that adds three.
-pub(super) fn backlog() -> Genesis {
+pub(crate) fn backlog() -> Genesis {
     genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", Change::AddSlots(3))])
 }
 
-pub(super) fn owner(number: u8) -> String {
+pub(crate) fn owner(number: u8) -> String {
     format!("owner-{number}")
 }
 
 /// The same pool, whose policy is of high risk: it has a witness of another owner, and operators have ten minutes to approve.
-pub(super) fn witnessed_backlog() -> Genesis {
+pub(crate) fn witnessed_backlog() -> Genesis {
     let mut genesis = backlog();
     let source = |name| SourceId::new(name).expect("a valid name");
     let mut witness = policy("complaints", "pool", Change::AddSlots(3));
@@ -136,13 +137,13 @@ pub(super) fn witnessed_backlog() -> Genesis {
     genesis
 }
 
-pub(super) fn value(of: i64) -> Interval {
+pub(crate) fn value(of: i64) -> Interval {
     let point = Quantity::from_i64(of);
     Interval { low: point, median: point, high: point }
 }
 
 /// Digest of a newest plan with the number zero after which a target's rests are longer by so many 1024ths (PLAN-25).
-pub(super) fn followed_by_a_drawn_share(target: &TargetId, parts: u8) -> Digest {
+pub(crate) fn followed_by_a_drawn_share(target: &TargetId, parts: u8) -> Digest {
     /// What was found before: a search takes some 256 digests.
     static FOUND: Mutex<BTreeMap<(TargetId, u8), Digest>> = Mutex::new(BTreeMap::new());
     let mut found = FOUND.lock().expect("the search does not panic");
@@ -162,7 +163,7 @@ fn search(target: &TargetId, parts: u8) -> Digest {
 }
 
 /// A confirmed cycle in which every target is as the genesis says and rests no longer than it must.
-pub(super) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
+pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
     let state = |target: &Target| TargetState {
         state: target.kind.first_state(),
         newest_plan: followed_by_a_drawn_share(&target.id, 0),
@@ -193,7 +194,7 @@ pub(super) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
     }
 }
 
-pub(super) fn finding(policy: &str, symptom: Symptom) -> Finding {
+pub(crate) fn finding(policy: &str, symptom: Symptom) -> Finding {
     Finding {
         policy: Some(policy.to_owned()),
         claim: None,
@@ -206,15 +207,15 @@ pub(super) fn finding(policy: &str, symptom: Symptom) -> Finding {
 }
 
 /// A logged plan that changed a target so.
-pub(super) fn recent(at: UnixMillis, by: &str, (from, to): (DesiredState, DesiredState)) -> RecentPlan {
+pub(crate) fn recent(at: UnixMillis, by: &str, (from, to): (DesiredState, DesiredState)) -> RecentPlan {
     RecentPlan { at, policy: by.to_owned(), from, to, reason: Reason::Threshold, applied: true }
 }
 
 /// A change to a snapshot by a row of a table.
-pub(super) type Alter = Box<dyn Fn(&mut Snapshot<'_>)>;
+pub(crate) type Alter = Box<dyn Fn(&mut Snapshot<'_>)>;
 
 /// Puts the pool into a state.
-pub(super) fn in_state(state: DesiredState) -> Alter {
+pub(crate) fn in_state(state: DesiredState) -> Alter {
     Box::new(move |snapshot| {
         for target in snapshot.targets.values_mut() {
             target.state = state;
@@ -223,7 +224,7 @@ pub(super) fn in_state(state: DesiredState) -> Alter {
 }
 
 /// Lets plans have been logged so many seconds ago, oldest first, by these policies.
-pub(super) fn planned_before(plans: &'static [(u64, &'static str)]) -> Alter {
+pub(crate) fn planned_before(plans: &'static [(u64, &'static str)]) -> Alter {
     Box::new(move |snapshot| {
         let now = snapshot.now;
         for target in snapshot.targets.values_mut() {

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::knowledge::{
+use quorate_documents::{
     genesis::Genesis,
     policy::{Action, Condition, Policy, Risk},
 };
-use crate::types::SourceId;
+use quorate_types::SourceId;
 
 /// Why a policy above low risk stays in shadow, whatever its mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -94,9 +94,9 @@ fn asked_by<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
 #[cfg(test)]
 mod tests {
     use super::{Unwitnessed, witnessed};
-    use crate::knowledge::policy::{BoundSource, Change, Policy, Risk};
-    use crate::plan::testing::policy;
-    use crate::types::SourceId;
+    use crate::testing::policy;
+    use quorate_documents::policy::{BoundSource, Change, Policy, Risk};
+    use quorate_types::SourceId;
 
     fn source(name: &str) -> SourceId {
         SourceId::new(name).expect("a valid name")
@@ -138,7 +138,7 @@ mod tests {
             action.witnesses = policies.iter().map(|witness| witness.name.clone()).collect();
             acting.action = Some(action.clone());
             policies.push(acting.clone());
-            let mut genesis = crate::plan::testing::genesis(Vec::new(), policies);
+            let mut genesis = crate::testing::genesis(Vec::new(), policies);
             genesis.sources = sources.to_vec();
             let what = format!("{own:?} and {witnesses:?}");
             assert_eq!(witnessed(&acting, &action, &genesis), Ok(()), "{what}: low risk needs none");

@@ -18,30 +18,28 @@ use axum::{
     routing::post,
 };
 
-use super::{
+use crate::{
     heartbeats::Carried,
     keeper::{KeepError, Keeper},
     queue::{Kept, MAX_HEADER_BYTES, Speaker},
     status::DoorStatus,
 };
-use crate::{
-    http::tokens::TokenName,
-    monitor::{
-        Batch, Ingested,
-        body::MAX_BODY_BYTES,
-        door::{
-            SpeaksFor,
-            answer::{Told, overloaded, refusal, status_of, success, unavailable},
-            answer_dropped, answer_to, content_encoding, content_type,
-            decoding::{Decoding, Encoded, NotDecoded},
-            reading::{self, Unread},
-        },
-        form::{Form, Protocol},
-        otlp::DROPPED_PATHS,
-        places::Places,
+use quorate_api::tokens::TokenName;
+use quorate_ingest::{
+    body::MAX_BODY_BYTES,
+    door::{
+        SpeaksFor,
+        answer::{Told, overloaded, refusal, status_of, success, unavailable},
+        answer_dropped, answer_to, content_encoding, content_type,
+        decoding::{Decoding, Encoded, NotDecoded},
+        reading::{self, Unread},
     },
-    process::clock::wall_clock,
+    form::{Form, Protocol},
+    otlp::DROPPED_PATHS,
+    places::Places,
 };
+use quorate_monitor::{Batch, Ingested};
+use quorate_runtime::clock::wall_clock;
 
 /// How many bytes of one speaker's bodies are read, decoded or wait for the disk at once: sixteen of the largest.
 const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
@@ -57,7 +55,7 @@ struct Counters {
 
 /// The door in front of a keeper. Clones share their counters.
 #[derive(Clone, Debug)]
-pub(super) struct Door {
+pub(crate) struct Door {
     keeper: Keeper,
     room: Places,
     decoding: Decoding,
@@ -66,18 +64,18 @@ pub(super) struct Door {
 }
 
 impl Door {
-    pub(super) fn new(keeper: Keeper, carried: Carried) -> Self {
+    pub(crate) fn new(keeper: Keeper, carried: Carried) -> Self {
         Self::with_room(keeper, carried, MAX_BODIES_BYTES)
     }
 
     /// One with room for so many bytes of bodies.
-    pub(super) fn with_room(keeper: Keeper, carried: Carried, bytes: usize) -> Self {
+    pub(crate) fn with_room(keeper: Keeper, carried: Carried, bytes: usize) -> Self {
         let room = reading::room(bytes);
         Self { keeper, room, decoding: Decoding::default(), carried, counters: Arc::default() }
     }
 
     /// The paths of a replica's own door.
-    pub(super) fn routes(&self) -> Router {
+    pub(crate) fn routes(&self) -> Router {
         let mut routes = Router::new();
         for protocol in Protocol::ALL {
             let take =
@@ -92,11 +90,11 @@ impl Door {
     }
 
     #[cfg(feature = "kafka")]
-    pub(super) fn carried(&self) -> Carried {
+    pub(crate) fn carried(&self) -> Carried {
         self.carried.clone()
     }
 
-    pub(super) fn status(&self) -> DoorStatus {
+    pub(crate) fn status(&self) -> DoorStatus {
         DoorStatus {
             taken: self.counters.taken.load(Relaxed),
             dropped: self.counters.dropped.load(Relaxed),
@@ -214,7 +212,8 @@ mod tests {
     use axum::http::Extensions;
 
     use super::{Speaker, TokenName, speaker_of};
-    use crate::monitor::{Batch, form::Form};
+    use quorate_ingest::form::Form;
+    use quorate_monitor::Batch;
 
     #[test]
     fn a_body_waits_under_its_token_or_else_under_its_source() {

@@ -14,19 +14,17 @@ use std::{
 use axum::http::StatusCode;
 use tokio::sync::watch;
 
-use super::{
+use crate::{
     keeper::{Keeper, LaneProgress},
     queue::{MAX_SPEAKERS, Speaker, SpeakerProgress},
 };
-use crate::{
+use quorate_ingest::relays::{CARRIED, CarriedSource, Delivered, Heartbeat, HeartbeatAnswer, MAX_CARRIED};
+use quorate_monitor::{Batch, OverQuotas};
+use quorate_runtime::{
+    clock::wall_clock,
     http::client::{Bounds, HttpClient},
-    monitor::{
-        Batch, OverQuotas,
-        relays::{CARRIED, CarriedSource, Delivered, Heartbeat, HeartbeatAnswer, MAX_CARRIED},
-    },
-    process::clock::wall_clock,
-    types::{SourceId, UnixMillis},
 };
+use quorate_types::{SourceId, UnixMillis};
 
 /// A replica that has not answered within this time is away; what a heartbeat says grows older meanwhile.
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(1), body_bytes: 256 * 1_024 };
@@ -45,7 +43,7 @@ const MAX_MARKS: usize = 128;
 
 /// What the door was given, by source. Copies share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Carried(Arc<Mutex<Sources>>);
+pub(crate) struct Carried(Arc<Mutex<Sources>>);
 
 #[derive(Debug, Default)]
 struct Sources {
@@ -68,7 +66,7 @@ struct Source {
 
 impl Carried {
     /// A speaker gave the relay a batch.
-    pub(super) fn note(&self, batch: &Batch, speaker: &Speaker, now: UnixMillis) {
+    pub(crate) fn note(&self, batch: &Batch, speaker: &Speaker, now: UnixMillis) {
         let mut sources = self.lock();
         let mut last = "";
         for source in batch.sources() {
@@ -92,13 +90,13 @@ impl Carried {
     }
 
     /// The sources of a batch that reached a quota at any replica. It is only a warning, so one replica's word is enough.
-    pub(super) fn over_quota(&self, batch: &Batch) -> OverQuotas {
+    pub(crate) fn over_quota(&self, batch: &Batch) -> OverQuotas {
         let all = self.lock().over_quota.values().flat_map(OverQuotas::clone).collect();
         batch.over_quota(&all)
     }
 
     /// Something was turned away; of whom, if that is known.
-    pub(super) fn miss(&self, speaker: Option<&Speaker>, now: UnixMillis) {
+    pub(crate) fn miss(&self, speaker: Option<&Speaker>, now: UnixMillis) {
         let mut sources = self.lock();
         let Some(speaker) = speaker else {
             sources.missed_at = now;
@@ -110,7 +108,7 @@ impl Carried {
 
     /// From now on no heartbeat covers a later time than the newest that is given here.
     #[cfg(any(test, feature = "kafka"))]
-    pub(super) fn topic_read_until(&self, time: UnixMillis) {
+    pub(crate) fn topic_read_until(&self, time: UnixMillis) {
         self.lock().read_until = Some(time);
     }
 
@@ -122,20 +120,20 @@ impl Carried {
 
 /// What a lane's heartbeats are started with.
 #[derive(Debug)]
-pub(super) struct HeartbeatParts {
+pub(crate) struct HeartbeatParts {
     /// By which replicas know the relay.
-    pub(super) relay: String,
-    pub(super) lane: usize,
+    pub(crate) relay: String,
+    pub(crate) lane: usize,
     /// Where the replica takes heartbeats.
-    pub(super) address: String,
-    pub(super) keeper: Keeper,
-    pub(super) client: HttpClient,
-    pub(super) carried: Carried,
-    pub(super) ending: watch::Receiver<bool>,
+    pub(crate) address: String,
+    pub(crate) keeper: Keeper,
+    pub(crate) client: HttpClient,
+    pub(crate) carried: Carried,
+    pub(crate) ending: watch::Receiver<bool>,
 }
 
 /// Sends a lane's heartbeats until the relay ends.
-pub(super) async fn run(parts: HeartbeatParts) {
+pub(crate) async fn run(parts: HeartbeatParts) {
     let HeartbeatParts { relay, lane, address, keeper, client, carried, mut ending } = parts;
     let mut delivery = Delivery::new(wall_clock());
     loop {
@@ -260,10 +258,8 @@ impl Delivery {
 #[cfg(test)]
 mod tests {
     use super::{Carried, Delivery, LaneProgress, Speaker, SpeakerProgress, UnixMillis};
-    use crate::{
-        monitor::{form::Form, relays::Delivered},
-        types::{Millis, SourceId},
-    };
+    use quorate_ingest::{form::Form, relays::Delivered};
+    use quorate_types::{Millis, SourceId};
 
     fn at(second: u64) -> UnixMillis {
         UnixMillis::ZERO.plus(Millis::from_secs(second))

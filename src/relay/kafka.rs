@@ -26,15 +26,13 @@ use tokio::{
 };
 use tower::ServiceExt as _;
 
-use super::{door::Door, heartbeats::Carried};
-use crate::{
-    process::{
-        clock::{Stopwatch, wall_clock},
-        edge::EdgeLimits,
-        edges::{SharedEdge, UnderWay},
-    },
-    types::{Millis, UnixMillis},
+use crate::{door::Door, heartbeats::Carried};
+use quorate_runtime::{
+    clock::{Stopwatch, wall_clock},
+    edge::EdgeLimits,
+    edges::{SharedEdge, UnderWay},
 };
+use quorate_types::{Millis, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::relay::kafka";
 
@@ -146,7 +144,7 @@ impl Topic {
     }
 
     /// Starts the thread that reads. Returns whether the brokers answer, and what is ready once the thread has ended.
-    pub(super) fn read_into(
+    pub(crate) fn read_into(
         self,
         door: &Door,
         max_age: Millis,

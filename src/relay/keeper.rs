@@ -13,13 +13,11 @@ use std::{
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::queue::{Kept, Outcome, Queue, QueueStatus, SpeakerProgress, Taken, Wanted};
-use crate::{
-    consensus::journal::{Disk, DiskError},
-    monitor::places::Held,
-    process::clock::wall_clock,
-    types::UnixMillis,
-};
+use crate::queue::{Kept, Outcome, Queue, QueueStatus, SpeakerProgress, Taken, Wanted};
+use quorate_disk::{Disk, DiskError};
+use quorate_ingest::places::Held;
+use quorate_runtime::clock::wall_clock;
+use quorate_types::UnixMillis;
 
 const LOG_TARGET: &str = "quorate::relay::keeper";
 
@@ -38,7 +36,7 @@ const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A body's share of the memory for bodies: given back when the body is out of memory, however long that takes and
 /// whether or not anybody still waits.
-pub(super) type Room = Option<Arc<Held>>;
+pub(crate) type Room = Option<Arc<Held>>;
 
 #[derive(Debug)]
 enum QueueRequest {
@@ -73,17 +71,17 @@ enum QueueRequest {
 
 /// How far a lane's replica is.
 #[derive(Clone, Debug)]
-pub(super) struct LaneProgress {
+pub(crate) struct LaneProgress {
     /// When this was so. What came before has a number up to `durable`.
-    pub(super) at: UnixMillis,
+    pub(crate) at: UnixMillis,
     /// The newest durable body.
-    pub(super) durable: u64,
-    pub(super) speakers: Vec<SpeakerProgress>,
+    pub(crate) durable: u64,
+    pub(crate) speakers: Vec<SpeakerProgress>,
 }
 
 /// Why a body was not made durable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum KeepError {
+pub(crate) enum KeepError {
     /// The disk refuses.
     #[error("the relay cannot write to its queue: {0}")]
     Disk(#[from] DiskError),
@@ -100,7 +98,7 @@ pub(super) enum KeepError {
 
 /// A handle to the keeper.
 #[derive(Clone, Debug)]
-pub(super) struct Keeper {
+pub(crate) struct Keeper {
     requests: mpsc::Sender<QueueRequest>,
     status: watch::Receiver<QueueStatus>,
     durable: watch::Receiver<u64>,
@@ -110,11 +108,11 @@ pub(super) struct Keeper {
 
 /// The keeper's thread; it ends when it is asked to, or when all handles are gone.
 #[derive(Debug)]
-pub(super) struct KeeperThread(std::thread::JoinHandle<()>);
+pub(crate) struct KeeperThread(std::thread::JoinHandle<()>);
 
 impl KeeperThread {
     /// Waits until the queue is closed, its cursors durable.
-    pub(super) async fn ended(self) {
+    pub(crate) async fn ended(self) {
         // A panic there has been told on standard error, and there is nothing left to end.
         let _ = tokio::task::spawn_blocking(|| self.0.join()).await;
     }
@@ -125,7 +123,7 @@ impl Keeper {
     ///
     /// # Errors
     /// When the system gives no thread.
-    pub(super) fn start<D: Disk + Send + 'static>(queue: Queue<D>) -> std::io::Result<(Self, KeeperThread)> {
+    pub(crate) fn start<D: Disk + Send + 'static>(queue: Queue<D>) -> std::io::Result<(Self, KeeperThread)> {
         let (requests, inbox) = mpsc::channel(MAX_WAITING);
         let (status_sender, status) = watch::channel(queue.status());
         let (durable_sender, durable) = watch::channel(queue.durable());
@@ -146,7 +144,7 @@ impl Keeper {
     ///
     /// # Errors
     /// [`KeepError`]: there is no acknowledgement.
-    pub(super) async fn commit(&self, body: Kept, room: Room) -> Result<(), KeepError> {
+    pub(crate) async fn commit(&self, body: Kept, room: Room) -> Result<(), KeepError> {
         if self.is_stalled() {
             return Err(KeepError::Stalled);
         }
@@ -158,7 +156,7 @@ impl Keeper {
     }
 
     /// As [`Self::commit`], and waits for as long as it takes.
-    pub(super) async fn ask_to_commit(&self, body: Kept, room: Room) -> Result<(), KeepError> {
+    pub(crate) async fn ask_to_commit(&self, body: Kept, room: Room) -> Result<(), KeepError> {
         let (committed, answer) = oneshot::channel();
         self.requests.try_send(QueueRequest::Commit { body, room, committed }).map_err(
             |error| match error {
@@ -173,7 +171,7 @@ impl Keeper {
     ///
     /// # Errors
     /// [`KeepError`].
-    pub(super) async fn take(&self, lane: usize, wanted: Wanted) -> Result<Vec<Taken>, KeepError> {
+    pub(crate) async fn take(&self, lane: usize, wanted: Wanted) -> Result<Vec<Taken>, KeepError> {
         let (taken, answer) = oneshot::channel();
         let request = QueueRequest::Take { lane, wanted, taken };
         self.requests.send(request).await.map_err(|_| KeepError::Ended)?;
@@ -181,13 +179,13 @@ impl Keeper {
     }
 
     /// Says what became of a body.
-    pub(super) async fn settle(&self, lane: usize, sequence: u64, outcome: Outcome) {
+    pub(crate) async fn settle(&self, lane: usize, sequence: u64, outcome: Outcome) {
         // Without a keeper the body is given out again at the next start.
         let _ = self.requests.send(QueueRequest::Settle { lane, sequence, outcome }).await;
     }
 
     /// Gives bodies back that a lane took: they are given out again when their speaker's turn comes.
-    pub(super) async fn give_back(&self, lane: usize, sequences: Vec<u64>) {
+    pub(crate) async fn give_back(&self, lane: usize, sequences: Vec<u64>) {
         // As above.
         let _ = self.requests.send(QueueRequest::GiveBack { lane, sequences }).await;
     }
@@ -196,39 +194,39 @@ impl Keeper {
     ///
     /// # Errors
     /// [`KeepError::Ended`].
-    pub(super) async fn look(&self, lane: usize) -> Result<LaneProgress, KeepError> {
+    pub(crate) async fn look(&self, lane: usize) -> Result<LaneProgress, KeepError> {
         let (seen, answer) = oneshot::channel();
         self.requests.send(QueueRequest::Look { lane, seen }).await.map_err(|_| KeepError::Ended)?;
         answer.await.map_err(|_| KeepError::Ended)
     }
 
     /// Says that time has passed. A keeper that is busy does not need to be told twice.
-    pub(super) fn tick(&self) {
+    pub(crate) fn tick(&self) {
         let _ = self.requests.try_send(QueueRequest::Tick);
     }
 
     /// Asks it to end; what was asked before is still done.
-    pub(super) async fn end(&self) {
+    pub(crate) async fn end(&self) {
         // One that has ended needs no asking.
         let _ = self.requests.send(QueueRequest::End).await;
     }
 
     /// The newest durable body, as it grows.
-    pub(super) fn durable(&self) -> watch::Receiver<u64> {
+    pub(crate) fn durable(&self) -> watch::Receiver<u64> {
         self.durable.clone()
     }
 
-    pub(super) fn status(&self) -> QueueStatus {
+    pub(crate) fn status(&self) -> QueueStatus {
         self.status.borrow().clone()
     }
 
     /// Whether the thread runs.
-    pub(super) fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         !self.requests.is_closed()
     }
 
     /// Whether somebody waited in vain and no turn has ended since: the disk hangs.
-    pub(super) fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.load(Relaxed)
     }
 }

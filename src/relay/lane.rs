@@ -24,30 +24,28 @@ use axum::{
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 
-use super::{
+use crate::{
     keeper::{KeepError, Keeper},
     queue::{Kept, MAX_SPEAKERS, Outcome, Speaker, Taken, Wanted},
     run::Replica,
     status::Reach,
 };
-use crate::{
+use quorate_ingest::form::Protocol;
+use quorate_runtime::{
+    causes::with_causes,
+    clock::{Stopwatch, wall_clock},
+    edge::EdgeLimits,
+    edges::{SharedEdge, UnderWay},
     http::client::{Bounds, HttpAnswer, HttpClient},
-    monitor::form::Protocol,
-    process::{
-        causes::with_causes,
-        clock::{Stopwatch, wall_clock},
-        edge::EdgeLimits,
-        edges::{SharedEdge, UnderWay},
-    },
-    types::Millis,
 };
+use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::relay::lane";
 
 /// How many bodies are on their way to one replica at once, and how soon one that is away is tried again. A replica's door asks for
 /// longer than exporters wait, so that these go on with their work at once; here what was acknowledged waits for its window, which
 /// closes soon.
-pub(super) const LIMITS: EdgeLimits = EdgeLimits {
+pub(crate) const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 8,
     first: Millis::new(100),
     longest: Millis::from_secs(5),
@@ -60,7 +58,7 @@ const MAX_HELD: usize = 64;
 const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
 
 /// How long an answer may take, and how large it may be: those of a door are a few bytes.
-pub(super) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
+pub(crate) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
 /// How often a lane looks at its clock: for bodies that became too old, and for what is to be logged.
 const LOOK: Duration = Duration::from_millis(500);
@@ -76,20 +74,20 @@ const QUIET: Millis = Millis::from_secs(10);
 
 /// What others may know of a lane.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LaneView {
-    pub(super) reach: Reach,
-    pub(super) trouble: Option<String>,
-    pub(super) retries: u64,
+pub(crate) struct LaneView {
+    pub(crate) reach: Reach,
+    pub(crate) trouble: Option<String>,
+    pub(crate) retries: u64,
     /// How many speakers wait because the replica has no room for them.
-    pub(super) postponed: usize,
+    pub(crate) postponed: usize,
 }
 
 /// Shared with whoever asks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LaneWindow(Arc<Mutex<LaneView>>);
+pub(crate) struct LaneWindow(Arc<Mutex<LaneView>>);
 
 impl LaneWindow {
-    pub(super) fn view(&self) -> LaneView {
+    pub(crate) fn view(&self) -> LaneView {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -101,21 +99,21 @@ impl LaneWindow {
 
 /// What a lane is started with.
 #[derive(Debug)]
-pub(super) struct LaneParts {
+pub(crate) struct LaneParts {
     /// Its place in the queue's list.
-    pub(super) lane: usize,
-    pub(super) replica: Replica,
-    pub(super) keeper: Keeper,
-    pub(super) client: HttpClient,
-    pub(super) edge: SharedEdge,
-    pub(super) window: LaneWindow,
-    pub(super) max_age: Millis,
+    pub(crate) lane: usize,
+    pub(crate) replica: Replica,
+    pub(crate) keeper: Keeper,
+    pub(crate) client: HttpClient,
+    pub(crate) edge: SharedEdge,
+    pub(crate) window: LaneWindow,
+    pub(crate) max_age: Millis,
     /// True once the relay ends: what can be sent is sent, and nothing is waited for.
-    pub(super) ending: watch::Receiver<bool>,
+    pub(crate) ending: watch::Receiver<bool>,
 }
 
 /// Runs a lane until the relay ends or the lane is dropped.
-pub(super) async fn run(parts: LaneParts) {
+pub(crate) async fn run(parts: LaneParts) {
     let durable = parts.keeper.durable();
     let ending = parts.ending.clone();
     let lane = Lane {
@@ -435,7 +433,7 @@ fn address_for(door: &str, protocol: Protocol) -> String {
 }
 
 /// The address of another path of a replica, given that for OTLP.
-pub(super) fn beside(door: &str, path: &str) -> String {
+pub(crate) fn beside(door: &str, path: &str) -> String {
     let own = Protocol::Otlp.paths().first().copied().unwrap_or_default();
     let base = door.trim_end_matches('/');
     format!("{}{path}", base.strip_suffix(own).unwrap_or(base))
@@ -477,11 +475,10 @@ mod tests {
     use axum::http::{Extensions, StatusCode};
 
     use super::{address_for, is_retryable};
-    use crate::{
-        knowledge::observation::SeriesKey,
-        monitor::{Batch, Measure, MetricKind, Sample, UnixNanos, door::SpeaksFor, form::Protocol},
-        types::{Quantity, SourceId},
-    };
+    use quorate_documents::observation::SeriesKey;
+    use quorate_ingest::{door::SpeaksFor, form::Protocol};
+    use quorate_monitor::{Batch, Measure, MetricKind, Sample, UnixNanos};
+    use quorate_types::{Quantity, SourceId};
 
     /// One body that no replica will ever take would otherwise keep all after it waiting.
     #[test]

@@ -23,17 +23,15 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{
+use crate::{
     run::Insight,
     status::{DoorStatus, Reach, RelayStatus, ReplicaStatus},
 };
-use crate::{
-    http::entrance::{EntranceMetrics, encode_expiries},
-    process::edges::encode_edges,
-};
+use quorate_api::entrance::{EntranceMetrics, encode_expiries};
+use quorate_runtime::edges::encode_edges;
 
 /// `GET /metrics`.
-pub(super) fn router(insight: Insight, entrance: EntranceMetrics) -> Router {
+pub(crate) fn router(insight: Insight, entrance: EntranceMetrics) -> Router {
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(Shared(entrance.clone(), insight.clone())));
     registry.register_collector(Box::new(entrance));

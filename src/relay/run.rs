@@ -11,7 +11,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-use super::{
+use crate::{
     door::Door,
     heartbeats::{self, Carried, HeartbeatParts},
     keeper::{Keeper, KeeperThread},
@@ -20,16 +20,15 @@ use super::{
     queue::{LaneStatus, OpenError, Queue, QueueConfig, Recovery},
     status::{QueueHealth, RelayStatus, ReplicaStatus},
 };
-use crate::{
-    consensus::journal::{Disk, FileDisk, FileDiskError, SALT_BYTES, Salt},
-    http::{client::HttpClient, entrance::EntranceMetrics},
-    monitor::relays::HEARTBEATS_PATH,
-    process::{
-        clock::wall_clock,
-        edges::{EdgeStatus, SharedEdge},
-    },
-    types::Millis,
+use quorate_api::entrance::EntranceMetrics;
+use quorate_disk::{Disk, FileDisk, FileDiskError, SALT_BYTES, Salt};
+use quorate_ingest::relays::HEARTBEATS_PATH;
+use quorate_runtime::{
+    clock::wall_clock,
+    edges::{EdgeStatus, SharedEdge},
+    http::client::HttpClient,
 };
+use quorate_types::Millis;
 
 /// How often the queue looks at its bounds, its cursors, and whether it can be written again.
 const TICK: Duration = Duration::from_secs(1);
@@ -118,7 +117,7 @@ impl Relay {
     }
 
     /// As [`Self::start`], on a queue that is open.
-    pub(super) fn start_on<D: Disk + Send + 'static>(
+    pub(crate) fn start_on<D: Disk + Send + 'static>(
         queue: Queue<D>,
         recovery: Recovery,
         config: RelayConfig,
@@ -174,7 +173,7 @@ impl Relay {
     /// # Errors
     /// [`RelayError::Thread`].
     #[cfg(feature = "kafka")]
-    pub fn read(&mut self, topic: super::kafka::Topic) -> Result<(), RelayError> {
+    pub fn read(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
         let reading =
             topic.read_into(&self.insight.door, self.insight.config.max_age, self.ending.subscribe());
         let (edge, ended) = reading.map_err(RelayError::Thread)?;
@@ -243,7 +242,7 @@ fn open(config: &RelayConfig) -> Result<(Queue<FileDisk>, Recovery), RelayError>
 
 /// What can be known of a running relay.
 #[derive(Clone, Debug)]
-pub(super) struct Insight {
+pub(crate) struct Insight {
     config: std::sync::Arc<RelayConfig>,
     door: Door,
     keeper: Keeper,
@@ -253,11 +252,11 @@ pub(super) struct Insight {
 }
 
 impl Insight {
-    pub(super) fn edges(&self) -> Vec<EdgeStatus> {
+    pub(crate) fn edges(&self) -> Vec<EdgeStatus> {
         self.windows.iter().map(|(_, edge)| edge).chain(&self.topic).map(SharedEdge::status).collect()
     }
 
-    pub(super) fn status(&self) -> RelayStatus {
+    pub(crate) fn status(&self) -> RelayStatus {
         let (now, queue) = (wall_clock(), self.keeper.status());
         let lanes = self.config.replicas.iter().zip(&*self.windows).zip(&queue.lanes);
         let replica =

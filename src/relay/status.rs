@@ -5,8 +5,9 @@
 
 use serde::Serialize;
 
-use super::queue::{Dropped, Lag};
-use crate::{process::edges::EdgeStatus, types::UnixMillis};
+use crate::queue::{Dropped, Lag};
+use quorate_runtime::edges::EdgeStatus;
+use quorate_types::UnixMillis;
 
 /// Whether a replica answers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -27,14 +27,16 @@ use super::{
     lane::BOUNDS,
     queue::{Kept, Queue, QueueConfig, Recovery, Speaker},
 };
-use crate::{
-    consensus::journal::{Disk, DiskError, FileDisk, Salt},
-    http::{client::HttpClient, entrance::EntranceMetrics},
-    knowledge::{genesis::Parameters, rules::Rules},
-    monitor::{self, Monitor, MonitorParameters, form::Protocol, relays::HEARTBEATS_PATH, task},
-    process::clock::{Stopwatch, wall_clock},
-    types::{Millis, WindowIndex},
+use quorate_api::entrance::EntranceMetrics;
+use quorate_disk::{Disk, DiskError, FileDisk, Salt};
+use quorate_documents::{genesis::Parameters, rules::Rules};
+use quorate_ingest::{form::Protocol, relays::HEARTBEATS_PATH, task};
+use quorate_monitor::{Monitor, MonitorParameters};
+use quorate_runtime::{
+    clock::{Stopwatch, wall_clock},
+    http::client::HttpClient,
 };
+use quorate_types::{Millis, WindowIndex};
 
 type Seen = Arc<Mutex<Vec<(Option<HeaderValue>, Bytes)>>>;
 /// Where each body came, with its type and encoding.
@@ -588,7 +590,7 @@ async fn a_replica_takes_no_source_for_silent_whose_relay_is_away() {
     let parameters = Parameters::for_window(WINDOW);
     let parameters = MonitorParameters::of(Rules::NEWEST, &parameters);
     let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
-    let replica = serve_at(free_port().await, monitor::door::routes(monitor.clone()).0).await;
+    let replica = serve_at(free_port().await, quorate_ingest::door::routes(monitor.clone()).0).await;
     let folder = folder();
     let relay = start(config(folder.path(), [replica])).expect("it starts");
     let address = door(&relay).await.replace("/v1/metrics", "/v1/samples");
@@ -623,7 +625,7 @@ async fn an_exporter_hears_of_its_quota_from_a_replica_and_through_a_relay() {
     let began = wall_clock();
     let (monitor, _) =
         task::spawn(Monitor::new(MonitorParameters::of(Rules::NEWEST, &parameters), began), wall_clock);
-    let replica = serve_at(free_port().await, monitor::door::routes(monitor.clone()).0).await;
+    let replica = serve_at(free_port().await, quorate_ingest::door::routes(monitor.clone()).0).await;
     let folder = folder();
     let relay = start(config(folder.path(), [replica.clone()])).expect("it starts");
     let warning = async |door: &str, source: &str| {

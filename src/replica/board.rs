@@ -8,36 +8,41 @@ mod lines;
 use std::{collections::BTreeMap, mem::take};
 
 use self::lines::Lines;
-use super::{event::describe, gate::Blockers, storing::StoreProgress};
 use crate::{
-    certify::{EndorsementError, SubjectKind},
-    consensus::{CLOSED, task::ConsensusStatus, transport::LinksStatus},
-    cycle::{Alarm, Cycle, Folded},
-    knowledge::{
-        change::{Change, ClosedWindow},
-        finding::Finding,
-        fold::State,
-        genesis::{Genesis, Parameters},
-        head::Head,
-    },
-    monitor::Tally,
-    plan::PlanningReport,
-    replica::{
-        api::{DocumentKind, RefusedDocuments, Stage},
-        outside::Outside,
-        status::{
-            AlarmKind, CheckpointStatus, DrillReport, EvidenceStatus, FindingStatus, GapStatus, HeadStatus,
-            HinderedPolicyStatus, Margin, NotReady, NotReadyReason, PeerStatus, PoliciesStatus,
-            RefusedStatus, SourceStatus, StatusSnapshot, StoreState, StoreStatus, TransferStatus, Vital,
-        },
-    },
-    types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex},
+    api::{DocumentKind, RefusedDocuments, Stage},
+    event::describe,
+    gate::Blockers,
+    outside::Outside,
+    storing::StoreProgress,
 };
+use quorate_api::status::{
+    AlarmKind, CheckpointStatus, DrillReport, EvidenceStatus, FindingStatus, GapStatus, HeadStatus,
+    HinderedPolicyStatus, Margin, NotReady, NotReadyReason, PeerStatus, PoliciesStatus, RefusedStatus,
+    SourceStatus, StatusSnapshot, StoreState, StoreStatus, TransferStatus, Vital,
+};
+use quorate_consensus::{
+    CLOSED,
+    certify::{EndorsementError, SubjectKind},
+};
+use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
+use quorate_cycle::{Alarm, Cycle, Folded};
+use quorate_documents::{
+    finding::Finding,
+    genesis::{Genesis, Parameters},
+    head::Head,
+};
+use quorate_knowledge::{
+    fold::State,
+    log::change::{Change, ClosedWindow},
+};
+use quorate_monitor::Tally;
+use quorate_plan::PlanningReport;
+use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex};
 
 /// How many committed heights the store may lack before the replica calls itself not ready.
 const STORE_LAG_HEIGHTS: u64 = 1_000;
 
-pub(super) struct Board {
+pub(crate) struct Board {
     snapshot: StatusSnapshot,
     lines: Lines,
     /// Whether findings or hindered policies have changed since they were shown.
@@ -54,7 +59,7 @@ pub(super) struct Board {
 }
 
 impl Board {
-    pub(super) fn new(snapshot: StatusSnapshot, parameters: Parameters, key: KeyId) -> Self {
+    pub(crate) fn new(snapshot: StatusSnapshot, parameters: Parameters, key: KeyId) -> Self {
         Self {
             snapshot,
             lines: Lines::default(),
@@ -68,13 +73,13 @@ impl Board {
     }
 
     /// Other times may be in force.
-    pub(super) const fn retime(&mut self, genesis: &Genesis) {
+    pub(crate) const fn retime(&mut self, genesis: &Genesis) {
         self.parameters = genesis.parameters;
     }
 
     /// Brings the status that it showed last up to date; whether that changed it. The lists that grow with a fleet are neither
     /// compared nor copied unless they were touched.
-    pub(super) fn show(&mut self, shown: &mut StatusSnapshot) -> bool {
+    pub(crate) fn show(&mut self, shown: &mut StatusSnapshot) -> bool {
         let lists = |of: &mut StatusSnapshot| {
             (take(&mut of.targets), (take(&mut of.findings), take(&mut of.hindered)))
         };
@@ -89,12 +94,12 @@ impl Board {
     }
 
     /// Raises the alarm that a quorum certified a different state.
-    pub(super) fn diverged(&mut self, detail: String, me: ReplicaIndex, now: UnixMillis) {
+    pub(crate) fn diverged(&mut self, detail: String, me: ReplicaIndex, now: UnixMillis) {
         self.snapshot.raise(AlarmKind::Diverged, &me.to_string(), detail, now);
     }
 
     /// The state is one that was read back: shows what it says of plans and windows.
-    pub(super) fn restored(&mut self, state: &State) {
+    pub(crate) fn restored(&mut self, state: &State) {
         self.lines.arrange(&mut self.snapshot.targets, state);
         self.operations(state);
         self.snapshot.windows.closed = state.newest_closed();
@@ -102,7 +107,7 @@ impl Board {
     }
 
     /// Looks at all that moves without telling.
-    pub(super) fn look(
+    pub(crate) fn look(
         &mut self,
         consensus: &ConsensusStatus,
         links: &LinksStatus,
@@ -169,7 +174,7 @@ impl Board {
     }
 
     /// Looks at what is outside of the cluster, and says in a word how much works.
-    pub(super) fn weigh(&mut self, outside: &Outside, state: &State, now: UnixMillis) {
+    pub(crate) fn weigh(&mut self, outside: &Outside, state: &State, now: UnixMillis) {
         (self.snapshot.edges, self.snapshot.expires) = (outside.edges(), outside.expiries());
         self.lines.look(&mut self.snapshot.targets, outside, state, now);
         let settled_at = self.began.plus(self.parameters.window.times(4));
@@ -178,7 +183,7 @@ impl Board {
     }
 
     /// Shows the margin, new vitals if there are any, and what is measured of a drill.
-    pub(super) fn oversee(
+    pub(crate) fn oversee(
         &mut self,
         vitals: Option<Vec<Vital>>,
         drill: Option<DrillReport>,
@@ -272,7 +277,7 @@ impl Board {
     }
 
     /// Shows what a block changed; one that only moves time waits for the next look.
-    pub(super) fn folded(&mut self, folded: &Folded, state: &State) {
+    pub(crate) fn folded(&mut self, folded: &Folded, state: &State) {
         for change in &folded.changes {
             if let Change::Found { finding, .. } = change {
                 self.found(finding);
@@ -309,12 +314,12 @@ impl Board {
     }
 
     /// Shows what the door took of each source.
-    pub(super) fn sources(&mut self, tally: &Tally) {
+    pub(crate) fn sources(&mut self, tally: &Tally) {
         self.snapshot.sources = SourceStatus::all(tally);
     }
 
     /// Shows how many documents were refused.
-    pub(super) fn refused(&mut self, refused: &RefusedDocuments) {
+    pub(crate) fn refused(&mut self, refused: &RefusedDocuments) {
         let line = |(kind, stage, reason, count): (DocumentKind, Stage, &str, u64)| RefusedStatus {
             document: kind.as_str().to_owned(),
             stage: stage.as_str().to_owned(),
@@ -325,11 +330,11 @@ impl Board {
     }
 
     /// Of this window the replica missed nothing.
-    pub(super) const fn set_whole(&mut self, window: WindowIndex) {
+    pub(crate) const fn set_whole(&mut self, window: WindowIndex) {
         self.snapshot.windows.whole = Some(window);
     }
 
-    pub(super) const fn set_reported(&mut self, window: Option<WindowIndex>) {
+    pub(crate) const fn set_reported(&mut self, window: Option<WindowIndex>) {
         self.snapshot.windows.reported = window;
     }
 
@@ -351,7 +356,7 @@ impl Board {
     }
 
     /// Shows the policies that do nothing as things are.
-    pub(super) fn decided(&mut self, report: &PlanningReport, cycle: &Cycle) {
+    pub(crate) fn decided(&mut self, report: &PlanningReport, cycle: &Cycle) {
         let hindered =
             HinderedPolicyStatus::unseeing(report).chain(HinderedPolicyStatus::failing(cycle.state()));
         let unprepared = cycle.hindered().map(|(policy, by, detail)| HinderedPolicyStatus {
@@ -363,14 +368,14 @@ impl Board {
         self.snapshot.hindered = hindered.chain(unprepared).collect();
     }
 
-    pub(super) const fn head(&mut self, head: &Head) {
+    pub(crate) const fn head(&mut self, head: &Head) {
         if head.shard.number() == 0 {
             self.snapshot.head = Some(HeadStatus { number: head.number, time_ms: head.time });
         }
     }
 
     /// Puts an alarm on the board; gives the name of the replica that it is about.
-    pub(super) fn alarm(&mut self, alarm: &Alarm, me: ReplicaIndex, now: UnixMillis) -> String {
+    pub(crate) fn alarm(&mut self, alarm: &Alarm, me: ReplicaIndex, now: UnixMillis) -> String {
         let (kind, by) = match alarm {
             Alarm::Disagreement { subject, by, .. } => match subject.kind {
                 SubjectKind::Plan | SubjectKind::Advice => (AlarmKind::OtherPlan, *by),
@@ -383,7 +388,7 @@ impl Board {
         by
     }
 
-    pub(super) fn bad_signature(&mut self, from: ReplicaIndex, error: &EndorsementError, now: UnixMillis) {
+    pub(crate) fn bad_signature(&mut self, from: ReplicaIndex, error: &EndorsementError, now: UnixMillis) {
         self.snapshot.raise(AlarmKind::BadSignature, &from.to_string(), error.to_string(), now);
     }
 }
@@ -423,20 +428,16 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{Board, lag, store_reason};
-    use crate::{
-        api::{
-            status::{NotReadyReason, StoreState, StoreStatus},
-            testing::snapshot,
-        },
-        knowledge::{
-            change::ClosedWindow,
-            finding::{Finding, Symptom},
-            genesis::Parameters,
-            snapshot::Finality,
-            store::StoreTrouble,
-        },
-        types::{CycleNumber, KeyId, Millis, Quantity, UnixMillis, WindowIndex},
+    use quorate_api::{
+        status::{NotReadyReason, StoreState, StoreStatus},
+        testing::snapshot,
     };
+    use quorate_documents::{
+        finding::{Finding, Symptom},
+        genesis::Parameters,
+    };
+    use quorate_knowledge::{StoreTrouble, log::change::ClosedWindow, windows::snapshot::Finality};
+    use quorate_types::{CycleNumber, KeyId, Millis, Quantity, UnixMillis, WindowIndex};
 
     #[test]
     fn a_store_that_fails_or_is_far_behind_is_a_reason_with_its_name_and_how_far() {

@@ -28,7 +28,7 @@ mod windows;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-pub(super) use self::surroundings::Surroundings;
+pub(crate) use self::surroundings::Surroundings;
 use self::{
     endorsements::{Endorsements, Leaving},
     events::Events,
@@ -37,43 +37,40 @@ use self::{
     store::Store,
     windows::Windows,
 };
-use super::{
-    board::Board, gate::Gate, metrics::Metrics, published::Published, status::StatusSnapshot,
+use crate::{
+    board::Board, gate::Gate, metrics::Metrics, outside::Outside, published::Published,
     tracing_cycle::CycleTimes,
 };
-use crate::{
-    consensus::{
-        Base, CommittedBlock, Snapshot, SnapshotId, StableCheckpoint,
-        journal::TornTail,
-        task::{ConsensusStatus, Event},
-        transport::LinkSender,
-    },
-    cycle::{Alarm, Cycle, Decided, Folded, Output, Reporting, Seal},
-    execute::feed::{Feed, Recalled},
-    knowledge::{change::Change, fold::RestoreError},
-    monitor::Closed,
-    process::clock,
-    replica::outside::Outside,
-    types::{Height, ReplicaIndex, WindowIndex},
+use quorate_api::status::StatusSnapshot;
+use quorate_consensus::{Base, CommittedBlock, Snapshot, SnapshotId, StableCheckpoint, journal::TornTail};
+use quorate_consensus_io::{
+    task::{ConsensusStatus, Event},
+    transport::LinkSender,
 };
+use quorate_cycle::{Alarm, Cycle, Decided, Folded, Output, Reporting, Seal};
+use quorate_execute::feed::{Feed, Recalled};
+use quorate_knowledge::{fold::RestoreError, log::change::Change};
+use quorate_monitor::Closed;
+use quorate_runtime::clock;
+use quorate_types::{Height, ReplicaIndex, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::replica::control";
 
 /// What the journal gave back above the state that the cycle has, and the database of what was served.
 #[derive(Debug, Default)]
-pub(super) struct Remembered {
-    pub(super) base: Option<Base>,
-    pub(super) seals: Vec<Seal>,
-    pub(super) blocks: Vec<CommittedBlock>,
-    pub(super) torn: Option<TornTail>,
+pub(crate) struct Remembered {
+    pub(crate) base: Option<Base>,
+    pub(crate) seals: Vec<Seal>,
+    pub(crate) blocks: Vec<CommittedBlock>,
+    pub(crate) torn: Option<TornTail>,
     /// What was reported last in the epoch before, when this one has just begun.
-    pub(super) reported: Option<Seal>,
-    pub(super) served: Recalled,
+    pub(crate) reported: Option<Seal>,
+    pub(crate) served: Recalled,
 }
 
 impl Remembered {
     /// The newest committed height.
-    pub(super) fn height(&self) -> Height {
+    pub(crate) fn height(&self) -> Height {
         let base = self.base.as_ref().map_or(Height::ZERO, |base| base.checkpoint.height());
         self.blocks.last().map_or(base, |last| last.block.height())
     }
@@ -81,7 +78,7 @@ impl Remembered {
 
 /// Why the task ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     /// It was asked to.
     Stopped,
     /// The epoch is over, and a quorum has certified its end.
@@ -92,7 +89,7 @@ pub(super) enum Ended {
     Unreadable(Height, RestoreError),
 }
 
-pub(super) struct Control {
+pub(crate) struct Control {
     me: ReplicaIndex,
     cycle: Cycle,
     gate: Gate,
@@ -122,7 +119,7 @@ pub(super) struct Control {
 
 impl Control {
     /// Applies what the journal gave back, then runs until it is stopped. `http` is what it says of its address.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         cycle: Cycle,
         feed: Feed,
         around: Surroundings,

@@ -13,20 +13,18 @@ use axum::{
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 
-use super::pace::{BEFORE_A_DRILL, PaceLog};
-use crate::{
-    api::status::{DrillReport, Pace},
-    consensus::{task::Hindrance, transport::LinksStatus},
-    knowledge::conduct::{DrillRecord, Trouble},
-    types::{CommitteeSize, Millis, ReplicaIndex, UnixMillis},
-};
+use crate::pace::{BEFORE_A_DRILL, PaceLog};
+use quorate_api::status::{DrillReport, Pace};
+use quorate_consensus_io::{task::Hindrance, transport::LinksStatus};
+use quorate_knowledge::conduct::{DrillRecord, Trouble};
+use quorate_types::{CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
 /// A peer has failed when nothing came from it for two windows and this long: it sends its report in each.
 const SILENCE_BEYOND_WINDOWS: Millis = Millis::from_secs(3);
 
 /// A drill that this replica saw begin.
 #[derive(Debug)]
-pub(super) struct LocalDrill {
+pub(crate) struct LocalDrill {
     me: ReplicaIndex,
     record: DrillRecord,
     began: UnixMillis,
@@ -38,14 +36,14 @@ pub(super) struct LocalDrill {
 }
 
 impl LocalDrill {
-    pub(super) fn begin(me: ReplicaIndex, record: DrillRecord, pace: &PaceLog, now: UnixMillis) -> Self {
+    pub(crate) fn begin(me: ReplicaIndex, record: DrillRecord, pace: &PaceLog, now: UnixMillis) -> Self {
         let (before, during) = (pace.of(now.minus(BEFORE_A_DRILL)..now), Pace::default());
         let report = DrillReport { request: record.request, is_over: false, ended_for: None, before, during };
         Self { me, record, began: now, heard: BTreeMap::new(), agreed: (None, Millis::ZERO), report }
     }
 
     /// Looks whether it goes on, so long after its beginning by a clock that nobody sets. `ordered` is the drill that runs by the log.
-    pub(super) fn follow(
+    pub(crate) fn follow(
         &mut self,
         elapsed: Millis,
         ordered: Option<&DrillRecord>,
@@ -80,13 +78,13 @@ impl LocalDrill {
     }
 
     /// The trouble that this replica causes now.
-    pub(super) fn trouble(&self) -> Option<&Trouble> {
+    pub(crate) fn trouble(&self) -> Option<&Trouble> {
         let drill = &self.record.drill;
         (!self.report.is_over && drill.replicas.contains(&self.me)).then_some(&drill.trouble)
     }
 
     /// What that does to consensus.
-    pub(super) fn hindrance(&self, size: CommitteeSize) -> Hindrance {
+    pub(crate) fn hindrance(&self, size: CommitteeSize) -> Hindrance {
         let (none, span) = (Hindrance::default(), |span: &Millis| Duration::from_millis(span.as_millis()));
         match self.trouble() {
             Some(Trouble::StopLeader {}) => Hindrance { withholds_proposals: true, ..none },
@@ -107,13 +105,13 @@ impl LocalDrill {
         }
     }
 
-    pub(super) const fn report(&self) -> &DrillReport {
+    pub(crate) const fn report(&self) -> &DrillReport {
         &self.report
     }
 }
 
 /// The telemetry door, shut while a drill stops the relay: a relay keeps what is turned away, and sends it afterwards.
-pub(super) fn drilled(door: Router, trouble: watch::Receiver<Option<Trouble>>) -> Router {
+pub(crate) fn drilled(door: Router, trouble: watch::Receiver<Option<Trouble>>) -> Router {
     door.route_layer(from_fn(move |request: Request, next: Next| {
         let is_shut = matches!(*trouble.borrow(), Some(Trouble::StopRelay {}));
         async move {
@@ -130,12 +128,10 @@ pub(super) fn drilled(door: Router, trouble: watch::Receiver<Option<Trouble>>) -
 #[cfg(test)]
 mod tests {
     use super::LocalDrill;
-    use crate::{
-        consensus::transport::{LinkStatus, LinksStatus},
-        knowledge::conduct::{Drill, DrillRecord, Trouble},
-        replica::pace::PaceLog,
-        types::{Digest, Millis, ReplicaIndex, UnixMillis},
-    };
+    use crate::pace::PaceLog;
+    use quorate_consensus_io::transport::{LinkStatus, LinksStatus};
+    use quorate_knowledge::conduct::{Drill, DrillRecord, Trouble};
+    use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
     /// For how many seconds the replica at this place causes trouble in a drill of r0 that is to last a minute.
     fn seconds_of_trouble(

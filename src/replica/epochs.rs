@@ -12,23 +12,21 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-use super::{ReplicaError, control::Remembered, storing::Former};
-use crate::{
-    consensus::{
-        Base, Config, HistoryError, Recovered, SnapshotId, ViewTimes,
-        journal::{SALT_BYTES, Salt},
-        task::{self, Opened, StartError},
-        transport::Past,
-    },
-    cycle::{Cycle, CycleConfig, Ending, EndingError, Seal, Withheld},
-    knowledge::{
-        genesis::Genesis,
-        root::{EpochParameters, Roots, VerifiedRoot},
-        rules::Rules,
-    },
-    process::durable::replace_file,
-    types::{Epoch, Height, PublicKey, SecretKey},
+use crate::{ReplicaError, control::Remembered, storing::Former};
+use quorate_consensus::{Base, Config, HistoryError, Recovered, SnapshotId, ViewTimes};
+use quorate_consensus_io::{
+    task::{self, Opened, StartError},
+    transport::Past,
 };
+use quorate_cycle::{Cycle, CycleConfig, Ending, EndingError, Seal, Withheld};
+use quorate_disk::{SALT_BYTES, Salt};
+use quorate_documents::{
+    genesis::Genesis,
+    root::{EpochParameters, Roots, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_runtime::durable::replace_file;
+use quorate_types::{Epoch, Height, PublicKey, SecretKey};
 
 const LOG_TARGET: &str = "quorate::replica::epochs";
 
@@ -41,10 +39,10 @@ pub struct Epochs {
 }
 
 /// The newest epoch with what its journal holds.
-pub(super) struct Entered {
-    pub(super) seat: CycleConfig,
-    pub(super) opened: Opened,
-    pub(super) remembered: Remembered,
+pub(crate) struct Entered {
+    pub(crate) seat: CycleConfig,
+    pub(crate) opened: Opened,
+    pub(crate) remembered: Remembered,
 }
 
 impl Epochs {
@@ -74,12 +72,12 @@ impl Epochs {
     }
 
     /// Whether a root before the newest had this key among its replicas.
-    pub(super) fn had(&self, key: &PublicKey) -> bool {
+    pub(crate) fn had(&self, key: &PublicKey) -> bool {
         self.roots.former().iter().any(|root| root.committee().place_of(key).is_some())
     }
 
     /// What peers are told who are in an earlier epoch.
-    pub(super) fn past(&self) -> Past {
+    pub(crate) fn past(&self) -> Past {
         let newest = self.roots.newest().committee();
         let former = self.roots.former().iter().flat_map(|root| root.committee().iter());
         let mut members: Vec<PublicKey> =
@@ -93,7 +91,7 @@ impl Epochs {
     ///
     /// # Errors
     /// [`ReplicaError`]: it did not end so, or the disk fails.
-    pub(super) fn note(&mut self, ending: &Bytes) -> Result<(), ReplicaError> {
+    pub(crate) fn note(&mut self, ending: &Bytes) -> Result<(), ReplicaError> {
         let (path, mut next) = (self.ending_file(), self.clone());
         next.follow(ending.clone()).map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
         replace_file(&path, ending).map_err(|error| ReplicaError::Unreadable { path, error })?;
@@ -122,7 +120,7 @@ impl Epochs {
     }
 
     /// The part of this key's holder in an epoch, if it has one.
-    pub(super) fn seat(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
+    pub(crate) fn seat(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
         let root = self.roots.of(epoch)?;
         let me = root.committee().place_of(&key.public())?;
         let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
@@ -147,7 +145,7 @@ impl Epochs {
     ///
     /// # Errors
     /// [`ReplicaError`], also when the newest epoch is one without this replica.
-    pub(super) fn enter(&mut self, genesis: &Genesis, key: &SecretKey) -> Result<Entered, ReplicaError> {
+    pub(crate) fn enter(&mut self, genesis: &Genesis, key: &SecretKey) -> Result<Entered, ReplicaError> {
         loop {
             let epoch = self.roots.newest().committee().epoch();
             let seat = self.seat(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
@@ -204,7 +202,7 @@ impl Epochs {
     }
 
     /// The epoch before, for a database that lacks some of it; `None` where this replica had no part in it.
-    pub(super) fn former(&self, genesis: &Genesis, key: &SecretKey) -> Result<Option<Former>, ReplicaError> {
+    pub(crate) fn former(&self, genesis: &Genesis, key: &SecretKey) -> Result<Option<Former>, ReplicaError> {
         let newest = self.roots.newest().committee();
         let former = newest.epoch().previous().filter(|epoch| self.journal(*epoch).exists());
         let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
@@ -229,7 +227,7 @@ impl Epochs {
 }
 
 /// The control cycle after the block of this height, or after the newest below it that the journal has.
-pub(super) fn state_at(
+pub(crate) fn state_at(
     height: Height,
     seat: CycleConfig,
     remembered: &Remembered,
@@ -244,7 +242,7 @@ pub(super) fn state_at(
 }
 
 /// The control cycle as the journal's newest checkpoint has it.
-pub(super) fn begin_cycle(seat: CycleConfig, base: Option<&Base>) -> Result<Cycle, ReplicaError> {
+pub(crate) fn begin_cycle(seat: CycleConfig, base: Option<&Base>) -> Result<Cycle, ReplicaError> {
     let mut cycle = Cycle::new(seat).expect("the genesis was checked");
     if let Some(Base { checkpoint, snapshot }) = base {
         let unreadable = |error| ReplicaError::Snapshot { height: checkpoint.height(), error };
@@ -282,17 +280,15 @@ fn random_salt() -> Result<Salt, ReplicaError> {
 #[cfg(test)]
 mod tests {
     use super::Epochs;
-    use crate::{
-        cycle::Cycle,
-        knowledge::{
-            fixtures::{finding_policy, next_root, owner_keys, replica_keys, roots, seal, verified_root},
-            genesis::{Genesis, Parameters},
-            policy::{Condition, Statistic},
-            root::{EpochParameters, ROOT_TYPE, Root, VerifiedRoot},
-            rules::Rules,
-        },
-        types::{Epoch, Millis, Quantity, SourceId},
+    use quorate_cycle::Cycle;
+    use quorate_documents::{
+        fixtures::{finding_policy, next_root, owner_keys, replica_keys, roots, seal, verified_root},
+        genesis::{Genesis, Parameters},
+        policy::{Condition, Statistic},
+        root::{EpochParameters, ROOT_TYPE, Root, VerifiedRoot},
+        rules::Rules,
     };
+    use quorate_types::{Epoch, Millis, Quantity, SourceId};
     use std::{collections::BTreeMap, path::PathBuf};
 
     #[test]

@@ -2,19 +2,19 @@
 
 use std::path::PathBuf;
 
-use super::storing::StoreStartError;
-use crate::{
-    config::{ConfigError, IncompleteTarget, key_file::KeyFileError},
-    consensus::{journal::JournalError, task::StartError, transport::LinksError},
-    cycle::EndingError,
-    http::{entrance::EntranceError, server},
-    knowledge::{
-        fold::RestoreError,
-        genesis::GenesisError,
-        root::{GenesisMismatch, RootError},
-    },
-    types::{Epoch, Height},
+use crate::storing::StoreStartError;
+use quorate_api::entrance::EntranceError;
+use quorate_config::{IncompleteTarget, key_file::KeyFileError};
+use quorate_consensus::journal::JournalError;
+use quorate_consensus_io::{task::StartError, transport::LinksError};
+use quorate_cycle::EndingError;
+use quorate_documents::{
+    genesis::GenesisError,
+    root::{GenesisMismatch, RootError},
 };
+use quorate_knowledge::fold::RestoreError;
+use quorate_runtime::{config_file::ConfigError, http::server};
+use quorate_types::{Epoch, Height};
 
 /// Why a replica did not start, or ended unasked.
 #[derive(Debug, thiserror::Error)]

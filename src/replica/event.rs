@@ -6,14 +6,11 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-use crate::{
-    certify::{Subject, SubjectKind},
-    cycle::Alarm,
-    knowledge::{
-        conduct::Fact, evidence::EvidenceKind, genesis::some_names, plan::DesiredState, receipt::Outcome,
-    },
-    types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex},
-};
+use quorate_consensus::certify::{Subject, SubjectKind};
+use quorate_cycle::Alarm;
+use quorate_documents::{genesis::some_names, plan::DesiredState, receipt::Outcome};
+use quorate_knowledge::{conduct::Fact, evidence::EvidenceKind};
+use quorate_types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex};
 
 /// Something that happened at a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,7 +236,7 @@ pub fn seen(observed: Option<&str>, against: Option<&str>) -> String {
 
 /// An alarm in words.
 #[must_use]
-pub(super) fn describe(alarm: &Alarm) -> String {
+pub(crate) fn describe(alarm: &Alarm) -> String {
     let name = |subject: &Subject| match subject.kind {
         SubjectKind::Plan => format!("plan {} for {}", subject.number, subject.of),
         SubjectKind::Head => format!("head {} of shard {}", subject.number, subject.of),

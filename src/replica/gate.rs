@@ -2,29 +2,27 @@
 //!
 //! Invariant: no decision depends on the status, which only displays the [`Blockers`] found here.
 
-use crate::{
-    consensus::{task::ConsensusStatus, transport::LinksStatus},
-    cycle::Withheld,
-    knowledge::genesis::Genesis,
-    types::{Height, Millis},
-};
+use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
+use quorate_cycle::Withheld;
+use quorate_documents::genesis::Genesis;
+use quorate_types::{Height, Millis};
 
 /// The conditions that keep a replica from reporting or signing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Blockers {
+pub(crate) struct Blockers {
     /// This clock's offset from the quorum's median, if it exceeds the tolerance.
-    pub(super) clock_off_ms: Option<i64>,
+    pub(crate) clock_off_ms: Option<i64>,
     /// Whether signing could equivocate: the journal is lost or stale, the epoch is closed, or another process uses the key.
-    pub(super) is_silent: bool,
+    pub(crate) is_silent: bool,
     /// The height at which a quorum certified a state that differs from the local one.
-    pub(super) diverged: Option<Height>,
+    pub(crate) diverged: Option<Height>,
     /// Whether the database lags by more blocks than `database_lag_max_blocks`.
-    pub(super) holds_plans: bool,
+    pub(crate) holds_plans: bool,
 }
 
 /// The facts that the control loop's permissions depend on. Each epoch starts with a new one.
 #[derive(Debug)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     quorum: usize,
     clock_tolerance: Millis,
     store_lag_max: u64,
@@ -33,17 +31,17 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(quorum: usize, clock_tolerance: Millis, store_lag_max: u64) -> Self {
+    pub(crate) fn new(quorum: usize, clock_tolerance: Millis, store_lag_max: u64) -> Self {
         Self { quorum, clock_tolerance, store_lag_max, blockers: Blockers::default(), awaits_state: false }
     }
 
     /// Adopts the clock tolerance of this genesis for the next [`Self::observe`].
-    pub(super) fn retime(&mut self, genesis: &Genesis) {
+    pub(crate) fn retime(&mut self, genesis: &Genesis) {
         self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
     }
 
     /// Samples the facts that change without an event. `stored` is the database's height, if there is a database.
-    pub(super) fn observe(
+    pub(crate) fn observe(
         &mut self,
         consensus: &ConsensusStatus,
         links: &LinksStatus,
@@ -56,41 +54,41 @@ impl Gate {
     }
 
     /// Records that the epoch's initial state, or a later one, must first come from peers.
-    pub(super) const fn await_state(&mut self) {
+    pub(crate) const fn await_state(&mut self) {
         self.awaits_state = true;
     }
 
     /// Records that a quorum certified a different state at this height.
-    pub(super) const fn diverge(&mut self, height: Height) {
+    pub(crate) const fn diverge(&mut self, height: Height) {
         self.blockers.diverged = Some(height);
     }
 
     /// Records that a certified state has replaced the local one.
-    pub(super) const fn state_installed(&mut self) {
+    pub(crate) const fn state_installed(&mut self) {
         self.blockers.diverged = None;
         self.awaits_state = false;
     }
 
-    pub(super) const fn blockers(&self) -> Blockers {
+    pub(crate) const fn blockers(&self) -> Blockers {
         self.blockers
     }
 
-    pub(super) const fn may_fold(&self) -> bool {
+    pub(crate) const fn may_fold(&self) -> bool {
         !self.awaits_state
     }
 
     /// Returns whether windows may be reported. Divergence does not prevent it: reports come from the monitor.
-    pub(super) const fn may_report(&self) -> bool {
+    pub(crate) const fn may_report(&self) -> bool {
         self.blockers.clock_off_ms.is_none() && !self.blockers.is_silent && !self.awaits_state
     }
 
     /// Returns whether the results of folding may be written to the database.
-    pub(super) const fn may_store(&self) -> bool {
+    pub(crate) const fn may_store(&self) -> bool {
         self.blockers.diverged.is_none()
     }
 
     /// Returns what the cycle must not sign.
-    pub(super) const fn withheld(&self) -> Withheld {
+    pub(crate) const fn withheld(&self) -> Withheld {
         if self.blockers.is_silent || self.blockers.diverged.is_some() {
             Withheld::Everything
         } else if self.blockers.holds_plans {
@@ -117,14 +115,12 @@ fn clock_off(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i6
 #[cfg(test)]
 mod tests {
     use super::{Gate, clock_off};
-    use crate::{
-        consensus::{
-            task::ConsensusStatus,
-            transport::{LinkStatus, LinksStatus},
-        },
-        cycle::Withheld,
-        types::{Height, Millis, ReplicaIndex, View},
+    use quorate_consensus_io::{
+        task::ConsensusStatus,
+        transport::{LinkStatus, LinksStatus},
     };
+    use quorate_cycle::Withheld;
+    use quorate_types::{Height, Millis, ReplicaIndex, View};
 
     /// An input to a gate that tolerates 2 s of clock offset and 10 blocks of database lag.
     #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@ use axum::{Json, Router, extract::State, http::StatusCode, routing::get};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::api::status::{NotReady, StatusSnapshot};
+use quorate_api::status::{NotReady, StatusSnapshot};
 
 /// `GET /livez` and `GET /readyz`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
@@ -16,7 +16,7 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::api::Description) {
+pub(crate) fn describe(document: &mut crate::api::Description) {
     document
         .get("/livez", "Does the replica's core run?")
         .json::<Live>(200, "It does")
@@ -68,13 +68,11 @@ mod tests {
     use tower::ServiceExt as _;
 
     use super::router;
-    use crate::{
-        api::{
-            status::{NotReady, NotReadyReason, StatusSnapshot},
-            testing::snapshot,
-        },
-        http::openapi_check::described,
+    use quorate_api::{
+        status::{NotReady, NotReadyReason, StatusSnapshot},
+        testing::snapshot,
     };
+    use quorate_runtime::http::openapi_check::described;
 
     async fn ask(status: &watch::Receiver<StatusSnapshot>, path: &str) -> (StatusCode, Value) {
         let request = Request::get(path).body(Body::empty()).expect("a valid request");

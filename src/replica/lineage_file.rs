@@ -9,10 +9,8 @@ use std::{
 };
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use crate::{
-    monitor::lineage::{Lineage, Saved},
-    process::{clock::wall_clock, durable::replace_private_file},
-};
+use quorate_ingest::lineage::{Lineage, Saved};
+use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 
 const LOG_TARGET: &str = "quorate::replica::lineage_file";
 
@@ -23,14 +21,14 @@ const SAVE_EVERY: Duration = Duration::from_secs(5);
 
 /// A replica's lineage, and the task that saves it.
 #[derive(Debug)]
-pub(super) struct LineageFile {
-    pub(super) lineage: Lineage,
+pub(crate) struct LineageFile {
+    pub(crate) lineage: Lineage,
     path: PathBuf,
     saving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl LineageFile {
-    pub(super) fn read(data_dir: &Path) -> Self {
+    pub(crate) fn read(data_dir: &Path) -> Self {
         let path = data_dir.join(FILE);
         let restore = |bytes: Vec<u8>| {
             Lineage::restore(&bytes, wall_clock()).ok_or_else(|| io::ErrorKind::InvalidData.into())
@@ -48,7 +46,7 @@ impl LineageFile {
     }
 
     /// Saves now and from now on. The caller holds the journal, so no other replica writes here.
-    pub(super) async fn keep(&mut self) {
+    pub(crate) async fn keep(&mut self) {
         if self.saving.is_some() {
             return;
         }
@@ -64,7 +62,7 @@ impl LineageFile {
     }
 
     /// Saves for the last time, once the door is closed.
-    pub(super) async fn close(self) {
+    pub(crate) async fn close(self) {
         if let Some((stop, task)) = self.saving {
             drop(stop);
             // However the task ended, it writes no more.

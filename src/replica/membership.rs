@@ -4,19 +4,18 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use super::{
+use crate::{
     ReplicaError,
     epochs::{Entered, Epochs, state_at},
 };
-use crate::{
-    config::{Completion, PolicyFile, ReplicaConfig, key_file::read_secret_key},
-    consensus::{Closing, transport::ask_how_it_ended},
-    knowledge::{
-        genesis::Genesis,
-        root::{Root, RootError, RootReplica, VerifiedRoot},
-    },
-    types::{Envelope, Epoch, Height, PublicKey, ReplicaIndex, SecretKey, from_strict_json},
+use quorate_config::{Completion, PolicyFile, ReplicaConfig, key_file::read_secret_key};
+use quorate_consensus::Closing;
+use quorate_consensus_io::transport::ask_how_it_ended;
+use quorate_documents::{
+    genesis::Genesis,
+    root::{Root, RootError, RootReplica, VerifiedRoot},
 };
+use quorate_types::{Envelope, Epoch, Height, PublicKey, ReplicaIndex, SecretKey, from_strict_json};
 
 const LOG_TARGET: &str = "quorate::replica::membership";
 
@@ -139,7 +138,7 @@ impl Membership {
     }
 
     /// Goes into the newest epoch that this replica's journals lead to.
-    pub(super) fn enter(&mut self) -> Result<Entered, ReplicaError> {
+    pub(crate) fn enter(&mut self) -> Result<Entered, ReplicaError> {
         let entered = self.epochs.enter(&self.genesis, &self.key)?;
         self.root = VerifiedRoot::clone(self.epochs.roots().newest());
         self.me = entered.seat.me;

@@ -32,22 +32,19 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use super::api::RefusedDocuments;
-use crate::{
-    api::status::{
+use crate::api::RefusedDocuments;
+use quorate_api::{
+    entrance::{EntranceMetrics, encode_expiries},
+    status::{
         AwaitedApprovals, NotReadyReason, RecordStatus, StatusSnapshot, StoreState, TargetStatus, Working,
     },
-    consensus::task::ConsensusStatus,
-    http::entrance::{EntranceMetrics, encode_expiries},
-    knowledge::{
-        change::{Change, Effect},
-        finding::Symptom,
-        head::Mode,
-    },
-    monitor::{door::DoorCounters, task::MonitorCounters},
-    process::edges::encode_edges,
-    types::Millis,
 };
+use quorate_consensus_io::task::ConsensusStatus;
+use quorate_documents::{finding::Symptom, head::Mode};
+use quorate_ingest::{door::DoorCounters, task::MonitorCounters};
+use quorate_knowledge::log::change::{Change, Effect};
+use quorate_runtime::edges::encode_edges;
+use quorate_types::Millis;
 
 /// From a fast replay's cycle to one that waited for its deadline, in seconds.
 const SECONDS: [f64; 11] = [0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
@@ -581,7 +578,7 @@ pub fn router(metrics: &Metrics, sources: Sources) -> Router {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::api::Description) {
+pub(crate) fn describe(document: &mut crate::api::Description) {
     let text = serde_json::json!({"application/openmetrics-text": {"schema": {"type": "string"}}});
     document.get("/metrics", "Metrics for Prometheus").answers(200, "docs/metrics.md lists them", text);
 }

@@ -2,34 +2,32 @@
 //!
 //! It decides nothing; the board shows it.
 
-use super::api::{AgentApi, HeardAgents};
-use crate::{
-    http::entrance::{Entrance, EntranceMetrics, Expiry},
-    knowledge::root::VerifiedRoot,
-    process::{
-        clock::wall_clock,
-        edges::{EdgeStatus, SharedEdge},
-    },
-    types::{TargetId, UnixMillis},
+use crate::api::{AgentApi, HeardAgents};
+use quorate_api::entrance::{Entrance, EntranceMetrics, Expiry};
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::{
+    clock::wall_clock,
+    edges::{EdgeStatus, SharedEdge},
 };
+use quorate_types::{TargetId, UnixMillis};
 
 /// Where all that is read from.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outside {
+pub(crate) struct Outside {
     /// What the replica depends on beside its peers.
-    pub(super) edges: Vec<SharedEdge>,
+    pub(crate) edges: Vec<SharedEdge>,
     /// Which agents ask.
-    pub(super) agents: HeardAgents,
+    pub(crate) agents: HeardAgents,
     /// Certificate and tokens.
-    pub(super) entrance: EntranceMetrics,
+    pub(crate) entrance: EntranceMetrics,
     /// Until when the root may be trusted.
-    pub(super) root_until: UnixMillis,
+    pub(crate) root_until: UnixMillis,
     /// When the replica began, by its clock.
-    pub(super) began: UnixMillis,
+    pub(crate) began: UnixMillis,
 }
 
 impl Outside {
-    pub(super) fn new(
+    pub(crate) fn new(
         edges: impl Iterator<Item = SharedEdge>,
         api: &AgentApi,
         entrance: &Entrance,
@@ -44,12 +42,12 @@ impl Outside {
         }
     }
 
-    pub(super) fn edges(&self) -> Vec<EdgeStatus> {
+    pub(crate) fn edges(&self) -> Vec<EdgeStatus> {
         self.edges.iter().map(SharedEdge::status).collect()
     }
 
     /// Since when the target's agent is silent. One that was never heard here counts only where the log has receipts of it.
-    pub(super) fn silent_since(
+    pub(crate) fn silent_since(
         &self,
         target: &TargetId,
         has_receipts: bool,
@@ -58,7 +56,7 @@ impl Outside {
         self.agents.silent_since(target, has_receipts.then_some(self.began), now)
     }
 
-    pub(super) fn expiries(&self) -> Vec<Expiry> {
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
         let root = Expiry { what: "root".to_owned(), at_ms: self.root_until };
         std::iter::once(root).chain(self.entrance.expiries()).collect()
     }

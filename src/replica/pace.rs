@@ -7,16 +7,14 @@ use std::{
     ops::Range,
 };
 
-use super::trend::median;
-use crate::{
-    api::status::Pace,
-    consensus::{Block, Command},
-    knowledge::conduct::LONGEST_DRILL,
-    types::{Digest, Millis, UnixMillis},
-};
+use crate::trend::median;
+use quorate_api::status::Pace;
+use quorate_consensus::{Block, Command};
+use quorate_knowledge::conduct::LONGEST_DRILL;
+use quorate_types::{Digest, Millis, UnixMillis};
 
 /// How long before a drill the pace counts.
-pub(super) const BEFORE_A_DRILL: Millis = Millis::from_secs(300);
+pub(crate) const BEFORE_A_DRILL: Millis = Millis::from_secs(300);
 
 /// How long a second is kept: the longest drill, the time before it, and as much again for its end to be told.
 const KEPT: Millis = LONGEST_DRILL.plus(BEFORE_A_DRILL.times(2));
@@ -35,14 +33,14 @@ struct Second {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct PaceLog {
+pub(crate) struct PaceLog {
     seconds: BTreeMap<u64, Second>,
     /// Own commands that wait for their commit, oldest first.
     submitted: VecDeque<(Digest, UnixMillis)>,
 }
 
 impl PaceLog {
-    pub(super) fn submitted(&mut self, command: &Command, now: UnixMillis) {
+    pub(crate) fn submitted(&mut self, command: &Command, now: UnixMillis) {
         // One that was ordered below a checkpoint never comes.
         self.submitted.retain(|(_, at)| now.since(*at) < KEPT);
         if self.submitted.len() < MAX_TIMES {
@@ -50,7 +48,7 @@ impl PaceLog {
         }
     }
 
-    pub(super) fn committed(&mut self, block: &Block, now: UnixMillis) {
+    pub(crate) fn committed(&mut self, block: &Block, now: UnixMillis) {
         let commands = block.payload().commands();
         self.second(now).commands += commands.len() as u64;
         for command in commands {
@@ -61,17 +59,17 @@ impl PaceLog {
         }
     }
 
-    pub(super) fn cycle_ran(&mut self, since_close: Millis, now: UnixMillis) {
+    pub(crate) fn cycle_ran(&mut self, since_close: Millis, now: UnixMillis) {
         keep(&mut self.second(now).cycles, since_close);
     }
 
-    pub(super) fn plan_logged(&mut self, since_close: Millis, now: UnixMillis) {
+    pub(crate) fn plan_logged(&mut self, since_close: Millis, now: UnixMillis) {
         let second = self.second(now);
         second.plans += 1;
         keep(&mut second.plan_times, since_close);
     }
 
-    pub(super) fn plan_lost(&mut self, now: UnixMillis) {
+    pub(crate) fn plan_lost(&mut self, now: UnixMillis) {
         self.second(now).plans_lost += 1;
     }
 
@@ -84,12 +82,12 @@ impl PaceLog {
     }
 
     /// The median time of the commits since then.
-    pub(super) fn commit_time(&self, since: UnixMillis) -> Option<Millis> {
+    pub(crate) fn commit_time(&self, since: UnixMillis) -> Option<Millis> {
         median(self.seconds.range(second_of(since)..).flat_map(|(_, second)| &second.commits).copied())
     }
 
     /// The pace in the whole seconds of a span, as far as this replica ran then.
-    pub(super) fn of(&self, span: Range<UnixMillis>) -> Pace {
+    pub(crate) fn of(&self, span: Range<UnixMillis>) -> Pace {
         let first = self.seconds.keys().next().map_or(u64::MAX, |first| second_of(span.start).max(*first));
         let end = second_of(span.end).max(first);
         let seconds = || self.seconds.range(first..end).map(|(_, second)| second);

@@ -6,24 +6,22 @@
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use crate::{
-    consensus::{Block, Command},
-    execute::feed::Feed,
-    knowledge::{
-        change::Change,
-        fold::{Conduct, EvidenceLog, Operations, State},
-    },
-    monitor::UnselectedSeries,
-    replica::api::{
-        AgentApi, ClosedEpoch, DocumentKind, HeardAgents, InForce, KnownSeries, Members, RefusedDocuments,
-        RequestLog, Stage, Submissions, Waiting, queues,
-    },
-    types::SecretKey,
+use crate::api::{
+    AgentApi, ClosedEpoch, DocumentKind, HeardAgents, InForce, KnownSeries, Members, RefusedDocuments,
+    RequestLog, Stage, Submissions, Waiting, queues,
 };
+use quorate_consensus::{Block, Command};
+use quorate_execute::feed::Feed;
+use quorate_knowledge::{
+    fold::{Conduct, EvidenceLog, Operations, State},
+    log::change::Change,
+};
+use quorate_monitor::UnselectedSeries;
+use quorate_types::SecretKey;
 
 /// The senders.
 #[derive(Debug)]
-pub(super) struct Published {
+pub(crate) struct Published {
     operations: watch::Sender<Arc<Operations>>,
     in_force: watch::Sender<Arc<InForce>>,
     requests: watch::Sender<Arc<RequestLog>>,
@@ -36,7 +34,7 @@ pub(super) struct Published {
 
 impl Published {
     /// Publishes the state before the first block; the API that reads it, and what the API submits.
-    pub(super) fn new(
+    pub(crate) fn new(
         state: &State,
         key: SecretKey,
         feed: watch::Receiver<Arc<Feed>>,
@@ -75,17 +73,17 @@ impl Published {
     }
 
     /// The counts of refused documents.
-    pub(super) const fn refused(&self) -> &RefusedDocuments {
+    pub(crate) const fn refused(&self) -> &RefusedDocuments {
         &self.refused
     }
 
     /// Publishes the series that are posted and not reported.
-    pub(super) fn unselected(&self, series: Arc<Vec<UnselectedSeries>>) {
+    pub(crate) fn unselected(&self, series: Arc<Vec<UnselectedSeries>>) {
         self.series.send_modify(|known| Arc::make_mut(known).unselected = series);
     }
 
     /// Publishes what a block changed of what is served.
-    pub(super) fn changed(&self, changes: &[Change], state: &State) {
+    pub(crate) fn changed(&self, changes: &[Change], state: &State) {
         let mut has_operations = false;
         for change in changes {
             match change {
@@ -133,7 +131,7 @@ impl Published {
 
     /// Publishes what became of the requests and receipts in a block. Everything that they changed is served and shown before:
     /// whoever hears that an agent's key is bound may send its receipts.
-    pub(super) fn ordered(&self, changes: &[Change], block: &Block) {
+    pub(crate) fn ordered(&self, changes: &[Change], block: &Block) {
         self.requests.send_if_modified(|log| {
             let log = Arc::make_mut(log);
             changes.iter().filter(|change| log.note(change, block.height())).count() > 0
@@ -143,14 +141,14 @@ impl Published {
     }
 
     /// Publishes what is served of a state that others gave or the journal began with.
-    pub(super) fn state(&self, state: &State) {
+    pub(crate) fn state(&self, state: &State) {
         self.in_force(state);
         self.operations(state);
         self.conduct(state);
     }
 
     /// Publishes what such a state tells of the requests in blocks that were not folded here.
-    pub(super) fn passed_over(&self, state: &State) {
+    pub(crate) fn passed_over(&self, state: &State) {
         self.requests
             .send_if_modified(|log| Arc::make_mut(log).restore(state.operations(), state.operators()));
         self.waiting.clear();

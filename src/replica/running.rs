@@ -17,7 +17,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{
+use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
     api::{self, AgentApi, ClosedEpoch},
     control::{Control, Ended, Remembered, Surroundings},
@@ -28,32 +28,29 @@ use super::{
     metrics::{self, Metrics},
     outside::Outside,
     published::Published,
-    status::{self, StatusSnapshot},
+    status,
     storing::{Follows, Former, JournalFound, StoreConfig, StoreEnds, StoreTask, connect_first},
 };
-use crate::{
-    config::ReplicaConfig,
-    consensus::{
-        QuorumCertificate,
-        journal::JournalError,
-        limits::LEAST_CHECKPOINT_INTERVAL,
-        task::{self, Handles},
-        transport::{Inbox, Links, LinksConfig, LinksError},
-    },
-    cycle::CycleConfig,
-    execute::feed::{BUNDLES_KEPT, Feed, Recalled},
-    http::{entrance::Entrance, server},
-    knowledge::{
-        certified::Certified,
-        genesis::{Genesis, Parameters},
-        root::Roots,
-        selection::SeriesSelection,
-        store::{NewestDocuments, StoreIdentity, Writer},
-    },
-    monitor::{self, Monitor, MonitorParameters, door::DoorCounters, lineage::Lineage, task::MonitorHandle},
-    process::{causes::with_causes, clock, telemetry::CycleTracer},
-    types::{Height, View},
+use quorate_api::{entrance::Entrance, status::StatusSnapshot};
+use quorate_config::ReplicaConfig;
+use quorate_consensus::{QuorumCertificate, journal::JournalError, limits::LEAST_CHECKPOINT_INTERVAL};
+use quorate_consensus_io::{
+    task::{self, Handles},
+    transport::{Inbox, Links, LinksConfig, LinksError},
 };
+use quorate_cycle::CycleConfig;
+use quorate_documents::{
+    certified::Certified,
+    genesis::{Genesis, Parameters},
+    root::Roots,
+};
+use quorate_execute::feed::{BUNDLES_KEPT, Feed, Recalled};
+use quorate_ingest::{door::DoorCounters, lineage::Lineage, task::MonitorHandle};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_monitor::{Monitor, MonitorParameters};
+use quorate_runtime::{causes::with_causes, clock, http::server, telemetry::CycleTracer};
+use quorate_store::{NewestDocuments, StoreIdentity, Writer};
+use quorate_types::{Height, View};
 
 const LOG_TARGET: &str = "quorate::replica::running";
 
@@ -62,21 +59,21 @@ const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// What goes on through all epochs: what was seen of sources, what was counted, and who watches.
 #[derive(Debug)]
-pub(super) struct Lasting {
-    pub(super) tracer: CycleTracer,
+pub(crate) struct Lasting {
+    pub(crate) tracer: CycleTracer,
     /// By which the monitor counts.
     counts: MonitorParameters,
     monitor: MonitorHandle,
-    pub(super) lineage: LineageFile,
+    pub(crate) lineage: LineageFile,
     door: Router,
     door_counters: Arc<DoorCounters>,
     metrics: Arc<Metrics>,
-    pub(super) status: watch::Sender<StatusSnapshot>,
+    pub(crate) status: watch::Sender<StatusSnapshot>,
     told: mpsc::Sender<ReplicaEvent>,
 }
 
 impl Lasting {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: &ReplicaConfig,
         member: &Membership,
         tracer: CycleTracer,
@@ -111,7 +108,7 @@ fn starting(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
 
 /// A replica's tasks.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(crate) struct Running {
     stop: watch::Sender<bool>,
     links: Links,
     later: watch::Receiver<Option<Bytes>>,
@@ -122,7 +119,7 @@ pub(super) struct Running {
 }
 
 /// Why the tasks are over.
-pub(super) enum Over {
+pub(crate) enum Over {
     /// The epoch has ended: by this replica's own journal, or by what a peer says.
     Epoch(Option<Bytes>),
     /// A task has ended unasked.
@@ -132,7 +129,7 @@ pub(super) enum Over {
 impl Running {
     /// Starts the tasks in the newest epoch that the replica's journals lead to.
     #[expect(clippy::too_many_lines, reason = "it wires each task to the others, and nothing else")]
-    pub(super) async fn start(
+    pub(crate) async fn start(
         config: &ReplicaConfig,
         member: &mut Membership,
         lasting: &mut Lasting,
@@ -220,7 +217,7 @@ impl Running {
     }
 
     /// Waits until the tasks are over. A caller that stops waiting may wait again.
-    pub(super) async fn over(&mut self) -> Over {
+    pub(crate) async fn over(&mut self) -> Over {
         let first = tokio::select! {
             Ok(()) = self.later.changed() => return Over::Epoch(self.later.borrow_and_update().clone()),
             ended = last_word(&mut self.control) => return self.over_by(ended).await,
@@ -257,7 +254,7 @@ impl Running {
     }
 
     /// Ends all tasks in the order of the data's way, so that what was taken is finished.
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
         end(self.server).await;
         end(self.control).await;
@@ -309,20 +306,20 @@ fn start_links(
 }
 
 /// The monitor, its telemetry door, and what the door answers.
-pub(super) fn start_monitor(
+pub(crate) fn start_monitor(
     genesis: &Genesis,
     lineage: Lineage,
 ) -> (MonitorHandle, Router, Arc<DoorCounters>) {
     let monitor = Monitor::new(counting(genesis), clock::wall_clock());
-    let (monitor, _) = monitor::task::spawn_with(monitor, lineage, clock::wall_clock);
+    let (monitor, _) = quorate_ingest::task::spawn_with(monitor, lineage, clock::wall_clock);
     monitor.name_sources(genesis);
     monitor.select(Arc::new(SeriesSelection::of(genesis)));
-    let (door, counters) = monitor::door::routes(monitor.clone());
+    let (door, counters) = quorate_ingest::door::routes(monitor.clone());
     (monitor, door, counters)
 }
 
 /// Everything that the replica's HTTP address serves.
-pub(super) fn routes(door: Router, agents: AgentApi, metrics: &Metrics, sources: metrics::Sources) -> Router {
+pub(crate) fn routes(door: Router, agents: AgentApi, metrics: &Metrics, sources: metrics::Sources) -> Router {
     let status = sources.status.clone();
     door.merge(api::router(agents))
         .merge(status::router(status.clone()))

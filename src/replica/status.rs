@@ -1,9 +1,8 @@
-//! `GET /v1/status`: serves the newest [`StatusSnapshot`], which is defined in [`crate::api::status`].
+//! `GET /v1/status`: serves the newest [`StatusSnapshot`], which is defined in [`quorate_api::status`].
 
 use axum::{Json, Router, extract::State, routing::get};
+use quorate_api::status::StatusSnapshot;
 use tokio::sync::watch;
-
-pub use crate::api::status::*;
 
 /// `GET /v1/status`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
@@ -11,7 +10,7 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 }
 
 #[cfg(test)]
-pub(super) fn describe(document: &mut super::api::Description) {
+pub(crate) fn describe(document: &mut crate::api::Description) {
     document.get("/v1/status", "The replica's state").json::<StatusSnapshot>(200, "What it says of itself");
 }
 
@@ -27,10 +26,8 @@ mod tests {
     use tower::ServiceExt as _;
 
     use super::router;
-    use crate::{
-        api::{status::StatusSnapshot, testing::snapshot},
-        types::Height,
-    };
+    use quorate_api::{status::StatusSnapshot, testing::snapshot};
+    use quorate_types::Height;
 
     #[tokio::test]
     async fn the_status_is_the_newest_snapshot() {

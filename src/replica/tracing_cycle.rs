@@ -5,15 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    cycle::Decided,
-    knowledge::{
-        change::{Change, ClosedWindow},
-        snapshot::Finality,
-    },
-    process::telemetry::{CycleTracer, Stage, system_time},
-    types::{CycleNumber, Digest, Millis, UnixMillis, WindowIndex},
+use quorate_cycle::Decided;
+use quorate_knowledge::{
+    log::change::{Change, ClosedWindow},
+    windows::snapshot::Finality,
 };
+use quorate_runtime::telemetry::{CycleTracer, Stage, system_time};
+use quorate_types::{CycleNumber, Digest, Millis, UnixMillis, WindowIndex};
 
 /// How many windows and cycles are remembered: plans are logged within a few.
 const REMEMBERED: usize = 64;
@@ -33,7 +31,7 @@ struct Closed {
     certified: Option<UnixMillis>,
 }
 
-pub(super) struct CycleTimes {
+pub(crate) struct CycleTimes {
     cluster: Digest,
     window: Millis,
     tracer: CycleTracer,
@@ -42,11 +40,11 @@ pub(super) struct CycleTimes {
 }
 
 impl CycleTimes {
-    pub(super) const fn new(cluster: Digest, window: Millis, tracer: CycleTracer) -> Self {
+    pub(crate) const fn new(cluster: Digest, window: Millis, tracer: CycleTracer) -> Self {
         Self { cluster, window, tracer, reported: BTreeMap::new(), closed: BTreeMap::new() }
     }
 
-    pub(super) fn reported(&mut self, window: WindowIndex, sent: UnixMillis) {
+    pub(crate) fn reported(&mut self, window: WindowIndex, sent: UnixMillis) {
         let (from, close) = (window.start(self.window), window.close(self.window));
         self.reported.insert(window, Reported { from, close, sent });
         if self.reported.len() > REMEMBERED {
@@ -55,7 +53,7 @@ impl CycleTimes {
     }
 
     /// What a block changed.
-    pub(super) fn changed(&mut self, changes: &[Change], now: UnixMillis) {
+    pub(crate) fn changed(&mut self, changes: &[Change], now: UnixMillis) {
         for change in changes {
             if let Change::WindowClosed(closed) = change {
                 self.closed(closed, now);
@@ -93,7 +91,7 @@ impl CycleTimes {
         self.tracer.record(self.cluster, closed.cycle, stage);
     }
 
-    pub(super) fn decided(&mut self, decided: &Decided, now: UnixMillis) {
+    pub(crate) fn decided(&mut self, decided: &Decided, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&decided.cycle) else { return };
         times.decided = Some(now);
         if !self.tracer.is_on() {
@@ -106,7 +104,7 @@ impl CycleTimes {
         self.tracer.record(self.cluster, decided.cycle, stage);
     }
 
-    pub(super) fn certified(&mut self, cycle: CycleNumber, now: UnixMillis) {
+    pub(crate) fn certified(&mut self, cycle: CycleNumber, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&cycle) else { return };
         let derived = times.decided.unwrap_or(times.folded);
         times.certified = Some(now);
@@ -118,7 +116,7 @@ impl CycleTimes {
     }
 
     /// How long ago the window of this cycle closed; zero for one long past.
-    pub(super) fn since_close(&self, cycle: CycleNumber, now: UnixMillis) -> Millis {
+    pub(crate) fn since_close(&self, cycle: CycleNumber, now: UnixMillis) -> Millis {
         self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }
 

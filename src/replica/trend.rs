@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 /// So many of the newest samples say what the measure is now.
 const NEWEST: usize = 6;
@@ -21,7 +21,7 @@ const LEAST_FOR_A_SLOPE: usize = 60;
 type Sample = (UnixMillis, i64);
 
 #[derive(Debug, Default)]
-pub(super) struct Trend {
+pub(crate) struct Trend {
     newest: VecDeque<i64>,
     past: VecDeque<Sample>,
     /// The least time between two samples of the past.
@@ -29,7 +29,7 @@ pub(super) struct Trend {
 }
 
 impl Trend {
-    pub(super) fn add(&mut self, now: UnixMillis, value: i64) {
+    pub(crate) fn add(&mut self, now: UnixMillis, value: i64) {
         self.newest.push_back(value);
         self.newest.drain(..self.newest.len().saturating_sub(NEWEST));
         // A clock that was set back leaves samples in the future.
@@ -43,18 +43,18 @@ impl Trend {
         }
     }
 
-    pub(super) fn now(&self) -> Option<i64> {
+    pub(crate) fn now(&self) -> Option<i64> {
         median(self.newest.iter().copied())
     }
 
     /// What it was in the older half of the past, once that lies before the newest samples.
-    pub(super) fn usual(&self) -> Option<i64> {
+    pub(crate) fn usual(&self) -> Option<i64> {
         let older = self.past.iter().take(self.past.len() / 2);
         median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * NEWEST)
     }
 
     /// When it reaches the limit if it goes on as it has, in both halves of the past; `None` if it does not move there by at least `least`.
-    pub(super) fn reaches(&self, limit: i64, least: i64) -> Option<UnixMillis> {
+    pub(crate) fn reaches(&self, limit: i64, least: i64) -> Option<UnixMillis> {
         if self.past.len() < LEAST_FOR_A_SLOPE {
             return None;
         }
@@ -76,7 +76,7 @@ impl Trend {
 }
 
 /// Of two middle values the lower one.
-pub(super) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
+pub(crate) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut values: Vec<T> = values.collect();
     values.sort_unstable();
     values.get(values.len().checked_sub(1)? / 2).copied()
@@ -85,7 +85,7 @@ pub(super) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T
 #[cfg(test)]
 mod tests {
     use super::{PAST, Trend};
-    use crate::types::UnixMillis;
+    use quorate_types::UnixMillis;
 
     const HOUR: i64 = 360;
 

@@ -5,13 +5,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::trend::Trend;
-use crate::api::status::Vital;
-use crate::{
-    api::status::VitalKind,
-    consensus::{task::ConsensusStatus, transport::LinksStatus},
-    types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc},
-};
+use crate::trend::Trend;
+use quorate_api::status::{Vital, VitalKind};
+use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
+use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc};
 
 /// A time has become slow when it is twice its usual value and so many microseconds above it: less is a busy machine's noise.
 const SLOWER_BY_US: i64 = 25_000;
@@ -26,16 +23,16 @@ const DRIFTS_BY_US: i64 = 100_000;
 const FILLS_BY_BYTES: i64 = 64 * 1024 * 1024;
 
 /// What a window's measurement is made from.
-pub(super) struct Measured<'a> {
-    pub(super) consensus: &'a ConsensusStatus,
-    pub(super) links: &'a LinksStatus,
-    pub(super) commit_time: Option<Millis>,
-    pub(super) disk_room: Option<u64>,
-    pub(super) clock_tolerance: Millis,
+pub(crate) struct Measured<'a> {
+    pub(crate) consensus: &'a ConsensusStatus,
+    pub(crate) links: &'a LinksStatus,
+    pub(crate) commit_time: Option<Millis>,
+    pub(crate) disk_room: Option<u64>,
+    pub(crate) clock_tolerance: Millis,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Vitals {
+pub(crate) struct Vitals {
     trends: BTreeMap<(VitalKind, Option<ReplicaIndex>), Trend>,
     /// As it was at the last measurement.
     before: ConsensusStatus,
@@ -43,7 +40,7 @@ pub(super) struct Vitals {
 
 impl Vitals {
     /// Takes a window's measurements, and says how things are.
-    pub(super) fn measure(&mut self, measured: &Measured<'_>, now: UnixMillis) -> Vec<Vital> {
+    pub(crate) fn measure(&mut self, measured: &Measured<'_>, now: UnixMillis) -> Vec<Vital> {
         let before = std::mem::replace(&mut self.before, measured.consensus.clone());
         for (kind, peer, value) in samples(measured, &before) {
             self.trends.entry((kind, peer)).or_default().add(now, value);
@@ -64,7 +61,7 @@ fn samples(measured: &Measured<'_>, before: &ConsensusStatus) -> Vec<(VitalKind,
         consensus.syncs.saturating_sub(before.syncs),
     );
     let clocks = links.peers.iter().filter_map(|link| link.clock_ahead_ms);
-    let offset = super::trend::median(clocks.clone().chain([0])).filter(|_| clocks.count() > 0);
+    let offset = crate::trend::median(clocks.clone().chain([0])).filter(|_| clocks.count() > 0);
     let mut samples = vec![
         (
             VitalKind::CommitTime,
@@ -137,13 +134,11 @@ mod tests {
     use std::time::Duration;
 
     use super::{Measured, Vitals};
-    use crate::{
-        consensus::{
-            task::ConsensusStatus,
-            transport::{LinkStatus, LinksStatus},
-        },
-        types::{ConductCounter, Millis, ReplicaIndex, UnixMillis},
+    use quorate_consensus_io::{
+        task::ConsensusStatus,
+        transport::{LinkStatus, LinksStatus},
     };
+    use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis};
 
     /// Friday, 2027-01-01.
     const BEGIN: u64 = 1_798_761_600_000;

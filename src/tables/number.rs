@@ -4,7 +4,7 @@
 
 /// What a text says as a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Number {
+pub(crate) enum Number {
     /// Only this, in digits with a point; and which mark begins fractions, if it shows that.
     Sure { digits: String, decimal: Option<char> },
     /// Three digits behind its only mark: a whole number in groups, or a fraction.
@@ -12,7 +12,7 @@ pub(super) enum Number {
 }
 
 impl Number {
-    pub(super) const fn decimal_mark(&self) -> Option<char> {
+    pub(crate) const fn decimal_mark(&self) -> Option<char> {
         match self {
             Self::Sure { decimal, .. } => *decimal,
             Self::Either { .. } => None,
@@ -21,12 +21,12 @@ impl Number {
 }
 
 /// Whether a cell says that there is no value.
-pub(super) fn is_missing(text: &str) -> bool {
+pub(crate) fn is_missing(text: &str) -> bool {
     ["", "nan", "null", "none", "na", "n/a", "#n/a", "-"].iter().any(|none| text.eq_ignore_ascii_case(none))
 }
 
 /// Reads a number; `None` where the text is none.
-pub(super) fn read(text: &str) -> Option<Number> {
+pub(crate) fn read(text: &str) -> Option<Number> {
     let (sign, unsigned) = match text.strip_prefix(['-', '\u{2212}']) {
         Some(unsigned) => ("-", unsigned),
         None => ("", text.strip_prefix('+').unwrap_or(text)),

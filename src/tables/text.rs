@@ -7,13 +7,13 @@ use std::borrow::Cow;
 use csv::{Reader, ReaderBuilder, StringRecord, Trim};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
-use super::TableError;
+use crate::TableError;
 
 /// How workbooks begin, which are zip archives.
 const ARCHIVE: &[u8] = b"PK\x03\x04";
 
 /// The text, and the separator that its first line names.
-pub(super) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableError> {
     if bytes.starts_with(ARCHIVE) {
         let why = "it is a workbook or an archive; save the sheet as CSV".to_owned();
         return Err(TableError { line: 1, column: None, why });
@@ -48,22 +48,22 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
 
 /// A row.
 #[derive(Debug)]
-pub(super) struct Record {
-    pub(super) line: u64,
+pub(crate) struct Record {
+    pub(crate) line: u64,
     /// Without the blanks around each.
-    pub(super) cells: StringRecord,
+    pub(crate) cells: StringRecord,
     /// Whether a quote opened a cell that holds the rest of the file.
-    pub(super) is_open: bool,
+    pub(crate) is_open: bool,
 }
 
 /// All rows with anything in them.
-pub(super) struct Records<'t> {
+pub(crate) struct Records<'t> {
     text: &'t str,
     reader: Reader<&'t [u8]>,
 }
 
 impl<'t> Records<'t> {
-    pub(super) fn of(text: &'t str, separator: u8) -> Self {
+    pub(crate) fn of(text: &'t str, separator: u8) -> Self {
         let mut builder = ReaderBuilder::new();
         builder.delimiter(separator).has_headers(false).flexible(true).trim(Trim::All);
         Self { text, reader: builder.from_reader(text.as_bytes()) }

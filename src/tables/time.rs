@@ -4,11 +4,11 @@
 
 use jiff::{civil, fmt::strtime::BrokenDownTime, tz::Offset};
 
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// What a text says as a date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Date {
+pub(crate) enum Date {
     /// Its form leaves no choice.
     Sure(UnixMillis),
     /// The day is before the month, because there are not so many months.
@@ -21,9 +21,9 @@ pub(super) enum Date {
 
 /// A time, and the date that was read for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Moment {
-    pub(super) at: UnixMillis,
-    pub(super) date: civil::Date,
+pub(crate) struct Moment {
+    pub(crate) at: UnixMillis,
+    pub(crate) date: civil::Date,
 }
 
 /// Forms of dates by the first character that is not a digit; `0` stands for a letter.
@@ -43,7 +43,7 @@ const DAY_AND_MONTH: [(char, &str, &str); 2] = [('/', "%d/%m/%Y", "%m/%d/%Y"), (
 const CLOCKS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
 
 /// A date from 1970 on, alone or with a time of day and an offset from UTC.
-pub(super) fn read_date(text: &str) -> Option<Date> {
+pub(crate) fn read_date(text: &str) -> Option<Date> {
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
     let mark = if mark.is_alphabetic() { '0' } else { mark };
     let (_, forms) = DATES.iter().find(|(first, _)| *first == mark)?;
@@ -92,17 +92,17 @@ fn read_offset(text: &str) -> Option<Offset> {
 }
 
 /// Whether it is a time of day without a date.
-pub(super) fn is_clock(text: &str) -> bool {
+pub(crate) fn is_clock(text: &str) -> bool {
     read_clock(text).is_some()
 }
 
 /// Whether it is a time, in whatever form.
-pub(super) fn is_time(text: &str) -> bool {
-    super::number::read(text).is_some() || read_date(text).is_some()
+pub(crate) fn is_time(text: &str) -> bool {
+    crate::number::read(text).is_some() || read_date(text).is_some()
 }
 
 /// Seconds since 1970, or by their length milliseconds, microseconds or nanoseconds, in digits with a point.
-pub(super) fn since_1970(number: &str) -> Option<UnixMillis> {
+pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     if !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -121,7 +121,7 @@ pub(super) fn since_1970(number: &str) -> Option<UnixMillis> {
 }
 
 /// Whether a number may count a spreadsheet's days, of 2000 to 2050.
-pub(super) fn is_day_number(number: &str) -> bool {
+pub(crate) fn is_day_number(number: &str) -> bool {
     let whole = number.split('.').next().unwrap_or_default();
     whole.parse().is_ok_and(|day: u32| (36_526..54_789).contains(&day))
 }

@@ -2,7 +2,7 @@
 
 use borsh::BorshSerialize;
 
-use super::{
+use crate::{
     digest::Digest,
     ids::{Epoch, Height, ReplicaIndex},
     keys::{KeyId, PublicKey},
@@ -183,7 +183,7 @@ impl Committee {
 #[cfg(test)]
 mod tests {
     use super::{Committee, CommitteeError};
-    use crate::types::{Digest, Epoch, ReplicaIndex, SecretKey};
+    use crate::{Digest, Epoch, ReplicaIndex, SecretKey};
 
     #[test]
     fn a_key_has_one_place() {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strum::{IntoStaticStr, VariantArray};
 
-use super::ids::ReplicaIndex;
+use crate::ids::ReplicaIndex;
 
 /// What is counted of a peer. The order is part of the signed bytes.
 #[derive(

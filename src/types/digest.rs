@@ -20,7 +20,7 @@ use std::{fmt, str::FromStr};
     Serialize,
     Deserialize,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(extend("pattern" = "^[0-9a-f]{64}$")))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(extend("pattern" = "^[0-9a-f]{64}$")))]
 #[serde(try_from = "String", into = "String")]
 pub struct Digest([u8; 32]);
 
@@ -52,7 +52,7 @@ impl Digest {
     }
 
     /// The first 16 bytes as numbers, for tables.
-    pub(crate) fn first_words(&self) -> [u64; 2] {
+    pub fn first_words(&self) -> [u64; 2] {
         let (words, _) = self.0.as_chunks();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
     }

@@ -8,7 +8,7 @@
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     keys::{KeyId, PublicKey, Signature},
     strict_json::from_strict_json,
 };
@@ -33,7 +33,7 @@ pub fn pae(document_type: &str, body: &[u8]) -> Vec<u8> {
 /// Inside larger JSON it reads and writes itself; only [`from_strict_json`] makes that reading strict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(
-    test,
+    feature = "schema",
     derive(schemars::JsonSchema),
     schemars(description = "A signed document in a DSSE envelope")
 )]
@@ -97,7 +97,7 @@ pub struct Signed {
 struct WireError(String);
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct WireEnvelope {
     /// The document in base64.
@@ -110,7 +110,7 @@ struct WireEnvelope {
 }
 
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Signature"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "Signature"))]
 #[serde(deny_unknown_fields)]
 struct WireSignature {
     /// SHA-256 of the public key.
@@ -138,7 +138,7 @@ impl Envelope {
     }
 
     /// Decodes as strictly an envelope of any size, which the caller has bounded.
-    pub(crate) fn from_large_json(bytes: &[u8]) -> Option<Self> {
+    pub fn from_large_json(bytes: &[u8]) -> Option<Self> {
         from_strict_json::<WireEnvelope>(bytes).ok()?.decode(bytes.len()).ok()
     }
 

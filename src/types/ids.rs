@@ -12,7 +12,7 @@ macro_rules! counter {
             Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash,
             BorshSerialize, BorshDeserialize, Serialize, Deserialize,
         )]
-        #[cfg_attr(test, derive(schemars::JsonSchema))]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[serde(transparent)]
         pub struct $name(u64);
 
@@ -94,7 +94,7 @@ counter!(
     Deserialize,
 )]
 #[cfg_attr(
-    test,
+    feature = "schema",
     derive(schemars::JsonSchema),
     schemars(rename = "Replica", description = "A replica's name, such as `r2`")
 )]
@@ -171,7 +171,7 @@ impl From<ReplicaIndex> for String {
     Serialize,
     Deserialize,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct Shard(u16);
 
@@ -206,7 +206,7 @@ pub struct InvalidName {
 const MAX_NAME_BYTES: usize = 128;
 
 /// What [`checked_name`] lets pass, for the API's description.
-#[cfg(test)]
+#[cfg(feature = "schema")]
 const NAME_PATTERN: &str = "^[a-zA-Z0-9._/:-]{1,128}$";
 
 fn checked_name(what: &'static str, name: String) -> Result<String, InvalidName> {
@@ -222,7 +222,7 @@ macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, Serialize, Deserialize)]
-        #[cfg_attr(test, derive(schemars::JsonSchema), schemars(extend("pattern" = NAME_PATTERN)))]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(extend("pattern" = NAME_PATTERN)))]
         #[serde(try_from = "String", into = "String")]
         pub struct $name(String);
 

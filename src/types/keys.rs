@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use ed25519_dalek::Signer as _;
 use std::fmt;
 
-use super::digest::Digest;
+use crate::digest::Digest;
 
 /// `keyid` of a public key: SHA-256 of its 32 raw bytes, written in lower-case hexadecimal.
 pub type KeyId = Digest;
@@ -68,9 +68,9 @@ impl PublicKey {
     pub fn verify(&self, bytes: &[u8], signature: &Signature) -> Result<(), SignatureError> {
         let verify =
             || self.0.verify_strict(bytes, &ed25519_dalek::Signature::from_bytes(&signature.0)).is_ok();
-        #[cfg(all(feature = "simulator", not(feature = "service")))]
-        let is_valid = super::verified::once(self.to_bytes(), bytes, signature.0, verify);
-        #[cfg(not(all(feature = "simulator", not(feature = "service"))))]
+        #[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
+        let is_valid = crate::verified::once(self.to_bytes(), bytes, signature.0, verify);
+        #[cfg(not(all(feature = "signature-cache", not(feature = "no-signature-cache"))))]
         let is_valid = verify();
         if is_valid { Ok(()) } else { Err(SignatureError) }
     }
@@ -130,13 +130,13 @@ impl SecretKey {
         PublicKey(self.0.verifying_key())
     }
 
-    /// Signs exactly these bytes. Callers pass domain-separated bytes: [`super::statement_bytes`] or
-    /// [`super::pae`].
+    /// Signs exactly these bytes. Callers pass domain-separated bytes: [`crate::statement_bytes`] or
+    /// [`crate::pae`].
     #[must_use]
     pub fn sign(&self, bytes: &[u8]) -> Signature {
         let signature = self.0.sign(bytes).to_bytes();
-        #[cfg(all(feature = "simulator", not(feature = "service")))]
-        super::verified::remember(self.public().to_bytes(), bytes, signature, true);
+        #[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
+        crate::verified::remember(self.public().to_bytes(), bytes, signature, true);
         Signature(signature)
     }
 }

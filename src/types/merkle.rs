@@ -5,7 +5,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 
-use super::digest::{Digest, Hasher};
+use crate::digest::{Digest, Hasher};
 
 /// A leaf's hash begins with this byte and a node's with the other, so that neither passes for the other.
 const LEAF: &[u8] = &[0];

@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::io;
 
-use super::ids::{ReplicaIndex, View};
+use crate::ids::{ReplicaIndex, View};
 
 /// The size of a committee and all that follows from it.
 ///

@@ -19,7 +19,7 @@ use strum::{IntoStaticStr, VariantArray};
     IntoStaticStr,
     VariantArray,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Sensitivity {
@@ -30,4 +30,15 @@ pub enum Sensitivity {
     Normal,
     /// For quiet series, and where a missed incident is worse than a false alarm.
     High,
+}
+
+#[cfg(feature = "clap")]
+impl clap::ValueEnum for Sensitivity {
+    fn value_variants<'a>() -> &'a [Self] {
+        Self::VARIANTS
+    }
+
+    fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
+        Some(clap::builder::PossibleValue::new(<&str>::from(*self)))
+    }
 }

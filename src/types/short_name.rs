@@ -10,8 +10,12 @@ const MAX_BYTES: usize = 64;
 
 /// The name of a choice or of a policy. What follows its characters is zeros, so that names are ordered as texts are.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = "The name of a choice or of a policy"))]
-#[cfg_attr(test, schemars(extend("pattern" = "^[a-zA-Z0-9._/:-]{1,64}$")))]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(description = "The name of a choice or of a policy")
+)]
+#[cfg_attr(feature = "schema", schemars(extend("pattern" = "^[a-zA-Z0-9._/:-]{1,64}$")))]
 #[serde(try_from = "String", into = "String")]
 pub struct ShortName([u8; MAX_BYTES]);
 

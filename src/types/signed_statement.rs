@@ -5,9 +5,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::{ids::ReplicaIndex, keys::Signature};
+use crate::{ids::ReplicaIndex, keys::Signature};
 
-/// Bytes of [`super::statement_bytes`] with a signature over exactly them.
+/// Bytes of [`crate::statement_bytes`] with a signature over exactly them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct SignedStatement {
     /// What was signed.

@@ -1,12 +1,12 @@
 //! Domain separation: the exact bytes that a replica signs for consensus and for reports.
 //!
 //! The bytes are `"quorate/1" 0x00`, the kind, the cluster, the epoch, the protocol, and the body with its
-//! length. Nothing that a receiver uses stays outside. Documents use [`super::pae`] instead, whose bytes
+//! length. Nothing that a receiver uses stays outside. Documents use [`crate::pae`] instead, whose bytes
 //! begin with `DSSEv1` and so can never be equal to these.
 
 use borsh::BorshSerialize;
 
-use super::{digest::Digest, ids::Epoch};
+use crate::{digest::Digest, ids::Epoch};
 
 /// What kind of statement is signed. The numbers are part of the signed bytes and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,7 +121,7 @@ impl<'a> Statement<'a> {
 #[cfg(test)]
 mod tests {
     use super::{Domain, Statement, StatementKind, statement_bytes};
-    use crate::types::{Digest, Epoch};
+    use crate::{Digest, Epoch};
 
     #[test]
     fn a_statement_reads_back_and_no_other_bytes_do() {

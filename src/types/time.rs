@@ -20,7 +20,11 @@ use std::fmt;
     Serialize,
     Deserialize,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = "Milliseconds since 1970-01-01 UTC"))]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(description = "Milliseconds since 1970-01-01 UTC")
+)]
 #[serde(transparent)]
 pub struct UnixMillis(u64);
 
@@ -81,7 +85,11 @@ impl fmt::Display for UnixMillis {
     Serialize,
     Deserialize,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(description = "A span of time in milliseconds"))]
+#[cfg_attr(
+    feature = "schema",
+    derive(schemars::JsonSchema),
+    schemars(description = "A span of time in milliseconds")
+)]
 #[serde(transparent)]
 pub struct Millis(u64);
 
@@ -154,7 +162,7 @@ impl fmt::Display for Millis {
     Serialize,
     Deserialize,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(transparent)]
 pub struct WindowIndex(u64);
 

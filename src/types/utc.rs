@@ -5,7 +5,7 @@
 use jiff::{Timestamp, tz::Offset};
 use std::fmt;
 
-use super::UnixMillis;
+use crate::UnixMillis;
 
 /// The period of the Gregorian calendar: 400 years, or 146,097 days.
 const ERA_MILLIS: u64 = 146_097 * 86_400_000;
@@ -36,7 +36,7 @@ impl fmt::Display for Utc {
 #[cfg(test)]
 mod tests {
     use super::Utc;
-    use crate::types::UnixMillis;
+    use crate::UnixMillis;
 
     #[test]
     fn points_in_time_are_civil_dates() {

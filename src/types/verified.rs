@@ -1,7 +1,7 @@
 //! Signatures that this thread has made or verified lately, for the simulator alone: in one process dozens of replicas verify
 //! the very same ones, and nearly all of its time went there.
 //!
-//! Invariant: what is remembered is what [`PublicKey::verify`](super::PublicKey::verify) says of the same key, bytes and signature,
+//! Invariant: what is remembered is what [`PublicKey::verify`](crate::PublicKey::verify) says of the same key, bytes and signature,
 //! and that depends on nothing else: what a key has signed verifies.
 
 use std::{cell::RefCell, collections::BTreeMap};
@@ -18,7 +18,7 @@ thread_local! {
 }
 
 /// What `verify` says, asked only once for the same inputs.
-pub(super) fn once(key: [u8; 32], bytes: &[u8], signature: [u8; 64], verify: impl FnOnce() -> bool) -> bool {
+pub(crate) fn once(key: [u8; 32], bytes: &[u8], signature: [u8; 64], verify: impl FnOnce() -> bool) -> bool {
     let known = ANSWERS.with_borrow(|answers| {
         let (of, answer) = answers.get(&(signature, key))?;
         (**of == *bytes).then_some(*answer)
@@ -31,7 +31,7 @@ pub(super) fn once(key: [u8; 32], bytes: &[u8], signature: [u8; 64], verify: imp
 }
 
 /// Keeps that the signature is the key's over these bytes, or that it is not.
-pub(super) fn remember(key: [u8; 32], bytes: &[u8], signature: [u8; 64], answer: bool) {
+pub(crate) fn remember(key: [u8; 32], bytes: &[u8], signature: [u8; 64], answer: bool) {
     ANSWERS.with_borrow_mut(|answers| {
         if answers.len() >= MOST {
             answers.clear();

@@ -6,11 +6,6 @@ use std::{
     thread,
 };
 
-use quorate::{
-    config::{founding::Layout, key_file::read_secret_key},
-    knowledge::receipt::Outcome,
-    types::TargetId,
-};
 use serde_json::Value;
 
 use crate::{
@@ -21,6 +16,9 @@ use crate::{
     processes::Site,
     replica::{json, read_request},
 };
+use quorate_config::{founding::Layout, key_file::read_secret_key};
+use quorate_documents::receipt::Outcome;
+use quorate_types::TargetId;
 
 /// Serves this answer to every question for heads, and knows no plan; its address.
 fn replay(heads: String) -> String {

@@ -5,10 +5,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use quorate::process::lifecycle::END_WITH_PARENT;
 use serde_json::Value;
 
 use crate::harness::cluster::{Cluster, Options, TARGET, quorate};
+use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 const AGENT_FILE: &str = r#"
 key_file = "second.key"

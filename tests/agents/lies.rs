@@ -10,21 +10,6 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    agent::{
-        Agent, AgentSettings, Event, FaultKind, Replicas,
-        actuator::{Actuator, ActuatorError},
-    },
-    execute::agent::{Aim, Attempt, Trust},
-    http::client::HttpClient,
-    knowledge::root::Roots,
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Plan},
-        receipt::{Outcome, VerifiedReceipt},
-    },
-    types::{Millis, Shard},
-};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
@@ -34,6 +19,19 @@ use crate::{
     fixture::{agent_key, cluster_of, root, slots, target, verified_root},
     replica::{Behaviour, Quorum, Replica, plan_of_today},
 };
+use quorate_agent::{
+    Agent, AgentSettings, Event, FaultKind, Replicas,
+    actuator::{Actuator, ActuatorError},
+};
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Plan},
+    receipt::{Outcome, VerifiedReceipt},
+    root::Roots,
+};
+use quorate_execute::agent::{Aim, Attempt, Trust};
+use quorate_runtime::http::client::HttpClient;
+use quorate_types::{Millis, Shard};
 
 /// A loaded machine is slow and no failure.
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -11,15 +11,6 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    knowledge::{
-        plan::{Plan, Preconditions},
-        receipt::{Outcome, Receipt, Refusal, VerifiedReceipt},
-        root::VerifiedRoot,
-    },
-    process::{clock::Stopwatch, lifecycle::END_WITH_PARENT},
-    types::{CycleNumber, Digest, Millis, PublicKey, SecretKey},
-};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -27,6 +18,13 @@ use crate::{
     fixture::{TARGET, agent_key, root, sealed_root, slots},
     replica::{Behaviour, Quorum, Replica, plan_of_today},
 };
+use quorate_documents::{
+    plan::{Plan, Preconditions},
+    receipt::{Outcome, Receipt, Refusal, VerifiedReceipt},
+    root::VerifiedRoot,
+};
+use quorate_runtime::{clock::Stopwatch, lifecycle::END_WITH_PARENT};
+use quorate_types::{CycleNumber, Digest, Millis, PublicKey, SecretKey};
 
 /// A loaded machine is slow and no failure.
 const PATIENCE: Millis = Millis::from_secs(300);

@@ -14,16 +14,13 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    knowledge::{
-        head::{HEAD_TYPE, Head, HeadEntry, Mode},
-        plan::{PLAN_TYPE, Plan},
-    },
-    process::clock::wall_clock,
-    types::{CycleNumber, Digest, HeadNumber, Millis, Shard, TargetId},
-};
-
 use crate::fixture::{head_of, plan, replica_keys, seal, sealed_head, sealed_plan, slots, target};
+use quorate_documents::{
+    head::{HEAD_TYPE, Head, HeadEntry, Mode},
+    plan::{PLAN_TYPE, Plan},
+};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{CycleNumber, Digest, HeadNumber, Millis, Shard, TargetId};
 
 /// A new head is certified so often; an agent's `stale_after` is well above.
 const SLOT: Duration = Duration::from_secs(1);

@@ -8,13 +8,6 @@ use curve25519_dalek::{
     edwards::EdwardsPoint,
     scalar::{Scalar, clamp_integer},
 };
-use quorate::{
-    knowledge::{
-        plan::{PLAN_TYPE, Plan},
-        root::Root,
-    },
-    types::{Digest, Envelope, SecretKey, Signature, UnixMillis, pae},
-};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha512};
 use std::{fs, path::Path};
@@ -23,6 +16,11 @@ use super::{
     fixture::{cluster_of, plan, replica_keys, root, sealed_root},
     verifiers::{Documents, assert_all, library, run_python},
 };
+use quorate_documents::{
+    plan::{PLAN_TYPE, Plan},
+    root::Root,
+};
+use quorate_types::{Digest, Envelope, SecretKey, Signature, UnixMillis, pae};
 
 const FILE: &str = "docs/vectors/documents-refused.json";
 

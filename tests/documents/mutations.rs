@@ -1,19 +1,6 @@
 //! Every byte of every envelope, changed one at a time: the result is refused, or it is a second spelling of the
 //! very same body and signers.
 
-use quorate::{
-    execute::offline::verify_documents,
-    knowledge::{
-        certified::Certified,
-        head::{Head, Mode},
-        operator_request::VerifiedOperatorRequest,
-        plan::Plan,
-        receipt::VerifiedReceipt,
-        root::VerifiedRoot,
-    },
-    types::{Digest, Envelope, KeyId},
-};
-
 use super::{
     fixture::{
         agent_key, cluster_of, committee, head_of, operator_key, plan, receipt, request, root, sealed_head,
@@ -21,6 +8,16 @@ use super::{
     },
     verifiers::{Documents, Files, library},
 };
+use quorate_documents::{
+    certified::Certified,
+    head::{Head, Mode},
+    plan::Plan,
+    receipt::VerifiedReceipt,
+    root::VerifiedRoot,
+};
+use quorate_execute::offline::verify_documents;
+use quorate_knowledge::operator_request::VerifiedOperatorRequest;
+use quorate_types::{Digest, Envelope, KeyId};
 
 /// What an accepted envelope says.
 #[derive(Clone, Debug, PartialEq, Eq)]

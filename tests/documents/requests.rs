@@ -3,22 +3,17 @@
 //!
 //! Invariant: the committed file is what this test makes.
 
-use quorate::{
-    knowledge::{
-        operator_request::{
-            All, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
-            VerifiedOperatorRequest,
-        },
-        policy_list::PolicyList,
-    },
-    types::{Digest, SecretKey},
-};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path};
 
 use super::fixture::{
     agent_key, operator_key, owner_keys, request, root, seal, sealed_root, target, verified_root,
 };
+use quorate_knowledge::operator_request::{
+    All, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
+    VerifiedOperatorRequest, policy_list::PolicyList,
+};
+use quorate_types::{Digest, SecretKey};
 
 const FILE: &str = "docs/vectors/operator-requests.json";
 

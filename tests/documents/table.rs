@@ -1,16 +1,6 @@
 //! What people would try: signers, quorums, other epochs and clusters and types, second spellings, sizes.
 
 use base64::Engine as _;
-use quorate::{
-    knowledge::{
-        head::{HEAD_TYPE, Mode},
-        operator_request::{OPERATOR_REQUEST_TYPE, OperatorRequest, VerifiedOperatorRequest},
-        plan::{PLAN_TYPE, Plan},
-        receipt::{RECEIPT_TYPE, Receipt, VerifiedReceipt},
-        root::{ROOT_TYPE, Root, RootOperator},
-    },
-    types::{Digest, Envelope, Epoch, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, SecretKey, Signature, pae},
-};
 
 use super::{
     fixture::{
@@ -18,6 +8,16 @@ use super::{
         seal, sealed_head, sealed_plan, sealed_receipt, sealed_root, verified_root,
     },
     verifiers::{Documents, assert_all},
+};
+use quorate_documents::{
+    head::{HEAD_TYPE, Mode},
+    plan::{PLAN_TYPE, Plan},
+    receipt::{RECEIPT_TYPE, Receipt, VerifiedReceipt},
+    root::{ROOT_TYPE, Root, RootOperator},
+};
+use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, OperatorRequest, VerifiedOperatorRequest};
+use quorate_types::{
+    Digest, Envelope, Epoch, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, SecretKey, Signature, pae,
 };
 
 type Cases = Vec<(String, Documents)>;
@@ -196,7 +196,7 @@ fn another_cluster_epoch_type_or_plan_is_refused() {
     let of = |plan: Plan| with_body(plan.to_bytes());
     let good = Documents::good();
     let head = good.head.clone().expect("it has one");
-    let other_plan = Plan { desired: quorate::knowledge::plan::DesiredState::Slots { slots: 5 }, ..plan() };
+    let other_plan = Plan { desired: quorate_documents::plan::DesiredState::Slots { slots: 5 }, ..plan() };
     let kind = value_of("payloadType");
     assert_all(
         false,

@@ -9,10 +9,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use quorate::execute::offline::verify_documents;
-
 use super::fixture::{head_of, plan, root, sealed_head, sealed_plan, sealed_root};
-use quorate::knowledge::head::Mode;
+use quorate_documents::head::Mode;
+use quorate_execute::offline::verify_documents;
 
 /// Documents that are verified together, as envelopes' JSON.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! The Wycheproof set for Ed25519 under our rule for signatures.
 
-use quorate::types::{PublicKey, Signature};
+use quorate_types::{PublicKey, Signature};
 use wycheproof::{
     TestResult,
     eddsa::{TestName, TestSet},

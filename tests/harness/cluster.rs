@@ -16,12 +16,6 @@ use std::{
 };
 
 use base64::Engine as _;
-use quorate::{
-    config::founding::Layout,
-    process::{clock::wall_clock, lifecycle::END_WITH_PARENT},
-    replica::status::StatusSnapshot,
-    types::Digest,
-};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -30,6 +24,10 @@ use super::{
     processes::{self, Signal},
     telemetry,
 };
+use quorate_api::status::StatusSnapshot;
+use quorate_config::founding::Layout;
+use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_types::Digest;
 
 /// How many replicas a cluster has; it bears one fault.
 pub(crate) const REPLICAS: usize = 4;

@@ -11,17 +11,6 @@ use std::{
     sync::MutexGuard,
 };
 
-use quorate::{
-    config::{
-        Completion, PolicyFile,
-        founding::{Founding, Layout, ReplicaPlace, found},
-        policy_text, scaled,
-    },
-    knowledge::rules::Rules,
-    process::{clock::wall_clock, lifecycle::END_WITH_PARENT},
-    replica::status::StatusSnapshot,
-    types::{Height, SecretKey},
-};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -29,6 +18,15 @@ use super::{
     cluster::{TARGET, folder, free_ports, quorate, turn},
     http, poll,
 };
+use quorate_api::status::StatusSnapshot;
+use quorate_config::{
+    Completion, PolicyFile,
+    founding::{Founding, Layout, ReplicaPlace, found},
+    policy_text, scaled,
+};
+use quorate_documents::rules::Rules;
+use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_types::{Height, SecretKey};
 
 pub(crate) const REPLICAS: usize = 4;
 

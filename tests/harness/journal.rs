@@ -9,17 +9,16 @@ use std::{
     sync::Arc,
 };
 
-use quorate::{
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_consensus::{
+    BASE, Block, BlockId, NOTE, PbftRecord, Proposal, RECORD, Record,
     certify::Subject,
-    config::{ReplicaConfig, ReplicaFlags},
-    consensus::{
-        BASE, Block, BlockId, NOTE, PbftRecord, Proposal, RECORD, Record,
-        journal::{FileDisk, Identity, Journal, JournalConfig, SALT_BYTES, SEGMENT_BYTES, Salt},
-    },
-    cycle::Seal,
-    replica::Membership,
-    types::{ConductCounts, Digest, Height, View, WindowIndex},
+    journal::{Identity, Journal, JournalConfig, SEGMENT_BYTES},
 };
+use quorate_cycle::Seal;
+use quorate_disk::{FileDisk, SALT_BYTES, Salt};
+use quorate_replica::Membership;
+use quorate_types::{ConductCounts, Digest, Height, View, WindowIndex};
 
 /// What was counted while a journal was checked.
 #[derive(Debug, Default, PartialEq, Eq)]

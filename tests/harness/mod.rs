@@ -14,7 +14,8 @@ pub(crate) mod traces;
 
 use std::time::Duration;
 
-use quorate::{process::clock::Stopwatch, types::Millis};
+use quorate_runtime::clock::Stopwatch;
+use quorate_types::Millis;
 
 /// How long a condition may take to come true. A loaded machine is slow and no failure.
 const PATIENCE: Millis = Millis::from_secs(300);

@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::process::clock::wall_clock;
 use serde_json::json;
 
 use super::http;
+use quorate_runtime::clock::wall_clock;
 
 /// Several beats in a window of half a second.
 const BEAT: Duration = Duration::from_millis(100);

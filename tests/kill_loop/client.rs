@@ -13,18 +13,14 @@ use std::{
     thread::JoinHandle,
 };
 
-use quorate::{
-    config::{founding::Layout, key_file::read_secret_key},
-    knowledge::{
-        operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
-        root::VerifiedRoot,
-    },
-    process::clock::wall_clock,
-    types::{Digest, SecretKey, TargetId, UnixMillis},
-};
 use serde_json::Value;
 
 use crate::harness::{cluster::TARGET, http};
+use quorate_config::{founding::Layout, key_file::read_secret_key};
+use quorate_documents::root::VerifiedRoot;
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 
 /// What a replica said is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

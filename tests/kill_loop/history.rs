@@ -4,16 +4,14 @@
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-use quorate::{
-    consensus::{
-        Command, Config, Core, Input, Message, Output, RECORD, Recovery, ViewTimes,
-        journal::{FileDisk, Identity, Journal, JournalConfig, SALT_BYTES, SEGMENT_BYTES, Salt},
-    },
-    replica::Membership,
-    types::{Height, Millis, ReplicaIndex},
-};
-
 use crate::harness::journal::config;
+use quorate_consensus::{
+    Command, Config, Core, Input, Message, Output, RECORD, Recovery, ViewTimes,
+    journal::{Identity, Journal, JournalConfig, SEGMENT_BYTES},
+};
+use quorate_disk::{FileDisk, SALT_BYTES, Salt};
+use quorate_replica::Membership;
+use quorate_types::{Height, Millis, ReplicaIndex};
 
 /// Bytes of a command: a report of a few series.
 const COMMAND_BYTES: usize = 1_000;

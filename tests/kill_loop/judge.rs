@@ -7,23 +7,20 @@
 use std::{panic, sync::Arc};
 
 use borsh::BorshSerialize;
-use quorate::{
-    certify::{Endorsement, Subject, SubjectKind},
-    consensus::{
-        Block, Checkpoint, CheckpointVote, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView,
-        Snapshot, Timeout, TimeoutCertificate, Vote, task::Frame,
-    },
-    knowledge::{
-        command::ControlCommand,
-        observation::{Missed, ReportHeader, WindowSummary},
-    },
-    types::{
-        Committee, Digest, Epoch, ReplicaIndex, SecretKey, Signature, StatementKind, UnixMillis, View,
-        WindowIndex, statement_bytes,
-    },
-};
 
 use crate::{harness::journal::Rules, statements::Statements};
+use quorate_consensus::{
+    Block, Checkpoint, CheckpointVote, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView,
+    Snapshot, Timeout, TimeoutCertificate, Vote,
+    certify::{Endorsement, Subject, SubjectKind},
+};
+use quorate_consensus_io::task::Frame;
+use quorate_documents::observation::{Missed, ReportHeader, WindowSummary};
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{
+    Committee, Digest, Epoch, ReplicaIndex, SecretKey, Signature, StatementKind, UnixMillis, View,
+    WindowIndex, statement_bytes,
+};
 
 const HOTSTUFF2: u8 = 1;
 const NO_PROTOCOL: u8 = 0;
@@ -67,7 +64,7 @@ fn sign(place: u16, kind: StatementKind, protocol: u8, body: &impl BorshSerializ
 
 /// A child of the first block's certificate, or of genesis; `mark` tells blocks of one view apart.
 fn block(view: u64, justify: QuorumCertificate, mark: u8) -> Arc<Block> {
-    let command = quorate::consensus::Command::new(vec![mark], Vec::new()).expect("it is small");
+    let command = quorate_consensus::Command::new(vec![mark], Vec::new()).expect("it is small");
     let payload = Payload::new(vec![command]);
     Arc::new(Block::new(View::new(view), ReplicaIndex::new(1), justify, payload))
 }
@@ -132,7 +129,7 @@ fn report(signed_at: u64) -> Message {
     };
     let report = header.sign(&committee().domain(NO_PROTOCOL), &key(2));
     let command = ControlCommand::Report { report, summary: summary.into() }.encode();
-    let command = quorate::consensus::Command::new(command.head, command.body).expect("it is small");
+    let command = quorate_consensus::Command::new(command.head, command.body).expect("it is small");
     Message::Commands(vec![command])
 }
 

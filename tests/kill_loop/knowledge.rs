@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use quorate::config::{ReplicaConfig, ReplicaFlags};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
 
 /// Tables, and what of them is equal at all replicas.

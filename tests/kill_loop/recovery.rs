@@ -12,22 +12,20 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    config::{
-        POLICY_EXAMPLE, PolicyFile, Speed,
-        founding::{Founding, ReplicaPlace, found},
-    },
-    dev::postgres::PrivatePostgres,
-    process::clock::{Stopwatch, wall_clock},
-    replica::status::StatusSnapshot,
-    types::Millis,
-};
 use sqlx::{Connection as _, PgConnection};
 use tokio::runtime::Runtime;
 
 use super::{
     BACKLOG, Client, Cluster, Options, REPLICAS, harness, height, history, http, journal, processes, quick,
 };
+use quorate_api::status::StatusSnapshot;
+use quorate_config::{
+    POLICY_EXAMPLE, PolicyFile, Speed,
+    founding::{Founding, ReplicaPlace, found},
+};
+use quorate_dev::postgres::PrivatePostgres;
+use quorate_runtime::clock::{Stopwatch, wall_clock};
+use quorate_types::Millis;
 
 /// How often each recovery is measured.
 const MEASURED: usize = 10;

@@ -13,20 +13,19 @@ use std::{
 };
 
 use borsh::{BorshDeserialize as _, BorshSerialize};
-use quorate::{
-    certify::{Endorsement, Subject},
-    consensus::{
-        Block, BlockId, BlockResponse, Certificates, CheckpointCertificate, Gone, Message, Proposal,
-        QuorumCertificate, StableCheckpoint, Timeout, TimeoutCertificate, Vote, task::Frame,
-    },
-    knowledge::command::ControlCommand,
-    types::{Committee, Digest, Height, ReplicaIndex, Signature, View, WindowIndex},
-};
 
 use crate::harness::{
     cluster::REPLICAS,
     journal::{Rules, proposed},
 };
+use quorate_consensus::{
+    Block, BlockId, BlockResponse, Certificates, CheckpointCertificate, Gone, Message, Proposal,
+    QuorumCertificate, StableCheckpoint, Timeout, TimeoutCertificate, Vote,
+    certify::{Endorsement, Subject},
+};
+use quorate_consensus_io::task::Frame;
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{Committee, Digest, Height, ReplicaIndex, Signature, View, WindowIndex};
 
 /// More than two thirds of the replicas.
 const QUORUM: usize = REPLICAS - (REPLICAS - 1) / 3;

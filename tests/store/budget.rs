@@ -1,7 +1,8 @@
 //! Large windows as arrays, and what goes when a database is over its budget.
 
 use super::*;
-use quorate::knowledge::{rules::Rules, store::Budget};
+use quorate_documents::rules::Rules;
+use quorate_store::Budget;
 
 pub(super) const PACKING: Budget = Budget { may_pack: true, most_bytes: None };
 const DAY: Millis = Millis::from_secs(86_400);

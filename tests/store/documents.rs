@@ -1,20 +1,19 @@
 //! Signed documents to store: plans, heads and receipts of one target.
 
-use quorate::{
-    knowledge::{
-        certified::Certified,
-        head::{HEAD_TYPE, Head, HeadEntry, Mode},
-        plan::{
-            DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify,
-            VerifyElse, VerifyOp,
-        },
-        policy::Risk,
-        receipt::{Outcome, RECEIPT_TYPE, Receipt},
-    },
-    types::{Committee, CycleNumber, Digest, Envelope, HeadNumber, Millis, SecretKey, Shard, TargetId, pae},
-};
-
 use super::{MIDNIGHT, identity};
+use quorate_documents::{
+    certified::Certified,
+    head::{HEAD_TYPE, Head, HeadEntry, Mode},
+    plan::{
+        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
+        VerifyOp,
+    },
+    policy::Risk,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+};
+use quorate_types::{
+    Committee, CycleNumber, Digest, Envelope, HeadNumber, Millis, SecretKey, Shard, TargetId, pae,
+};
 
 fn replica_keys() -> Vec<SecretKey> {
     (1..=4).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::*;
-use quorate::process::causes::with_causes;
+use quorate_runtime::causes::with_causes;
 use tempfile::TempDir;
 
 /// A running PgBouncer, which ends with the test.

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use quorate::{
-    knowledge::{
-        change::ClosedWindow,
-        finding::{Finding, Interval},
-        observation::{Missed, SeriesKey},
-        plan::DesiredState,
-        snapshot::Reading,
-    },
-    types::{Digest, Quantity, UnixMillis},
+use quorate_documents::{
+    finding::{Finding, Interval},
+    observation::{Missed, SeriesKey},
+    plan::DesiredState,
+    reading::Reading,
 };
+use quorate_knowledge::log::change::ClosedWindow;
+use quorate_types::{Digest, Quantity, UnixMillis};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgRow};
 
 /// Reads a replica's database over a connection of its own for each question.
@@ -274,7 +272,7 @@ impl StoredFinding {
 pub(super) fn values_of(closed: &ClosedWindow) -> Values {
     let of_series = |(key, statistics): (&SeriesKey, &BTreeMap<_, Interval>)| {
         let key = borsh::to_vec(key).expect("writing to memory does not fail");
-        let value = |(statistic, interval): (&quorate::knowledge::policy::Statistic, &Interval)| {
+        let value = |(statistic, interval): (&quorate_documents::policy::Statistic, &Interval)| {
             ((key.clone(), statistic.as_str().to_owned()), ends_of(interval))
         };
         statistics.iter().map(value).collect::<Vec<_>>()

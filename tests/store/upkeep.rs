@@ -2,7 +2,8 @@
 
 use super::*;
 use flate2::read::GzDecoder;
-use quorate::{knowledge::root::VerifiedRoot, process::causes::with_causes};
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::causes::with_causes;
 use std::io::Read as _;
 
 #[tokio::test]

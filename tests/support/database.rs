@@ -10,7 +10,7 @@ use std::{
     process::Command,
 };
 
-use quorate::dev::postgres::PrivatePostgres;
+use quorate_dev::postgres::PrivatePostgres;
 use rustix::process::{Pid, Signal, kill_process};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgRow};
 use tempfile::TempDir;

@@ -5,22 +5,20 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
-use quorate::{
-    knowledge::{
-        head::{HEAD_TYPE, Head, HeadEntry, Mode},
-        operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
-        plan::{
-            DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify,
-            VerifyElse, VerifyOp,
-        },
-        policy::Risk,
-        receipt::{Outcome, RECEIPT_TYPE, Receipt},
-        root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, VerifiedRoot},
+use quorate_documents::{
+    head::{HEAD_TYPE, Head, HeadEntry, Mode},
+    plan::{
+        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
+        VerifyOp,
     },
-    types::{
-        Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Protocol, SecretKey, Shard, TargetId,
-        UnixMillis, pae,
-    },
+    policy::Risk,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, VerifiedRoot},
+};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
+use quorate_types::{
+    Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Protocol, SecretKey, Shard, TargetId,
+    UnixMillis, pae,
 };
 
 pub(crate) const TARGET: &str = "extract_pool";

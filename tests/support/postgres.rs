@@ -1,6 +1,6 @@
 //! One private Postgres for a test binary, a fresh database for each test. The server ends with the binary.
 
-use quorate::dev::postgres::PrivatePostgres;
+use quorate_dev::postgres::PrivatePostgres;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::OnceCell;
 

@@ -13,7 +13,7 @@ use super::{
 /// Folders without circles.
 const WITHOUT_CIRCLES: [&str; 4] = ["src/analyze/", "src/cli/", "src/consensus/", "src/knowledge/"];
 
-/// The paths that each module names, by its place: `src/cli/plan` stands in `src/cli/plan.rs` or `src/cli/plan/mod.rs`.
+/// The paths that each module names, by its place: `src/cli/plan` stands in `src/cli/inspect/plan.rs` or `src/cli/plan/mod.rs`.
 type Named = BTreeMap<String, Vec<Vec<String>>>;
 
 /// All breaches in these files, each a path and its text.

@@ -53,15 +53,15 @@ pub(crate) const IO: &[&str] = &[
     "src/cli/",
     "src/api/",
     "src/config/",
-    "src/consensus/journal/direct.rs",
-    "src/consensus/journal/files.rs",
+    "src/disk/direct.rs",
+    "src/disk/files.rs",
     "src/consensus/journal/tests/files.rs",
-    "src/consensus/task.rs",
+    "src/consensus/io/task.rs",
     "src/consensus/transport/",
     "src/dev/",
     "src/http/",
     "src/knowledge/store/",
-    "src/monitor/recording.rs",
+    "src/monitor/ingest/recording.rs",
     "src/process/",
     "src/relay/",
     "src/replica/",
@@ -264,8 +264,8 @@ fn imports_outside_the_table_are_refused_in_every_spelling() {
         assert_eq!(rules("src/analyze/threshold.rs", code), Vec::<String>::new(), "{code}");
     }
     assert_eq!(rules("src/consensus/hotstuff/votes.rs", "use super::super::message;"), Vec::<String>::new());
-    assert_eq!(rules("src/cli/mod.rs", "use crate::plan::Planned;"), Vec::<String>::new());
-    assert_eq!(rules("src/certify.rs", "use crate::consensus::Block;").len(), 1);
+    assert_eq!(rules("src/cli/lib.rs", "use crate::plan::Planned;"), Vec::<String>::new());
+    assert_eq!(rules("src/consensus/certify.rs", "use crate::consensus::Block;").len(), 1);
 }
 
 #[test]
@@ -279,7 +279,7 @@ fn the_world_is_refused_outside_the_listed_files() {
         "use std::net::SocketAddr;",
     ] {
         assert_eq!(rules("src/consensus/hotstuff/core.rs", code).len(), 1, "{code}");
-        assert_eq!(rules("src/process/clock.rs", code), Vec::<String>::new(), "{code}");
+        assert_eq!(rules("src/runtime/clock.rs", code), Vec::<String>::new(), "{code}");
     }
     assert_eq!(rules("src/consensus/hotstuff/core.rs", "use std::time::Duration;"), Vec::<String>::new());
     let in_tests = "#[cfg(test)]\nmod tests {\n    use std::fs;\n}";
@@ -290,7 +290,7 @@ fn the_world_is_refused_outside_the_listed_files() {
 fn listed_files_exist_and_are_gated() {
     let tree = |gate: &str| {
         vec![
-            ("src/monitor/mod.rs".to_owned(), format!("//! x\n{gate}\npub mod otlp;")),
+            ("src/monitor/lib.rs".to_owned(), format!("//! x\n{gate}\npub mod otlp;")),
             ("src/monitor/otlp.rs".to_owned(), String::new()),
         ]
     };

@@ -2,10 +2,9 @@
 //!
 //! Else it behaves as an honest replica. Invariant: it sends every message in the end.
 
-use quorate::consensus::{Message, PbftMessage};
-
 use super::puppeteer::Behaviour;
 use crate::{letter::Words, rng::Stream};
+use quorate_consensus::{Message, PbftMessage};
 
 /// The base timeout of a view, in milliseconds.
 const VIEW_TIMEOUT_MS: u64 = 1_000;

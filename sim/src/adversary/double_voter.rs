@@ -2,16 +2,13 @@
 //!
 //! Else it behaves as an honest replica. Invariant: each of its votes carries its valid signature.
 
-use quorate::{
-    consensus::{Message, Vote},
-    types::{Digest, ReplicaIndex},
-};
-
 use super::{
     puppeteer::{Addressed, Behaviour},
     signer::Signer,
 };
 use crate::rng::Stream;
+use quorate_consensus::{Message, Vote};
+use quorate_types::{Digest, ReplicaIndex};
 
 /// Votes for everything and for nothing that exists.
 #[derive(Debug)]

@@ -4,16 +4,14 @@
 //! Else it is honest, but that it gives no state and signs the one that it hears of first. Invariant: whatever it gives is
 //! true.
 
-use quorate::{
-    consensus::{BlockResponse, CheckpointVote, CommittedBlock, Message, PbftMessage},
-    types::{Height, Protocol, ReplicaIndex},
-};
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     puppeteer::{Addressed, Behaviour},
     signer::Signer,
 };
+use quorate_consensus::{BlockResponse, CheckpointVote, CommittedBlock, Message, PbftMessage};
+use quorate_types::{Height, Protocol, ReplicaIndex};
 
 /// Gives one block at a time.
 #[derive(Debug)]

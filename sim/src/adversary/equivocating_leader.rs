@@ -3,14 +3,12 @@
 //! Else it behaves as an honest replica. Invariant: both blocks are valid, so only the rule of one vote a view
 //! stands between it and a fork.
 
-use quorate::{
-    consensus::{Block, Command, Message, Payload, Proposal},
-    types::ReplicaIndex,
-};
 use std::sync::Arc;
 
 use super::{invented::Inventor, puppeteer::Behaviour, signer::Signer};
 use crate::rng::Stream;
+use quorate_consensus::{Block, Command, Message, Payload, Proposal};
+use quorate_types::ReplicaIndex;
 
 /// Proposes two blocks for each view that it leads.
 #[derive(Debug)]

@@ -3,24 +3,20 @@
 //!
 //! Else it behaves as an honest replica. Invariant: nothing that it hands in proves an offence.
 
-use quorate::{
-    consensus::Config,
-    consensus::{Command, Message, Proposal, Vote},
-    knowledge::command::ControlCommand,
-    knowledge::{
-        command::SharedBody,
-        conduct::{ConductHeader, ConductStatement},
-    },
-    types::{ConductCounter, ConductCounts, WindowIndex},
-    types::{Digest, Evidence, ReplicaIndex, SignedStatement},
-};
-
 use super::{
     memory::Memory,
     puppeteer::{Addressed, Behaviour},
     signer::Signer,
 };
 use crate::{rng::Stream, statements};
+use quorate_consensus::{Command, Config, Message, Proposal, Vote};
+use quorate_knowledge::{
+    conduct::{ConductHeader, ConductStatement},
+    log::command::{ControlCommand, SharedBody},
+};
+use quorate_types::{
+    ConductCounter, ConductCounts, Digest, Evidence, ReplicaIndex, SignedStatement, WindowIndex,
+};
 
 /// Of a thousand letters that it hears, so many make it accuse somebody.
 const ACCUSATIONS_PER_MILLE: u64 = 20;

@@ -4,13 +4,11 @@
 //! Else it behaves as an honest replica. Invariant: it differs only while it knows of no certificate; then its core
 //! names that one.
 
-use quorate::{
-    consensus::{Block, Message, Proposal, QuorumCertificate, Vote},
-    types::{Digest, ReplicaIndex, View},
-};
 use std::sync::Arc;
 
 use super::{puppeteer::Behaviour, signer::Signer};
+use quorate_consensus::{Block, Message, Proposal, QuorumCertificate, Vote};
+use quorate_types::{Digest, ReplicaIndex, View};
 
 /// Takes another block for genesis.
 #[derive(Debug)]

@@ -4,11 +4,6 @@
 //! Else it behaves as an honest replica. Invariant: its own signatures are valid, so only bounds stand between it
 //! and a peer's memory.
 
-use quorate::{
-    consensus::{BlockRequest, Certificates, Message, QuorumCertificate},
-    types::{Digest, Height, ReplicaIndex, View},
-};
-
 use super::{
     invented::Inventor,
     memory::Memory,
@@ -16,6 +11,8 @@ use super::{
     signer::Signer,
 };
 use crate::rng::Stream;
+use quorate_consensus::{BlockRequest, Certificates, Message, QuorumCertificate};
+use quorate_types::{Digest, Height, ReplicaIndex, View};
 
 /// Of a thousand letters that it hears, so many make it send a flood.
 const FLOODS_PER_MILLE: u64 = 100;

@@ -4,12 +4,6 @@
 //!
 //! Nothing that it forges is valid. Invariant: it never holds another replica's key.
 
-use quorate::{
-    consensus::{
-        Block, Certificates, Message, Payload, QuorumCertificate, SignedTimeoutView, TimeoutCertificate, Vote,
-    },
-    types::{Digest, ReplicaIndex, Signature},
-};
 use std::sync::Arc;
 
 use super::{
@@ -18,6 +12,10 @@ use super::{
     signer::Signer,
 };
 use crate::{requests::bad_key, rng::Stream, statements};
+use quorate_consensus::{
+    Block, Certificates, Message, Payload, QuorumCertificate, SignedTimeoutView, TimeoutCertificate, Vote,
+};
+use quorate_types::{Digest, ReplicaIndex, Signature};
 
 /// Of a thousand letters that it hears, so many make it forge something.
 const FORGERIES_PER_MILLE: u64 = 300;

@@ -4,14 +4,12 @@
 //! It breaks no rule that a receiver could check. Invariant: its timeouts name genesis as their highest
 //! certificate, which no one can refute.
 
-use quorate::{
-    consensus::{Message, QuorumCertificate},
-    types::{ReplicaIndex, View},
-};
 use std::collections::BTreeSet;
 
 use super::{puppeteer::Behaviour, signer::Signer};
 use crate::rng::Stream;
+use quorate_consensus::{Message, QuorumCertificate};
+use quorate_types::{ReplicaIndex, View};
 
 /// Hides locks.
 #[derive(Debug)]

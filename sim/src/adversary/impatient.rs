@@ -4,16 +4,13 @@
 //! Else it behaves as an honest replica that keeps its votes to itself. Invariant: all that it sends is valid, and it gives up
 //! no view that was not reached by a quorum.
 
-use quorate::{
-    consensus::{Message, QuorumCertificate, SignedTimeoutView, TimeoutCertificate},
-    types::{ReplicaIndex, View},
-};
-
 use super::{
     memory::{HeardTimeouts, Memory},
     puppeteer::{Addressed, Behaviour},
     signer::Signer,
 };
+use quorate_consensus::{Message, QuorumCertificate, SignedTimeoutView, TimeoutCertificate};
+use quorate_types::{ReplicaIndex, View};
 
 /// Gives up first.
 #[derive(Debug)]

@@ -3,9 +3,8 @@
 //! It decides nothing about where they go. Invariant: an adversary invents few commands and then repeats them,
 //! so that the cluster can come to rest.
 
-use quorate::consensus::Command;
-
 use crate::rng::Stream;
+use quorate_consensus::Command;
 
 /// How many commands one adversary invents.
 const MOST_INVENTED: usize = 10;

@@ -4,23 +4,21 @@
 //!
 //! In consensus it is honest. Invariant: its reports carry its own valid signature.
 
-use quorate::{
-    certify::Endorsement,
-    consensus::{Command, Message},
-    knowledge::{
-        command::{ControlCommand, SharedBody},
-        observation::{Missed, ReportHeader, WindowSummary},
-        operator_request::OPERATOR_REQUEST_TYPE,
-        receipt::RECEIPT_TYPE,
-    },
-    types::{Digest, Envelope, ReplicaIndex, UnixMillis, WindowIndex, pae},
-};
-
 use super::{
     puppeteer::{Addressed, Behaviour},
     signer::Signer,
 };
 use crate::{rng::Stream, statements, telemetry::summary};
+use quorate_consensus::{Command, Message, certify::Endorsement};
+use quorate_documents::{
+    observation::{Missed, ReportHeader, WindowSummary},
+    receipt::RECEIPT_TYPE,
+};
+use quorate_knowledge::{
+    log::command::{ControlCommand, SharedBody},
+    operator_request::OPERATOR_REQUEST_TYPE,
+};
+use quorate_types::{Digest, Envelope, ReplicaIndex, UnixMillis, WindowIndex, pae};
 
 /// How many requests and receipts it forges.
 const MOST_FORGED: u32 = 40;

@@ -5,13 +5,6 @@
 //!
 //! In voting for blocks it is honest. Invariant: nothing of its own making has a certificate.
 
-use quorate::{
-    consensus::{
-        Asked, Block, BlockRequest, BlockResponse, Checkpoint, CheckpointCertificate, ChunkRequest, Chunks,
-        CommittedBlock, Gone, Message, Payload, ProvenChunk, QuorumCertificate, Snapshot, StableCheckpoint,
-    },
-    types::{Digest, InclusionProof, ReplicaIndex, View},
-};
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{
@@ -21,6 +14,11 @@ use super::{
     signer::Signer,
 };
 use crate::rng::Stream;
+use quorate_consensus::{
+    Asked, Block, BlockRequest, BlockResponse, Checkpoint, CheckpointCertificate, ChunkRequest, Chunks,
+    CommittedBlock, Gone, Message, Payload, ProvenChunk, QuorumCertificate, Snapshot, StableCheckpoint,
+};
+use quorate_types::{Digest, InclusionProof, ReplicaIndex, View};
 
 /// The longest chain that it makes up: more than an answer may have.
 const LONG: usize = 200;

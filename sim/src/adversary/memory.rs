@@ -3,14 +3,12 @@
 //! It makes no message. Invariant: it keeps a bounded number of messages, and an adversary that adds to a run adds
 //! a bounded number, so that the cluster can come to rest.
 
-use quorate::{
-    consensus::{Message, QuorumCertificate, SignedTimeoutView, Timeout, Vote},
-    types::View,
-};
 use std::collections::VecDeque;
 
 use super::signer::Signer;
 use crate::rng::Stream;
+use quorate_consensus::{Message, QuorumCertificate, SignedTimeoutView, Timeout, Vote};
+use quorate_types::View;
 
 /// How many messages are remembered.
 const MOST_REMEMBERED: usize = 256;

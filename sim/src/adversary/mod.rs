@@ -31,10 +31,6 @@ mod stale_proposer;
 mod twin;
 mod vote_withholder;
 
-use quorate::{
-    consensus::{Command, Config},
-    types::{Protocol, ReplicaIndex},
-};
 use std::fmt;
 
 use self::{
@@ -62,6 +58,8 @@ use self::{
     vote_withholder::VoteWithholder,
 };
 use crate::{letter::Letter, rng::Stream};
+use quorate_consensus::{Command, Config};
+use quorate_types::{Protocol, ReplicaIndex};
 
 pub use reporting::reporting;
 pub use twin::{Side, Sides};

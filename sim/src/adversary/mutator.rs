@@ -5,11 +5,6 @@
 //! what a receiver decodes.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate::{
-    certify::Endorsement,
-    consensus::{Message, Proposal, Timeout, Vote},
-    types::ReplicaIndex,
-};
 use std::sync::Arc;
 
 use super::{
@@ -18,6 +13,8 @@ use super::{
     signer::Signer,
 };
 use crate::rng::Stream;
+use quorate_consensus::{Message, Proposal, Timeout, Vote, certify::Endorsement};
+use quorate_types::ReplicaIndex;
 
 /// How many bytes are tried until one gives a message that decodes.
 const TRIES: usize = 8;

@@ -2,13 +2,6 @@
 //!
 //! Else they behave as honest replicas. Invariant: each forges no more than its kind does there, and adds a bounded number of messages.
 
-use quorate::{
-    consensus::{
-        Block, Command, Message, NewView, Payload, PbftMessage, PrePrepare, Prepared, QuorumCertificate,
-        Status, ViewChange, Vote,
-    },
-    types::{Digest, Height, ReplicaIndex, View},
-};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -22,6 +15,11 @@ use super::{
     signer::Signer,
 };
 use crate::rng::Stream;
+use quorate_consensus::{
+    Block, Command, Message, NewView, Payload, PbftMessage, PrePrepare, Prepared, QuorumCertificate, Status,
+    ViewChange, Vote,
+};
+use quorate_types::{Digest, Height, ReplicaIndex, View};
 
 /// Of a thousand letters that it hears, so many make it add something.
 const ADDED_PER_MILLE: u64 = 200;

@@ -2,10 +2,8 @@
 //!
 //! It never restarts and answers no fetch from a journal. Invariant: it says only what an honest replica would.
 
-use quorate::{
-    consensus::{CommittedBlock, Config, Core, Input, Message, Output, Recovery},
-    types::{Millis, ReplicaIndex},
-};
+use quorate_consensus::{CommittedBlock, Config, Core, Input, Message, Output, Recovery};
+use quorate_types::{Millis, ReplicaIndex};
 
 /// The core of an adversary.
 #[derive(Debug)]

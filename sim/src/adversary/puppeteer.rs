@@ -4,15 +4,12 @@
 //! It judges nothing and knows no behaviour. Invariant: with a behaviour that changes nothing, it is an honest
 //! replica without a journal.
 
-use quorate::{
-    certify::Endorsement,
-    consensus::{Command, CommittedBlock, Config, Input, Message},
-    types::ReplicaIndex,
-};
 use std::{collections::BTreeMap, fmt};
 
 use super::{Adversary, puppet::Puppet};
 use crate::letter::{Letter, Words};
+use quorate_consensus::{Command, CommittedBlock, Config, Input, Message, certify::Endorsement};
+use quorate_types::ReplicaIndex;
 
 /// Words and for whom.
 pub(super) type Addressed = (ReplicaIndex, Words);

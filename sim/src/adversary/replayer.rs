@@ -4,13 +4,6 @@
 //!
 //! Else it behaves as an honest replica. Invariant: it signs for other domains with its own key only.
 
-use quorate::{
-    certify::{Endorsement, SubjectKind},
-    consensus::{
-        Block, Command, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout, Vote,
-    },
-    types::{Digest, ReplicaIndex, Signature},
-};
 use std::sync::Arc;
 
 use super::{
@@ -19,6 +12,11 @@ use super::{
     signer::Signer,
 };
 use crate::{rng::Stream, statements};
+use quorate_consensus::{
+    Block, Command, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout, Vote,
+    certify::{Endorsement, SubjectKind},
+};
+use quorate_types::{Digest, ReplicaIndex, Signature};
 
 /// Of a thousand letters that it hears, so many make it replay something.
 const REPLAYS_PER_MILLE: u64 = 300;

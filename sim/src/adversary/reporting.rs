@@ -2,17 +2,12 @@
 //!
 //! Invariant: it signs one report on a window.
 
-use quorate::{
-    consensus::{Command, Config, Message},
-    knowledge::{
-        command::{ControlCommand, SharedBody},
-        observation::ReportHeader,
-    },
-    types::{ReplicaIndex, WindowIndex},
-};
-
 use super::Adversary;
 use crate::letter::{Letter, Words};
+use quorate_consensus::{Command, Config, Message};
+use quorate_documents::observation::ReportHeader;
+use quorate_knowledge::log::command::{ControlCommand, SharedBody};
+use quorate_types::{ReplicaIndex, WindowIndex};
 
 #[derive(Debug)]
 struct Reporting {

@@ -2,14 +2,12 @@
 //!
 //! Whatever it says is honest. Invariant: within one view it has one circle.
 
-use quorate::{
-    consensus::{Message, PbftMessage},
-    types::{ReplicaIndex, View},
-};
 use std::collections::BTreeSet;
 
 use super::{puppeteer::Behaviour, signer::Signer};
 use crate::{letter::voted_view, rng::Stream};
+use quorate_consensus::{Message, PbftMessage};
+use quorate_types::{ReplicaIndex, View};
 
 /// Talks to whom it likes.
 #[derive(Debug)]

@@ -2,17 +2,15 @@
 //!
 //! It forges nobody's signature. Invariant: what it signs verifies for its own key and no other.
 
-use quorate::{
-    consensus::{
-        Block, BlockId, Checkpoint, CheckpointVote, Config, NewView, Prepared, Proposal, QuorumCertificate,
-        Timeout, TimeoutCertificate, ViewChange, Vote,
-    },
-    types::{Height, ReplicaIndex, View},
-};
 use std::sync::Arc;
 
 use super::puppeteer::Addressed;
 use crate::{letter::Words, statements};
+use quorate_consensus::{
+    Block, BlockId, Checkpoint, CheckpointVote, Config, NewView, Prepared, Proposal, QuorumCertificate,
+    Timeout, TimeoutCertificate, ViewChange, Vote,
+};
+use quorate_types::{Height, ReplicaIndex, View};
 
 /// An adversary's place and key.
 #[derive(Clone, Debug)]

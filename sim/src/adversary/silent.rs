@@ -2,10 +2,10 @@
 //!
 //! It holds no state. Invariant: no letter of it exists.
 
-use quorate::{consensus::Command, types::ReplicaIndex};
-
 use super::Adversary;
 use crate::letter::Letter;
+use quorate_consensus::Command;
+use quorate_types::ReplicaIndex;
 
 /// Says nothing.
 #[derive(Debug)]

@@ -5,14 +5,12 @@
 //!
 //! Else it behaves as an honest replica. Invariant: the certificates that it builds on are valid, only old.
 
-use quorate::{
-    consensus::{Block, Message, Payload, Proposal, QuorumCertificate, TimeoutCertificate},
-    types::{Protocol, ReplicaIndex},
-};
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{invented::Inventor, memory::Memory, puppeteer::Behaviour, signer::Signer};
 use crate::rng::Stream;
+use quorate_consensus::{Block, Message, Payload, Proposal, QuorumCertificate, TimeoutCertificate};
+use quorate_types::{Protocol, ReplicaIndex};
 
 /// How many old certificates it keeps.
 const MOST_KEPT: usize = 16;

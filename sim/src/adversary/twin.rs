@@ -3,13 +3,10 @@
 //!
 //! It makes no message that an honest replica would not make. Invariant: no replica hears both sides at a time.
 
-use quorate::{
-    consensus::{Command, Config, Input},
-    types::ReplicaIndex,
-};
-
 use super::{Adversary, puppet::Puppet};
 use crate::letter::{Letter, Words};
+use quorate_consensus::{Command, Config, Input};
+use quorate_types::ReplicaIndex;
 
 /// One of a twin's two sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

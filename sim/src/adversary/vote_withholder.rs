@@ -2,13 +2,10 @@
 //!
 //! Else it behaves as an honest replica, also as a leader. Invariant: what it does send is honest.
 
-use quorate::{
-    consensus::Message,
-    types::{ReplicaIndex, View},
-};
-
 use super::puppeteer::Behaviour;
 use crate::{letter::voted_view, rng::Stream};
+use quorate_consensus::Message;
+use quorate_types::{ReplicaIndex, View};
 
 /// Keeps its votes to itself.
 #[derive(Debug)]

@@ -2,11 +2,6 @@
 //!
 //! It decides nothing of its own. Invariant: words of one epoch reach nobody in another, but for what the Byzantine member kept.
 
-use quorate::{
-    consensus::{Command, Input},
-    cycle::Ending,
-    types::{Epoch, UnixMillis},
-};
 use std::sync::Arc;
 
 use super::{
@@ -18,6 +13,9 @@ use crate::{
     letter::{Letter, Words},
     node::Effect,
 };
+use quorate_consensus::{Command, Input};
+use quorate_cycle::Ending;
+use quorate_types::{Epoch, UnixMillis};
 
 #[derive(Debug)]
 pub(super) enum Event {

@@ -4,12 +4,6 @@
 //! One of the two comes back before the owners are done, and the Byzantine member is never gone. Invariant: they decide nothing without
 //! those who have closed the epoch.
 
-use quorate::{
-    consensus::{Closing, Snapshot},
-    cycle::Ending,
-    knowledge::root::{Recovery, VerifiedRoot},
-    types::{Digest, UnixMillis},
-};
 use std::sync::Arc;
 
 use super::{
@@ -18,6 +12,10 @@ use super::{
     roots::{self, member_at, members_of},
 };
 use crate::disk::Crash;
+use quorate_consensus::{Closing, Snapshot};
+use quorate_cycle::Ending;
+use quorate_documents::root::{Recovery, VerifiedRoot};
+use quorate_types::{Digest, UnixMillis};
 
 /// Whose machines take the places of the lost ones.
 const NEW: [u8; 2] = [8, 9];
@@ -89,7 +87,7 @@ impl Epochs {
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
         let node = member.node.as_mut().ok_or("it takes part")?;
         let (closing, state) = node.close()?;
-        member.closed = node.core().map(quorate::consensus::Core::signed_view);
+        member.closed = node.core().map(quorate_consensus::Core::signed_view);
         node.crash(Crash::Power);
         self.loss.closings.push((closing, state));
         self.start(who)

@@ -2,13 +2,13 @@
 //!
 //! Invariant: members keep their keys through all epochs.
 
-use quorate::{
-    knowledge::root::{EpochParameters, ROOT_TYPE, Recovery, Root, RootOwner, RootReplica, VerifiedRoot},
-    types::{Digest, Envelope, Epoch, Protocol, PublicKey, ReplicaIndex, SecretKey, UnixMillis, pae},
-};
 use std::sync::LazyLock;
 
 use crate::application::owner;
+use quorate_documents::root::{
+    EpochParameters, ROOT_TYPE, Recovery, Root, RootOwner, RootReplica, VerifiedRoot,
+};
+use quorate_types::{Digest, Envelope, Epoch, Protocol, PublicKey, ReplicaIndex, SecretKey, UnixMillis, pae};
 
 const OWNER: &str = "owner";
 

@@ -3,14 +3,6 @@
 //!
 //! Invariant: it forges no signature but its own.
 
-use quorate::{
-    consensus::{
-        Checkpoint, CheckpointCertificate, Config, ProvenChunk, QuorumCertificate, Snapshot, StableCheckpoint,
-    },
-    cycle::Ending,
-    knowledge::root::VerifiedRoot,
-    types::{InclusionProof, UnixMillis, View, leaf_hash},
-};
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::roots::{self, key, members_of};
@@ -19,6 +11,12 @@ use crate::{
     letter::Letter,
     rng::{Cause, Stream},
 };
+use quorate_consensus::{
+    Checkpoint, CheckpointCertificate, Config, ProvenChunk, QuorumCertificate, Snapshot, StableCheckpoint,
+};
+use quorate_cycle::Ending;
+use quorate_documents::root::VerifiedRoot;
+use quorate_types::{InclusionProof, UnixMillis, View, leaf_hash};
 
 #[derive(Debug)]
 pub(super) struct Traitor {

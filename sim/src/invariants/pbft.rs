@@ -1,10 +1,6 @@
 //! What leaves a sound replica in PBFT, restated: one vote of a kind for each height of a view, in their order, durable before it leaves;
 //! commits that rest on a quorum's prepares; and view changes that hide nothing.
 
-use quorate::{
-    consensus::{BlockId, PbftMessage, PrePrepare, ViewChange, Vote},
-    types::{Digest, Height, ReplicaIndex, View},
-};
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
@@ -12,6 +8,8 @@ use super::{
     said::{Said, holds_payload},
 };
 use crate::disk::SimDisk;
+use quorate_consensus::{BlockId, PbftMessage, PrePrepare, ViewChange, Vote};
+use quorate_types::{Digest, Height, ReplicaIndex, View};
 
 /// Votes by view and height.
 type Votes = BTreeMap<(View, Height), BlockId>;

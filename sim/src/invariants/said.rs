@@ -1,19 +1,16 @@
 //! What leaves a sound replica: one statement for each slot over all its restarts, durable before it leaves, and
 //! resting on what a quorum has said.
 
-use quorate::{
-    certify::{Endorsement, Subject},
-    consensus::{
-        Block, BlockId, Checkpoint, CheckpointVote, Command, Gone, Message, PbftMessage, PrePrepare,
-        Proposal, QuorumCertificate, Timeout, Vote,
-    },
-    knowledge,
-    types::{Digest, Height, Protocol, PublicKey, ReplicaIndex, View, WindowIndex},
-};
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Invariants, pbft::SaidInPbft};
 use crate::{disk::SimDisk, letter::Words};
+use quorate_consensus::{
+    Block, BlockId, Checkpoint, CheckpointVote, Command, Gone, Message, PbftMessage, PrePrepare, Proposal,
+    QuorumCertificate, Timeout, Vote,
+    certify::{Endorsement, Subject},
+};
+use quorate_types::{Digest, Height, Protocol, PublicKey, ReplicaIndex, View, WindowIndex};
 
 /// What left one honest replica, over all its restarts.
 #[derive(Debug, Default)]
@@ -133,7 +130,9 @@ impl Invariants {
         command: &Command,
         disk: &SimDisk,
     ) {
-        let Some(report) = knowledge::command::ControlCommand::report_in(command.head()) else { return };
+        let Some(report) = quorate_knowledge::log::command::ControlCommand::report_in(command.head()) else {
+            return;
+        };
         // It spreads others' commands too, also those that an adversary changed in its name.
         let statement = report.header.statement(&self.committee.domain(0));
         let signed = |key: &PublicKey| key.verify(&statement, &report.signature).is_ok();

@@ -4,16 +4,14 @@
 //! everything, for a state is told by all that the core would print of itself, but for how much room its blocks have: all commands
 //! here fit into the least.
 
-use quorate::{
-    consensus::{
-        Block, BlockId, Command, Config, Core, Input, Message, Output, PbftMessage, PrePrepare, Proposal,
-        Record, Recovery, Slot, Timeout, Vote,
-    },
-    types::{Committee, Digest, Height, Millis, Protocol, StatementKind, View},
-};
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use super::{config, replica};
+use quorate_consensus::{
+    Block, BlockId, Command, Config, Core, Input, Message, Output, PbftMessage, PrePrepare, Proposal, Record,
+    Recovery, Slot, Timeout, Vote,
+};
+use quorate_types::{Committee, Digest, Height, Millis, Protocol, StatementKind, View};
 
 /// A time after which every timer of a view that began at zero has ended.
 pub const TIMER_ENDS: Millis = Millis::from_secs(10);

@@ -20,13 +20,6 @@
 
 mod heard;
 
-use quorate::{
-    consensus::{
-        Block, BlockId, BlockResponse, Certificates, Message, Payload, QuorumCertificate, Record, Timeout,
-        TimeoutCertificate, Vote, VoteEntry,
-    },
-    types::{Committee, Millis, Protocol, Signature, View},
-};
 use std::{cell::RefCell, collections::BTreeMap, fmt, rc::Rc, sync::Arc};
 
 use super::{
@@ -35,6 +28,11 @@ use super::{
     committee, key, leader, replica,
 };
 use crate::{letter::Words, statements, trace::describe};
+use quorate_consensus::{
+    Block, BlockId, BlockResponse, Certificates, Message, Payload, QuorumCertificate, Record, Timeout,
+    TimeoutCertificate, Vote, VoteEntry,
+};
+use quorate_types::{Committee, Millis, Protocol, Signature, View};
 
 /// What is explored.
 #[derive(Clone, Debug)]

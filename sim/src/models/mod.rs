@@ -10,10 +10,8 @@ pub mod breadth;
 pub mod pbft;
 pub mod twins;
 
-use quorate::{
-    consensus::Config,
-    types::{Committee, Digest, Epoch, Protocol, ReplicaIndex, SecretKey, View},
-};
+use quorate_consensus::Config;
+use quorate_types::{Committee, Digest, Epoch, Protocol, ReplicaIndex, SecretKey, View};
 use std::sync::Arc;
 
 /// How many replicas a model has: the fewest of which one may be Byzantine.

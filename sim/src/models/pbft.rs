@@ -11,7 +11,6 @@
 mod heard;
 mod said;
 
-use quorate::types::Protocol;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     rc::Rc,
@@ -23,6 +22,7 @@ use super::{
     committee,
 };
 use heard::{Heard, Network};
+use quorate_types::Protocol;
 use said::{Phase, Said, Statement};
 
 /// What is explored.

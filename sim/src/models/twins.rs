@@ -10,10 +10,6 @@
 //! Symmetry: a partition and its complement are one. Scripts that led to the same state of all processes, with the same
 //! messages under way, are followed once from there. Invariant: every script within the bound is covered.
 
-use quorate::{
-    consensus::{BlockId, Slot},
-    types::{Millis, Protocol},
-};
 use std::{
     collections::{BTreeSet, VecDeque},
     fmt,
@@ -24,6 +20,8 @@ use super::{
     automaton::{Automaton, Event, Local, Sent, State, Statement, TIMER_ENDS},
     committee,
 };
+use quorate_consensus::{BlockId, Slot};
+use quorate_types::{Millis, Protocol};
 
 /// Healed, a cluster of four commits within so many ends of all timers: each replica leads a view in that time, and
 /// one of them, with a link that comes up again, helps whoever is behind.

@@ -3,7 +3,6 @@
 //! Invariant: what one cause draws depends on the seed, the committee's size and the run's length, and on no other
 //! cause but this: nobody's disk is damaged who is an adversary, and clients choose replicas that keep to the rules.
 
-use quorate::types::{CommitteeSize, Protocol, ReplicaIndex};
 use std::sync::Arc;
 
 use super::{BatchTrick, Damage, Fault, Scenario, Submission};
@@ -16,6 +15,7 @@ use crate::{
     rng::{Cause, Stream},
     telemetry::Telemetry,
 };
+use quorate_types::{CommitteeSize, Protocol, ReplicaIndex};
 
 /// A short run: faults follow each other within a second or so.
 const SHORT_MS: (u64, u64) = (3_000, 30_000);

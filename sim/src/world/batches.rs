@@ -3,20 +3,17 @@
 //! Every batch is named, however small. Invariant: the invariants see each message as a core put it out, and adversaries hear proposals
 //! whole.
 
-use quorate::{
-    consensus::{
-        Block, Command, Message, Rejected,
-        batches::{BatchMessage, BatchOutput, Batches},
-        limits::MAX_COMMAND_BYTES,
-    },
-    types::{Digest, Millis, ReplicaIndex},
-};
-
 use super::{Event, Seat, World, number};
 use crate::{
     letter::{Letter, Words},
     scenario::BatchTrick,
 };
+use quorate_consensus::{
+    Block, Command, Message, Rejected,
+    batches::{BatchMessage, BatchOutput, Batches},
+    limits::MAX_COMMAND_BYTES,
+};
+use quorate_types::{Digest, Millis, ReplicaIndex};
 
 impl World<'_> {
     /// A replica's batches; none where the scenario has none, or the replica is down.

@@ -2,17 +2,14 @@
 //!
 //! It signs nothing; the desk does. Invariant: a command is known to the invariants before any replica has it.
 
-use quorate::{
-    consensus::{Command, Input, Share},
-    cycle::Folded,
-    types::ReplicaIndex,
-};
-
 use super::{Event, Seat, Submitted, World, number};
 use crate::{
     requests::{Asked, operator_key},
     telemetry::wall_clock,
 };
+use quorate_consensus::{Command, Input, Share};
+use quorate_cycle::Folded;
+use quorate_types::ReplicaIndex;
 
 impl World<'_> {
     pub(super) fn submit(&mut self, index: usize) {

@@ -8,7 +8,7 @@ use crate::{
     disk::{Crash, SimDisk},
     scenario::{Damage, Fault},
 };
-use quorate::types::ReplicaIndex;
+use quorate_types::ReplicaIndex;
 
 /// How long a replica waits that could not start, or that its journal ended, in milliseconds.
 const RESTART_MS: u64 = 500;

@@ -2,10 +2,9 @@
 //!
 //! Invariant: it is passed once, when nothing can happen any more or when the bound has passed.
 
-use quorate::types::{CommitteeSize, ReplicaIndex};
-
 use super::{Event, Seat, World, liveness_bound_ms};
 use crate::{liveness::Bounds, requests::target, telemetry::TARGETS};
+use quorate_types::{CommitteeSize, ReplicaIndex};
 
 /// How many beginnings a journal may hold for peers that take a state, beyond two.
 const MOST_HELD: usize = 4;

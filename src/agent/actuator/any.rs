@@ -1,13 +1,11 @@
 //! [`AnyActuator`]: the one that flags or a file have chosen.
 
 use super::{Actuator, ActuatorError, Airflow, Exec, Http, WorkerPool};
-use crate::{
-    execute::agent::{Aim, Attempt},
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Plan},
-    },
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Plan},
 };
+use quorate_execute::agent::{Aim, Attempt};
 
 /// One of the built-in actuators.
 #[derive(Debug)]

@@ -15,14 +15,12 @@ use tokio::{
 };
 
 use super::{Actuator, ActuatorError};
-use crate::{
-    execute::agent::{Aim, Attempt},
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Plan},
-    },
-    types::from_strict_json,
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Plan},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_types::from_strict_json;
 
 /// A state is some 30 bytes; this leaves room for spaces and a line end.
 const STATE_BYTES: u64 = 4 * 1024;
@@ -133,13 +131,11 @@ fn kill_group(group: Option<u32>) {
 #[cfg(test)]
 mod tests {
     use super::{Actuator as _, ActuatorError, Exec};
-    use crate::{
-        execute::agent::{Aim, Attempt},
-        knowledge::{
-            fixtures::{certified_plan, plan},
-            plan::DesiredState,
-        },
+    use quorate_documents::{
+        fixtures::{certified_plan, plan},
+        plan::DesiredState,
     };
+    use quorate_execute::agent::{Aim, Attempt};
     use std::{
         path::{Path, PathBuf},
         time::Duration,

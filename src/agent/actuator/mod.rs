@@ -15,24 +15,20 @@ pub use airflow::{
 };
 pub use any::AnyActuator;
 pub use exec::Exec;
-pub(crate) use http::percent_encoded;
-pub use http::{Http, HttpFile};
-pub(crate) use secret::Secret;
-pub use secret::{SecretError, SecretSource};
+pub use http::{Http, HttpFile, percent_encoded};
+pub use secret::{Secret, SecretError, SecretSource};
 pub use worker_pool::{PoolMetrics, WorkerPool, WorkerPoolError, WorkerPoolSettings};
 
 use std::{future::Future, time::Duration};
 
 use axum::http::StatusCode;
 
-use crate::{
-    execute::agent::{Aim, Attempt},
-    http::client::{HttpAnswer, HttpError},
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Limits, Plan},
-    },
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Limits, Plan},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_runtime::http::client::{HttpAnswer, HttpError};
 
 /// Reads and sets one target.
 pub trait Actuator: Send + Sync {
@@ -171,7 +167,7 @@ pub enum ActuatorError {
 
 impl ActuatorError {
     /// For how long the engine asks to be left alone.
-    pub(super) fn retry_after(&self) -> Option<Duration> {
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
         if let Self::EngineRefused { retry_after, .. } = self { *retry_after } else { None }
     }
 }
@@ -192,7 +188,7 @@ const fn kind(plan: &Plan) -> &'static str {
 const SAID_CHARACTERS: usize = 200;
 
 /// The beginning of an engine's answer, on one line and without secrets.
-pub(crate) fn said<'a>(answer: &HttpAnswer, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
+pub fn said<'a>(answer: &HttpAnswer, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
     shown(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
 }
 

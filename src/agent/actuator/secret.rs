@@ -4,7 +4,7 @@
 
 use std::{fmt, io::Read as _, path::PathBuf};
 
-use crate::process::secret_file::{SecretFileError, open_secret};
+use quorate_runtime::secret_file::{SecretFileError, open_secret};
 
 /// Tokens with many claims have some 4 KiB; more than that is the wrong file.
 const SECRET_BYTES: u64 = 16 * 1024;
@@ -26,7 +26,7 @@ pub enum SecretSource {
 
 /// A secret. It can be compared and sent, and not shown.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Secret(String);
+pub struct Secret(String);
 
 /// Why there is no secret.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum SecretError {
 
 impl SecretSource {
     /// Reads it anew: a file may be replaced while the process runs.
-    pub(crate) fn read(&self) -> Result<Secret, SecretError> {
+    pub fn read(&self) -> Result<Secret, SecretError> {
         let (place, text) = match self {
             Self::File(path) => {
                 let unreadable = |source| SecretFileError::Unreadable { path: path.clone(), source };
@@ -81,12 +81,12 @@ impl SecretSource {
 
 impl Secret {
     /// A secret that came over the network.
-    pub(crate) const fn received(text: String) -> Self {
+    pub const fn received(text: String) -> Self {
         Self(text)
     }
 
     /// The secret itself, for a request.
-    pub(crate) fn expose(&self) -> &str {
+    pub fn expose(&self) -> &str {
         &self.0
     }
 

@@ -27,16 +27,17 @@ use tokio::{
 };
 
 use super::{Actuator, ActuatorError, kind};
-use crate::{
-    execute::agent::{Aim, Attempt},
-    http::client::{Bounds, HttpClient},
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Limits, Plan},
-    },
-    process::{clock::wall_clock, durable::replace_file},
-    types::{TargetId, UnixMillis},
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Limits, Plan},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_runtime::{
+    clock::wall_clock,
+    durable::replace_file,
+    http::client::{Bounds, HttpClient},
+};
+use quorate_types::{TargetId, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::worker_pool";
 
@@ -335,16 +336,14 @@ async fn export(client: &HttpClient, address: &str, request: ExportMetricsServic
 #[cfg(test)]
 mod tests {
     use super::{Actuator as _, ExportMetricsServiceRequest, WorkerPool, WorkerPoolSettings};
-    use crate::{
-        execute::agent::{Aim, Attempt},
-        knowledge::{
-            fixtures::{certified_plan, plan, target},
-            plan::{DesiredState, Limits, Plan, Preconditions},
-        },
-    };
     use axum::{Router, body::Bytes, routing::post};
     use opentelemetry_proto::tonic::metrics::v1::{metric::Data, number_data_point::Value};
     use prost::Message as _;
+    use quorate_documents::{
+        fixtures::{certified_plan, plan, target},
+        plan::{DesiredState, Limits, Plan, Preconditions},
+    };
+    use quorate_execute::agent::{Aim, Attempt};
     use std::{collections::BTreeMap, path::Path, time::Duration};
     use tokio::sync::mpsc;
 

@@ -23,11 +23,9 @@ use self::{
     pattern::parts_in,
     text::{AirflowText, EngineText, FileText, PoolMetricsText, TargetText, Texts},
 };
-use super::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
-use crate::{
-    config::{ConfigError, Source, SpanText},
-    types::{Millis, ShortName},
-};
+use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
+use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_types::{Millis, ShortName};
 
 /// A file with every key.
 pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");

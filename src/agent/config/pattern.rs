@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
-use crate::types::TargetId;
+use quorate_types::TargetId;
 
 /// Matching tries every length for each wildcard.
 const MOST_WILDCARDS: usize = 4;

@@ -13,20 +13,20 @@ use super::{
     pattern::{Parts, fill},
 };
 use crate::{
-    agent::{
-        actuator::{
-            Airflow, AirflowTarget, AnyActuator, Exec, Http, HttpFile, PoolMetrics, WorkerPool,
-            WorkerPoolSettings,
-        },
-        engine::Engine,
-        fleet::Targets,
-        state_file::target_file,
+    actuator::{
+        Airflow, AirflowTarget, AnyActuator, Exec, Http, HttpFile, PoolMetrics, WorkerPool,
+        WorkerPoolSettings,
     },
-    config::ConfigError,
-    http::client::{ClientSettings, HttpClient},
-    process::causes::with_causes,
-    types::TargetId,
+    engine::Engine,
+    fleet::Targets,
+    state_file::target_file,
 };
+use quorate_runtime::{
+    causes::with_causes,
+    config_file::ConfigError,
+    http::client::{ClientSettings, HttpClient},
+};
+use quorate_types::TargetId;
 
 /// The targets that a file covers.
 #[derive(Debug)]

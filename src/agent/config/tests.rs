@@ -10,12 +10,10 @@ use serde_json::json;
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{AGENT_EXAMPLE, AgentFile, FileTargets};
-use crate::{
-    agent::{Targets as _, actuator::Actuator as _},
-    knowledge::{fixtures::plan, plan::DesiredState},
-    process::durable::replace_private_file,
-    types::TargetId,
-};
+use crate::{Targets as _, actuator::Actuator as _};
+use quorate_documents::{fixtures::plan, plan::DesiredState};
+use quorate_runtime::durable::replace_private_file;
+use quorate_types::TargetId;
 
 #[test]
 fn mistakes_are_refused_with_their_place() {

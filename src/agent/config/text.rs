@@ -5,7 +5,7 @@ use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::config::SpanText;
+use quorate_runtime::config_file::SpanText;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

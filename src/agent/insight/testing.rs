@@ -5,12 +5,10 @@ use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
 
 use super::Insight;
-use crate::{
-    http::entrance::EntranceMetrics,
-    knowledge::fixtures::target,
-    process::{edge::EdgeLimits, edges::SharedEdge},
-    types::Millis,
-};
+use quorate_api::entrance::EntranceMetrics;
+use quorate_documents::fixtures::target;
+use quorate_runtime::{edge::EdgeLimits, edges::SharedEdge};
+use quorate_types::Millis;
 
 pub(super) const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 1,
@@ -20,14 +18,14 @@ pub(super) const LIMITS: EdgeLimits = EdgeLimits {
 };
 
 /// An agent that needs two of three replicas.
-pub(crate) fn insight() -> Insight {
+pub fn insight() -> Insight {
     let edge = |name: &str| SharedEdge::new(name, LIMITS);
     let insight = Insight::new(Some(target()), 2, ["r0", "r1", "r2"].map(edge).into());
     insight.add(target(), edge("engine"));
     insight
 }
 
-pub(crate) async fn ask(insight: &Insight, path: &str) -> (u16, String) {
+pub async fn ask(insight: &Insight, path: &str) -> (u16, String) {
     let request = Request::get(path).body(Body::empty()).expect("a valid request");
     let answer = insight.routes(EntranceMetrics::default()).oneshot(request).await;
     let answer = answer.expect("a router does not fail");

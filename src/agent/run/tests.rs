@@ -22,33 +22,30 @@ use self::cluster::{
 };
 use super::{Agent, AgentError, AgentSettings};
 use crate::{
-    agent::{
-        StateFile,
-        actuator::{Actuator, ActuatorError},
-        event::{Event, TakenBack},
-        fault::FaultKind,
-        pull::Replicas,
-    },
-    execute::{
-        agent::{Account, Aim, Attempt, Equivocation, Idle, Progress, Trust},
-        feed::Feed,
-    },
-    http::client::HttpClient,
-    knowledge::{
-        certified::Certified,
-        command::ControlCommand,
-        fixtures::{
-            self, agent_key, certified_head, certified_plan, committee, head_of, plan, target, verified_root,
-        },
-        head::{Head, Mode},
-        plan::{DesiredState, Limits, OnStale, Plan, Preconditions},
-        receipt::{Outcome, Receipt, Refusal, VerifiedReceipt},
-        root::{ROOT_TYPE, Root, VerifiedRoot},
-    },
-    process::clock::wall_clock,
-    replica::api::{Submission, router, testing::api_over},
-    types::{CycleNumber, Digest, Epoch, Millis, SecretKey, Shard, ShortName, UnixMillis},
+    StateFile,
+    actuator::{Actuator, ActuatorError},
+    event::{Event, TakenBack},
+    fault::FaultKind,
+    pull::Replicas,
 };
+use quorate_documents::{
+    certified::Certified,
+    fixtures::{
+        self, agent_key, certified_head, certified_plan, committee, head_of, plan, target, verified_root,
+    },
+    head::{Head, Mode},
+    plan::{DesiredState, Limits, OnStale, Plan, Preconditions},
+    receipt::{Outcome, Receipt, Refusal, VerifiedReceipt},
+    root::{ROOT_TYPE, Root, VerifiedRoot},
+};
+use quorate_execute::{
+    agent::{Account, Aim, Attempt, Equivocation, Idle, Progress, Trust},
+    feed::Feed,
+};
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_replica::api::{Submission, router, testing::api_over};
+use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
+use quorate_types::{CycleNumber, Digest, Epoch, Millis, SecretKey, Shard, ShortName, UnixMillis};
 
 const CALM: Millis = Millis::from_secs(300);
 
@@ -261,9 +258,9 @@ async fn a_lying_a_stalling_and_a_missing_replica_change_nothing() {
     let folder = tempfile::tempdir().expect("a folder for the test");
     let mut cluster = Cluster::start().await;
     let plan = plan_of_today();
-    let forged = Head { number: crate::types::HeadNumber::new(99), ..head_of_today(99, Mode::Hold, &plan) };
+    let forged = Head { number: quorate_types::HeadNumber::new(99), ..head_of_today(99, Mode::Hold, &plan) };
     let forged =
-        fixtures::seal(crate::knowledge::head::HEAD_TYPE, forged.to_bytes(), &fixtures::replica_keys()[..1]);
+        fixtures::seal(quorate_documents::head::HEAD_TYPE, forged.to_bytes(), &fixtures::replica_keys()[..1]);
     let lie = format!("{{\"heads\":[{}]}}", String::from_utf8(forged).expect("JSON is UTF-8"));
     let liar = Router::new().route("/v1/heads", get(move || std::future::ready(lie.clone())));
     let stalling = Router::new().fallback(std::future::pending::<()>);

@@ -4,20 +4,18 @@
 
 use super::Worker;
 use crate::{
-    agent::{
-        actuator::{Actuator, ActuatorError},
-        engine::Priority,
-        error::AgentError,
-        event::{Event, TakenBack},
-    },
-    execute::agent::{Account, Aim, Attempt, Progress, Settlement},
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Plan},
-        receipt::{Outcome, Refusal},
-    },
-    process::{causes::with_causes, clock::wall_clock},
+    actuator::{Actuator, ActuatorError},
+    engine::Priority,
+    error::AgentError,
+    event::{Event, TakenBack},
 };
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Plan},
+    receipt::{Outcome, Refusal},
+};
+use quorate_execute::agent::{Account, Aim, Attempt, Progress, Settlement};
+use quorate_runtime::{causes::with_causes, clock::wall_clock};
 
 /// Whether the target was set a moment ago, or by an earlier run or round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

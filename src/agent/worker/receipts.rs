@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Worker;
-use crate::agent::{actuator::Actuator, common::REST, error::AgentError, event::Event};
+use crate::{actuator::Actuator, common::REST, error::AgentError, event::Event};
 
 /// A thousand targets whose key is not bound then cost a replica a hundred requests a second.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);

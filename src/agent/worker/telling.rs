@@ -1,12 +1,10 @@
 //! What a worker tells whoever listens: each thing once, until it changes.
 
 use super::Worker;
-use crate::{
-    agent::{actuator::Actuator, common::keep_in, error::AgentError, event::Event},
-    execute::agent::Idle,
-    knowledge::{certified::Certified, plan::Plan},
-    types::{Digest, Envelope},
-};
+use crate::{actuator::Actuator, common::keep_in, error::AgentError, event::Event};
+use quorate_documents::{certified::Certified, plan::Plan};
+use quorate_execute::agent::Idle;
+use quorate_types::{Digest, Envelope};
 
 /// What was told last, so that only changes are told.
 #[derive(Debug, Default)]

@@ -7,16 +7,16 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 use super::Analyzer;
-use crate::knowledge::{
-    change::ClosedWindow,
+use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, Parameters},
     observation::{Attributes, SeriesKey},
     policy::{Combine, Condition, Indicator, Policy, Selector, Side, Statistic},
+    reading::Reading,
     rules::Rules,
-    snapshot::{Finality, Reading},
 };
-use crate::types::{CycleNumber, Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_types::{CycleNumber, Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 

@@ -1,17 +1,17 @@
 //! The capacity model by hand-counted windows of ten seconds.
 
 use super::{Capacity, Side};
-use crate::analyze::{Analyzer, sight::Moment};
-use crate::knowledge::{
-    change::ClosedWindow,
+use crate::{Analyzer, sight::Moment};
+use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, Parameters},
     observation::Attributes,
     policy::{Capacity as Model, Combine, Condition, Indicator, Policy, Selector, Statistic},
+    reading::Reading,
     rules::Rules,
-    snapshot::{Finality, Reading},
 };
-use crate::types::{CycleNumber, Millis, Quantity, WindowIndex};
+use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_types::{CycleNumber, Millis, Quantity, WindowIndex};
 use std::collections::BTreeMap;
 
 fn indicator(name: &str, statistic: Statistic) -> Indicator {

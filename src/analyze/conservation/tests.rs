@@ -4,16 +4,14 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 use super::{Books, Conservation, Merged};
-use crate::{
-    analyze::sight::Moment,
-    knowledge::{
-        finding::{Interval, Symptom},
-        observation::{AttributeValue, Attributes, SeriesKey},
-        policy::{Selector, Statistic},
-        rules::Rules,
-    },
-    types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex},
+use crate::sight::Moment;
+use quorate_documents::{
+    finding::{Interval, Symptom},
+    observation::{AttributeValue, Attributes, SeriesKey},
+    policy::{Selector, Statistic},
+    rules::Rules,
 };
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::analyze::Analyzer;
-use crate::analyze::budget::BUDGET;
-use crate::knowledge::{
-    change::ClosedWindow,
+use crate::{Analyzer, budget::BUDGET};
+use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, Parameters},
     observation::Attributes,
     policy::{Combine, Condition, Detection, Indicator, Policy, Selector, Statistic},
+    reading::Reading,
     rules::Rules,
-    snapshot::{Finality, Reading},
 };
-use crate::types::{CycleNumber, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
+use quorate_types::{CycleNumber, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 const FIRST: u64 = 1_000_000;

@@ -17,7 +17,7 @@ use super::{
     explanation::{Explanation, Seen},
     sample::{FOUND, MOST, Sample, Verdict, is_count, seconds},
 };
-use crate::types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 const MINUTE: u64 = 60_000;
 /// Factor, long window and short window in milliseconds.

@@ -5,9 +5,8 @@
 
 use strum::VariantArray;
 
-use crate::types::{Quantity, UnixMillis};
-
 use super::sample::Sample;
+use quorate_types::{Quantity, UnixMillis};
 
 /// The samples of a day.
 const DAY: u64 = 288;

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// The explanation of a finding.
 #[derive(Clone, Copy, Debug, PartialEq)]

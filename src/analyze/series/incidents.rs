@@ -16,7 +16,7 @@ use super::{
     novelty::{Mean, Novelty},
     sample::{Sample, Verdict, bar, is_count, is_number},
 };
-use crate::types::Sensitivity;
+use quorate_types::Sensitivity;
 
 /// How much stronger than its bound a finding is that is remembered.
 const STRONG: f64 = 20.0;

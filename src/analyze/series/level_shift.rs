@@ -20,7 +20,7 @@ use super::{
     line::Line,
     sample::{FOUND, MOST, Sample, Verdict, count, is_count, is_number},
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// How many samples are only learned from, also after a shift.
 pub(super) const WARM_UP: u64 = 300;

@@ -16,7 +16,7 @@ use super::{
     explanation::{Explanation, Seen},
     sample::{FOUND, Sample, Verdict, is_count, is_number, seconds},
 };
-use crate::types::{Millis, Quantity, UnixMillis};
+use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// What is left of a sample's weight after each later one.
 const KEEPS: f64 = 0.99;

@@ -128,6 +128,19 @@ pub enum Method {
     Stall,
 }
 
+#[cfg(feature = "clap")]
+impl clap::ValueEnum for Method {
+    fn value_variants<'a>() -> &'a [Self] {
+        &Self::ALL
+    }
+
+    fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
+        let value = clap::builder::PossibleValue::new(self.name()).help(self.finds());
+        // Names under which it was released.
+        Some(if *self == Self::Outlier { value.aliases(["holt", "range"]) } else { value })
+    }
+}
+
 impl Method {
     /// All of them.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
@@ -184,7 +197,7 @@ impl Detector {
     }
 
     /// Why it cannot find anything yet; `None` also before the first sample.
-    pub(super) fn hindrance(&self) -> Option<Hindrance> {
+    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
         let novelty = |novelty: &Novelty| (novelty.samples(), novelty::WARM_UP, novelty.is_constant());
         let (samples, of, is_constant) = match self {
             Self::Novelty(detector) => novelty(detector),
@@ -203,7 +216,7 @@ impl Detector {
     }
 
     /// As it was before the first sample.
-    pub(super) fn begin_anew(&mut self) {
+    pub(crate) fn begin_anew(&mut self) {
         match self {
             Self::Novelty(detector) => **detector = Novelty::new(),
             Self::Holt(detector) => *detector = Holt::new(),
@@ -218,7 +231,7 @@ impl Detector {
     }
 
     /// After samples that were not seen: what was found in a row has begun before them no longer.
-    pub(super) const fn lose_sight(&mut self) {
+    pub(crate) const fn lose_sight(&mut self) {
         match self {
             Self::BurnRate(detector) => detector.lose_sight(),
             Self::Limit(detector) => detector.lose_sight(),
@@ -233,7 +246,7 @@ impl Detector {
     }
 
     /// Whether its state is one that samples could have led to, as far as arithmetic and bounds rest on it (SERIES-4, SERIES-5).
-    pub(super) fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         match self {
             Self::Novelty(detector) => detector.is_sound(),
             Self::Holt(detector) => detector.is_sound(),

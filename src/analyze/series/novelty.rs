@@ -34,7 +34,7 @@ use super::{
     ring::Ring,
     sample::{MOST, Sample, Verdict, count, is_count, is_number},
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// The samples of the long mean: a day of five-minute samples has 288.
 const LONG: u32 = 300;

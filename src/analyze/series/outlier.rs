@@ -25,7 +25,7 @@ use super::{
     explanation::{Explanation, Seen},
     sample::{MOST, Sample, Verdict, bar, count, is_count, is_number},
 };
-use crate::types::{Millis, Sensitivity, UnixMillis};
+use quorate_types::{Millis, Sensitivity, UnixMillis};
 
 /// How much the level follows.
 const LEVEL: f64 = 0.01;

@@ -3,7 +3,7 @@
 //! It detects nothing. Invariant: a verdict's score and its finding agree (SERIES-2).
 
 use super::explanation::Explanation;
-use crate::types::{Millis, Quantity, Sensitivity, UnixMillis};
+use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
 /// From this score on a verdict is a finding (SERIES-2).
 pub const FOUND: f64 = 0.5;

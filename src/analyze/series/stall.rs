@@ -15,7 +15,7 @@ use super::{
     explanation::{Explanation, Seen},
     sample::{Sample, Verdict, is_count, seconds},
 };
-use crate::types::{Quantity, UnixMillis};
+use quorate_types::{Quantity, UnixMillis};
 
 /// How many usual spans of silence are just a finding.
 const TIMES: f64 = 3.0;

@@ -8,7 +8,7 @@ use super::{
     Outlier, Range, SOON, Sample, Seen, Stall, Verdict,
     clean::{Clean, CleanSeries},
 };
-use crate::types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
+use quorate_types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
 
 const LENGTH: usize = 10_000;
 const FIVE_MINUTES: u64 = 300_000;

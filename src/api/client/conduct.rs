@@ -6,14 +6,10 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 use super::{Handed, OperatorClient, OperatorClientError, agreed, post, words};
-use crate::{
-    api::status::StatusSnapshot,
-    knowledge::{
-        conduct::{Overview, VerifiedCase},
-        root::VerifiedRoot,
-    },
-    types::{Envelope, KeyId, ReplicaIndex},
-};
+use crate::status::StatusSnapshot;
+use quorate_documents::root::VerifiedRoot;
+use quorate_knowledge::conduct::{Overview, VerifiedCase};
+use quorate_types::{Envelope, KeyId, ReplicaIndex};
 
 impl OperatorClient {
     /// The same client with so much more time, from when it would have given up or from now.

@@ -24,20 +24,23 @@ use serde::Deserialize;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
 use crate::{
-    api::{
-        HeadMark, Heads, Outcome, Plans, RequestOutcome, ServedPolicies,
-        status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
-    },
+    HeadMark, Heads, Outcome, Plans, RequestOutcome, ServedPolicies,
+    status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
+};
+use quorate_documents::{
+    certified::Certified,
+    head::Head,
+    plan::Plan,
+    root::{Roots, VerifiedRoot},
+};
+use quorate_knowledge::operator_request::Selection;
+use quorate_runtime::{
+    edge::EdgeLimits,
+    edges::SharedEdge,
     http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
-    knowledge::{
-        certified::Certified,
-        head::Head,
-        operator_request::Selection,
-        plan::Plan,
-        root::{Roots, VerifiedRoot},
-    },
-    process::{edge::EdgeLimits, edges::SharedEdge},
-    types::{CycleNumber, Digest, Envelope, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json},
+};
+use quorate_types::{
+    CycleNumber, Digest, Envelope, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
 };
 
 /// How long one replica may take for one answer, beyond the seconds that it was asked to wait.

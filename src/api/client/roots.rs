@@ -6,15 +6,11 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 use super::{Handed, OperatorClient, OperatorClientError, agreed, post, times, words};
-use crate::{
-    api::status::{PeerStatus, StatusSnapshot},
-    http::client::HttpAnswer,
-    knowledge::{
-        refusal::RootRefusal,
-        root::{Roots, VerifiedRoot},
-    },
-    types::{Digest, Envelope, TargetId},
-};
+use crate::status::{PeerStatus, StatusSnapshot};
+use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_knowledge::log::refusal::RootRefusal;
+use quorate_runtime::http::client::HttpAnswer;
+use quorate_types::{Digest, Envelope, TargetId};
 
 /// What replicas know of each other and of agents.
 #[derive(Clone, Debug, Default)]

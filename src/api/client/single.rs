@@ -7,18 +7,16 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{
-    api::{Heads, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot},
-    execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER},
-    http::client::{Bounds, HttpClient, HttpError},
-    knowledge::{
-        evidence::MAX_EVIDENCE_DOCUMENT_BYTES,
-        genesis::{MAX_INSTANCES, MAX_POLICIES},
-        plan::Plan,
-    },
-    plan::MAX_BUNDLE_BYTES,
-    types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, TargetId, from_strict_json},
+use crate::{Heads, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
+use quorate_documents::{
+    genesis::{MAX_INSTANCES, MAX_POLICIES},
+    plan::Plan,
 };
+use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
+use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
+use quorate_plan::MAX_BUNDLE_BYTES;
+use quorate_runtime::http::client::{Bounds, HttpClient, HttpError};
+use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
 /// An operator is waiting for the response, so a slower replica counts as down.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -18,20 +18,18 @@ use serde_json::{Value, json};
 
 use super::{Handed, OperatorClient, OperatorClientError};
 use crate::{
-    api::{
-        ServedPolicies,
-        status::{PoliciesStatus, StatusSnapshot, StopStatus},
-        testing::snapshot,
-    },
-    http::client::HttpClient,
-    knowledge::{
-        fixtures::{committee, operator_keys, owner_keys, root, seal, target, verified_root},
-        head::Mode,
-        operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
-        root::{ROOT_TYPE, Root},
-    },
-    types::{Digest, Envelope, Epoch, UnixMillis},
+    ServedPolicies,
+    status::{PoliciesStatus, StatusSnapshot, StopStatus},
+    testing::snapshot,
 };
+use quorate_documents::{
+    fixtures::{committee, operator_keys, owner_keys, root, seal, target, verified_root},
+    head::Mode,
+    root::{ROOT_TYPE, Root},
+};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
+use quorate_runtime::http::client::HttpClient;
+use quorate_types::{Digest, Envelope, Epoch, UnixMillis};
 
 /// Long enough for a loaded machine; the tests that wait for the end of it take less.
 const PATIENCE: Duration = Duration::from_secs(60);

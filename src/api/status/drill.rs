@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Digest, Millis};
+use quorate_types::{Digest, Millis};
 
 /// What one replica has measured of a drill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DrillReport {
     /// SHA-256 of the request that began the drill.
     pub request: Digest,
@@ -23,7 +23,7 @@ pub struct DrillReport {
 
 /// What a replica saw in a span of time. A time is absent where nothing of its kind happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Pace {
     /// How long the span is.
     pub seconds: u64,

@@ -8,17 +8,13 @@ use std::{
     fmt,
 };
 
-use crate::{
-    knowledge::{
-        conduct::{Overview, ReplicaSummary, listed},
-        root::Operators,
-    },
-    types::{CommitteeSize, Millis, ReplicaIndex},
-};
+use quorate_documents::root::Operators;
+use quorate_knowledge::conduct::{Overview, ReplicaSummary, listed};
+use quorate_types::{CommitteeSize, Millis, ReplicaIndex};
 
 /// How much more may go wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Margin {
     /// How many more replicas may stop before the quorum is lost; negative when it is.
     pub failures: i64,
@@ -92,10 +88,8 @@ impl fmt::Display for Margin {
 #[cfg(test)]
 mod tests {
     use super::Margin;
-    use crate::{
-        knowledge::root::Operators,
-        types::{CommitteeSize, ReplicaIndex},
-    };
+    use quorate_documents::root::Operators;
+    use quorate_types::{CommitteeSize, ReplicaIndex};
 
     #[test]
     fn the_margin_names_the_single_failures_that_would_stop_the_cluster() {

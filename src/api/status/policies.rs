@@ -2,21 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    knowledge::{
-        fold::{Operations, State, owners_needed},
-        genesis::{Genesis, policies_digest},
-        policy::split_instance_name,
-        root::Operators,
-        snapshot::TrackRecord,
-    },
-    plan::{Hold, MOST_FAILURES, PlanningReport, PolicyReport},
-    types::{Digest, UnixMillis},
+use quorate_documents::{
+    genesis::{Genesis, policies_digest},
+    policy::split_instance_name,
+    root::Operators,
 };
+use quorate_knowledge::{
+    fold::{Operations, State, owners_needed},
+    windows::snapshot::TrackRecord,
+};
+use quorate_plan::{Hold, MOST_FAILURES, PlanningReport, PolicyReport};
+use quorate_types::{Digest, UnixMillis};
 
 /// The policies in force, and who wants others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PoliciesStatus {
     /// The digest of the policies in force.
     pub in_force: Digest,
@@ -35,7 +35,7 @@ pub struct PoliciesStatus {
 
 /// One operator's signature for policies that are not in force.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PolicySignatureStatus {
     /// The operator.
     pub operator: String,
@@ -49,7 +49,7 @@ pub struct PolicySignatureStatus {
 
 /// A policy that does nothing as things are: its series was never seen, for example, or its plans keep failing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HinderedPolicyStatus {
     /// The policy.
     pub policy: String,
@@ -89,7 +89,7 @@ impl HinderedPolicyStatus {
 
 /// What became of one policy's plans for a target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RecordStatus {
     /// The policy.
     pub policy: String,
@@ -154,7 +154,7 @@ impl PoliciesStatus {
 #[cfg(test)]
 mod tests {
     use super::HinderedPolicyStatus;
-    use crate::plan::{Decision, PlanningReport, PolicyReport, Quiet};
+    use quorate_plan::{Decision, PlanningReport, PolicyReport, Quiet};
 
     #[test]
     fn a_template_is_idle_only_when_none_of_its_instances_sees_anything() {

@@ -4,14 +4,12 @@
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-use crate::{
-    monitor::{OverQuota, Reason, SourceCounts, Tally},
-    types::SourceId,
-};
+use quorate_monitor::{OverQuota, Reason, SourceCounts, Tally};
+use quorate_types::SourceId;
 
 /// What became of a source's telemetry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SourceStatus {
     /// The source; absent for all that have no series.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -128,10 +126,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::SourceStatus;
-    use crate::{
-        monitor::{Reason, SourceCounts, Tally},
-        types::SourceId,
-    };
+    use quorate_monitor::{Reason, SourceCounts, Tally};
+    use quorate_types::SourceId;
 
     #[test]
     fn a_source_whose_points_do_not_count_is_told_with_the_reason() {

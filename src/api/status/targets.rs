@@ -3,14 +3,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::RecordStatus;
-use crate::{
-    knowledge::{head::Mode, plan::DesiredState, policy::Target, snapshot::AdviceRecord},
-    types::{CycleNumber, Digest, KeyId, TargetId, UnixMillis},
-};
+use quorate_documents::{head::Mode, plan::DesiredState, policy::Target};
+use quorate_knowledge::windows::snapshot::AdviceRecord;
+use quorate_types::{CycleNumber, Digest, KeyId, TargetId, UnixMillis};
 
 /// A target's newest logged plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TargetStatus {
     /// The target.
     pub target: TargetId,
@@ -75,7 +74,7 @@ impl TargetStatus {
 
 /// What became of a policy's advice for a target: whether it may act is decided by it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AdviceStatus {
     /// The policy in shadow.
     pub policy: String,
@@ -91,7 +90,7 @@ pub struct AdviceStatus {
 
 /// An advice that is not scored yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StandingStatus {
     /// The control cycle in which it was given.
     pub seq: CycleNumber,
@@ -124,7 +123,7 @@ impl AdviceStatus {
 
 /// What a plan lacks before agents may apply it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AwaitedApprovals {
     /// How many operators must approve it, each acting for another owner.
     pub needed: u32,
@@ -147,7 +146,7 @@ impl AwaitedApprovals {
 
 /// An operator who has approved a plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ApprovalStatus {
     /// The operator.
     pub operator: String,
@@ -157,7 +156,7 @@ pub struct ApprovalStatus {
 
 /// One operator's stop of a target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StopStatus {
     /// The operator.
     pub operator: String,

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
-use crate::types::ReplicaIndex;
+use quorate_types::ReplicaIndex;
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum VitalKind {
@@ -27,7 +27,7 @@ pub enum VitalKind {
 
 /// One measure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Vital {
     /// What is measured.
     pub kind: VitalKind,

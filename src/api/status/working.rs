@@ -4,10 +4,8 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 use super::{NotReadyReason, StatusSnapshot, TargetStatus};
-use crate::{
-    knowledge::genesis::Parameters,
-    types::{Millis, Utc},
-};
+use quorate_documents::genesis::Parameters;
+use quorate_types::{Millis, Utc};
 
 /// How long windows may stay behind before nothing new counts as certified, beside the length of three of them.
 const STANDS_STILL: Millis = Millis::from_secs(30);
@@ -19,7 +17,7 @@ const MAX_NAMED_TARGETS: usize = 16;
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Working {
@@ -141,13 +139,11 @@ impl NotReadyReason {
 mod tests {
     use super::Working;
     use crate::{
-        api::{
-            status::{NotReady, NotReadyReason, StatusSnapshot},
-            testing::snapshot,
-        },
-        knowledge::genesis::Parameters,
-        types::{Millis, UnixMillis},
+        status::{NotReady, NotReadyReason, StatusSnapshot},
+        testing::snapshot,
     };
+    use quorate_documents::genesis::Parameters;
+    use quorate_types::{Millis, UnixMillis};
 
     #[test]
     fn one_word_says_how_much_works_and_the_rest_without_what() {

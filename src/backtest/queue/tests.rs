@@ -5,10 +5,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::{Queue, QueueSettings};
-use crate::{
-    backtest::arrivals::Job,
-    types::{Millis, TargetId},
-};
+use crate::arrivals::Job;
+use quorate_types::{Millis, TargetId};
 
 fn queue(jobs: &[(u64, u64)], workers: u32) -> Queue {
     let settings = QueueSettings { start_up: Millis::from_secs(60), wait_bound: Millis::from_secs(30) };

@@ -7,10 +7,9 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::protocol::Load;
-use crate::{
-    bench::{Quantiles, quantiles::Durations, random::Random},
-    consensus::{Command, Payload, limits::BATCH_BYTES, task::ConsensusRequest},
-};
+use crate::{Quantiles, quantiles::Durations, random::Random};
+use quorate_consensus::{Command, Payload, limits::BATCH_BYTES};
+use quorate_consensus_io::task::ConsensusRequest;
 
 /// A command's head is its number.
 const HEAD_BYTES: usize = 8;

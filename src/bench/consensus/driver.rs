@@ -16,10 +16,8 @@ use tokio::{
 };
 
 use super::protocol::{Counts, Load, Order, Said};
-use crate::{
-    bench::{FolderError, Quantiles, TemporaryFolder, Usage, UsageError},
-    types::Protocol,
-};
+use crate::{FolderError, Quantiles, TemporaryFolder, Usage, UsageError};
+use quorate_types::Protocol;
 
 const LOG_TARGET: &str = "quorate::bench::consensus::driver";
 

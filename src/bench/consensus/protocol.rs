@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::bench::Quantiles;
+use crate::Quantiles;
 
 /// What the driver asks of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,16 +13,14 @@ use super::{
     client::{Client, Phase, TaskEnded},
     protocol::{Counts, Order, Said},
 };
-use crate::{
-    consensus::{
-        Config,
-        journal::{JournalError, SALT_BYTES, Salt},
-        task::{self, Event, Handles, StartError},
-        transport::{LinkSender, Links, LinksConfig, LinksError, Past},
-    },
-    process::clock,
-    types::{Committee, CommitteeError, Digest, Epoch, Protocol, ReplicaIndex, SecretKey},
+use quorate_consensus::{Config, journal::JournalError};
+use quorate_consensus_io::{
+    task::{self, Event, Handles, StartError},
+    transport::{LinkSender, Links, LinksConfig, LinksError, Past},
 };
+use quorate_disk::{SALT_BYTES, Salt};
+use quorate_runtime::clock;
+use quorate_types::{Committee, CommitteeError, Digest, Epoch, Protocol, ReplicaIndex, SecretKey};
 
 /// How often it is looked whether all links are up.
 const LINK_POLL: Duration = Duration::from_millis(10);

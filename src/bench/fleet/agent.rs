@@ -22,12 +22,10 @@ use super::{
     cluster::{Fleet, reported_at},
     load::{HIGH, Shape, backlogs},
 };
-use crate::{
-    bench::Usage,
-    dev::ReadyInfo,
-    process::{clock::wall_clock, lifecycle::END_WITH_PARENT},
-    types::{Millis, UnixMillis},
-};
+use crate::Usage;
+use quorate_dev::ReadyInfo;
+use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_types::{Millis, UnixMillis};
 
 const ENGINE_TAKES: Duration = Duration::from_millis(100);
 

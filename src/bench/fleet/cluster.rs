@@ -8,18 +8,15 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{FleetError, FleetSetting, load::Shape};
 use crate::{
-    bench::{
-        Usage,
-        ingest::{self, Bodies},
-    },
-    config::key_file::generate_secret_key,
-    dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, ReadyInfo, Shown},
-    http::client::HttpClient,
-    knowledge::{genesis::Parameters, rules::Rules},
-    process::clock::wall_clock,
-    replica::ReplicaEvent,
-    types::{Digest, Millis, UnixMillis, WindowIndex},
+    Usage,
+    ingest::{self, Bodies},
 };
+use quorate_config::key_file::generate_secret_key;
+use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, ReadyInfo, Shown};
+use quorate_documents::{genesis::Parameters, rules::Rules};
+use quorate_replica::ReplicaEvent;
+use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
+use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 
 /// The default window.
 pub(super) const WINDOW: Millis = Millis::from_secs(10);

@@ -6,10 +6,8 @@ use opentelemetry_proto::tonic::metrics::v1::{
     Gauge, Metric, NumberDataPoint, metric::Data, number_data_point::Value,
 };
 
-use crate::{
-    bench::ingest::{Bodies, POINTS_PER_REQUEST, TIME_MARK, attribute, from_airflow},
-    types::{Digest, PublicKey},
-};
+use crate::ingest::{Bodies, POINTS_PER_REQUEST, TIME_MARK, attribute, from_airflow};
+use quorate_types::{Digest, PublicKey};
 
 /// A backlog that no policy minds.
 pub(super) const CALM: i64 = 1;
@@ -105,13 +103,12 @@ pub(super) fn gauges(
 #[cfg(test)]
 mod tests {
     use super::{Bodies, CALM, POINTS_PER_REQUEST, Shape, backlogs};
-    use crate::{
-        bench::ingest::PROTOBUF,
-        config::{Completion, PolicyFile},
-        knowledge::{fixtures::agent_key, rules::Rules, selection::SeriesSelection},
-        monitor::otlp,
-        types::UnixMillis,
-    };
+    use crate::ingest::PROTOBUF;
+    use quorate_config::{Completion, PolicyFile};
+    use quorate_documents::{fixtures::agent_key, rules::Rules};
+    use quorate_ingest::otlp;
+    use quorate_knowledge::windows::selection::SeriesSelection;
+    use quorate_types::UnixMillis;
 
     #[test]
     fn the_policies_name_the_backlogs_and_nothing_else_of_the_load() {

@@ -22,8 +22,9 @@ use self::{
     load::Shape,
     replicas::{burst, series, steady},
 };
-use super::{UsageError, ingest::IngestBenchError};
-use crate::{config::key_file::KeyFileError, dev::DevError};
+use crate::{UsageError, ingest::IngestBenchError};
+use quorate_config::key_file::KeyFileError;
+use quorate_dev::DevError;
 
 /// One of so many targets needs a plan at once, so all shards have some.
 const TARGETS_PER_PLAN: usize = 5;

@@ -14,12 +14,11 @@ use super::{
     cluster::{Fleet, WINDOW},
     load::{Shape, gauges},
 };
-use crate::{
-    bench::random::Random,
-    knowledge::{rules::Rules, store::Budget},
-    process::clock::wall_clock,
-    types::{Millis, WindowIndex},
-};
+use crate::random::Random;
+use quorate_documents::rules::Rules;
+use quorate_runtime::clock::wall_clock;
+use quorate_store::Budget;
+use quorate_types::{Millis, WindowIndex};
 
 const QUEUES: usize = 2;
 

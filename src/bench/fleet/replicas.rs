@@ -10,13 +10,11 @@ use super::{
     load::{CALM, HIGH, Shape, backlogs},
 };
 use crate::{
-    bench::{
-        Usage,
-        ingest::{Bodies, POINTS_PER_REQUEST},
-    },
-    process::clock::wall_clock,
-    types::{Millis, UnixMillis, WindowIndex},
+    Usage,
+    ingest::{Bodies, POINTS_PER_REQUEST},
 };
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// How many series that nobody names are posted for each that a policy does.
 const UNNAMED_PER_NAMED: usize = 9;

@@ -10,11 +10,9 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Deserialize;
 
 use super::DraftError;
-use crate::{
-    consensus::{Checkpoint, Closing},
-    knowledge::root::{Recovery, RootReplica, VerifiedRoot},
-    types::{Epoch, Height, PublicKey, ReplicaIndex},
-};
+use quorate_consensus::{Checkpoint, Closing};
+use quorate_documents::root::{Recovery, RootReplica, VerifiedRoot};
+use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex};
 
 /// One replica's closing. Its name and height are there for readers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -132,14 +130,12 @@ mod tests {
     use base64::Engine as _;
 
     use super::{BASE64_STANDARD, Checkpoint, ClosedText, Closing, recovery};
-    use crate::{
-        consensus::{CheckpointVote, Snapshot, StableCheckpoint},
-        knowledge::{
-            fixtures::{replica_keys, verified_root},
-            root::RootReplica,
-        },
-        types::{Digest, Height, ReplicaIndex, View},
+    use quorate_consensus::{CheckpointVote, Snapshot, StableCheckpoint};
+    use quorate_documents::{
+        fixtures::{replica_keys, verified_root},
+        root::RootReplica,
     };
+    use quorate_types::{Digest, Height, ReplicaIndex, View};
 
     fn closing(place: u16, height: u64, state: &[u8]) -> Closing {
         let checkpoint = Checkpoint {
@@ -190,7 +186,7 @@ mod tests {
         let good = ClosedText::of(&closing);
         let vote = CheckpointVote { voter: ReplicaIndex::new(1), ..closing.vote.clone() };
         let forged = Closing { vote, ..closing.clone() };
-        let qc = crate::consensus::QuorumCertificate { signatures: Vec::new(), ..closing.qc.clone() };
+        let qc = quorate_consensus::QuorumCertificate { signatures: Vec::new(), ..closing.qc.clone() };
         let unproven = Closing { qc, ..closing };
         for bad in [
             ClosedText { height: Height::new(8), ..good.clone() },

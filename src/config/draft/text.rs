@@ -5,7 +5,8 @@
 use std::fmt;
 
 use super::{Draft, GenesisText, Key, Party};
-use crate::{config::duration::SpanText, types::span_text};
+use quorate_runtime::config_file::SpanText;
+use quorate_types::span_text;
 
 const HEADER: &str = "\
 # The draft of a cluster, which all parties complete and pass on: `quorate cluster draft --help`.

@@ -9,15 +9,13 @@ use super::{
     text::ThenText,
     trust,
 };
-use crate::{
-    config::error::{ConfigError, Source, did_you_mean},
-    knowledge::{
-        genesis::{LONGEST_EXPIRY, Parameters},
-        plan::OnStale,
-        policy::{Action, Change, Controls, ForEach, Policy, TargetKind},
-    },
-    types::{Millis, ShortName, TargetId, span_text},
+use quorate_documents::{
+    genesis::{LONGEST_EXPIRY, Parameters},
+    plan::OnStale,
+    policy::{Action, Change, Controls, ForEach, Policy, TargetKind},
 };
+use quorate_runtime::config_file::{ConfigError, Source, did_you_mean};
+use quorate_types::{Millis, ShortName, TargetId, span_text};
 
 pub(super) fn check_then(
     then: Spanned<ThenText>,

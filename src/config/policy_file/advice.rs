@@ -2,7 +2,7 @@
 //!
 //! Invariant: it refuses nothing.
 
-use crate::knowledge::policy::{
+use quorate_documents::policy::{
     Action, Change, Condition, IfWorse, Indicator, Judged, Mode, Policy, Side, Statistic, Way,
 };
 

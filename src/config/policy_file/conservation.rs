@@ -6,14 +6,12 @@ use super::{
     check_policy_name, check_series,
     text::{ConservationText, SeriesText, TermText},
 };
-use crate::{
-    config::error::{ConfigError, Source},
-    knowledge::{
-        genesis::Parameters,
-        policy::{Combine, Condition, Indicator, Policy, Statistic},
-    },
-    types::Quantity,
+use quorate_documents::{
+    genesis::Parameters,
+    policy::{Combine, Condition, Indicator, Policy, Statistic},
 };
+use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_types::Quantity;
 
 /// The most windows that a check may add up: an hour of windows of ten seconds. A genesis may have some more, because
 /// a replay rounds.

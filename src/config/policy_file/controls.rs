@@ -4,17 +4,12 @@
 use toml::Spanned;
 
 use super::{check_share, fallback::check_fallback, text::ThenText};
-use crate::{
-    config::{
-        duration::SpanText,
-        error::{ConfigError, Source},
-    },
-    knowledge::{
-        genesis::REMEMBERED,
-        policy::{Change, Controls, Direction, Judged, TargetKind, Way},
-    },
-    types::Millis,
+use quorate_documents::{
+    genesis::REMEMBERED,
+    policy::{Change, Controls, Direction, Judged, TargetKind, Way},
 };
+use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_types::Millis;
 
 /// The controls that stand beside a change of a target of this kind.
 pub(super) fn check_controls(

@@ -9,11 +9,9 @@ use super::{
     check_series,
     text::{BurnsText, ReachesText, WhenText},
 };
-use crate::{
-    config::error::{ConfigError, Source},
-    knowledge::policy::{Combine, Condition, Detection, Indicator, Statistic},
-    types::{Millis, Quantity, Sensitivity},
-};
+use quorate_documents::policy::{Combine, Condition, Detection, Indicator, Statistic};
+use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_types::{Millis, Quantity, Sensitivity};
 
 /// A detector at the sensitivity that is given; a normal one is what it has without a word.
 fn tune(

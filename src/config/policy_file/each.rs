@@ -10,14 +10,12 @@ use super::{
     target::FileTarget,
     text::{RowText, TargetText},
 };
-use crate::{
-    config::error::{ConfigError, Source, did_you_mean},
-    knowledge::genesis::some_names,
-    types::TargetId,
-};
+use quorate_documents::genesis::some_names;
+use quorate_runtime::config_file::{ConfigError, Source, did_you_mean};
+use quorate_types::TargetId;
 
 /// What a row may say beside the labels in its table's `id`.
-pub(in crate::config) const ROW_KEYS: [&str; 12] = [
+pub(crate) const ROW_KEYS: [&str; 12] = [
     "id",
     "mode",
     "labels",

@@ -12,15 +12,15 @@ use super::{
     check_series,
     text::{InputText, SeriesText},
 };
-use crate::{
-    config::error::{ConfigError, Source, did_you_mean, nearest},
-    knowledge::{
+use quorate_documents::{
+    genesis::asked_policy,
+    policy::{
+        Combine, Condition, Indicator, Policy, Selector, Statistic,
         expression::{Comparison, Expression, MAX_TEXT_BYTES, Step, is_name},
-        genesis::asked_policy,
-        policy::{Combine, Condition, Indicator, Policy, Selector, Statistic},
     },
-    types::{Millis, Quantity},
 };
+use quorate_runtime::config_file::{ConfigError, Source, did_you_mean, nearest};
+use quorate_types::{Millis, Quantity};
 
 /// The longest text that is read: room for spaces and comments of people beside what an expression may say.
 const MAX_WRITTEN_BYTES: usize = 2 * MAX_TEXT_BYTES;

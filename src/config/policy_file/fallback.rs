@@ -4,11 +4,9 @@
 use toml::Spanned;
 
 use super::text::FallbackText;
-use crate::{
-    config::error::{ConfigError, Source},
-    knowledge::policy::{Change, Fallback, TargetKind},
-    types::Millis,
-};
+use quorate_documents::policy::{Change, Fallback, TargetKind};
+use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_types::Millis;
 
 pub(super) fn check_fallback(
     text: &Spanned<FallbackText>,

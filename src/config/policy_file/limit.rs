@@ -6,10 +6,8 @@ use serde::{Deserialize, Deserializer, de};
 use std::fmt;
 
 use super::expression::rule;
-use crate::{
-    knowledge::expression::{Expression, Range, Value},
-    types::Quantity,
-};
+use quorate_documents::policy::expression::{Expression, Range, Value};
+use quorate_types::Quantity;
 
 /// A limit.
 #[derive(Clone)]

@@ -11,13 +11,9 @@ use super::{
     PolicyFile,
     text::{FileText, TargetText},
 };
-use crate::{
-    config::{
-        error::{ConfigError, Source},
-        policy_text::text as quoted,
-    },
-    types::{Digest, TargetId},
-};
+use crate::policy_text::text as quoted;
+use quorate_runtime::config_file::{ConfigError, Source};
+use quorate_types::{Digest, TargetId};
 
 /// Limits for a new table of pools, for operators to review: from half of a pool's size to four times that size.
 const POOL: &str =
@@ -28,20 +24,23 @@ const LONGEST_ID: usize = 112;
 
 /// All that an engine has of one kind.
 #[derive(Debug)]
-pub(crate) struct Listing {
+pub struct Listing {
     /// What its targets' names begin with, such as `airflow/dag`.
-    pub(crate) prefix: String,
+    pub prefix: String,
     /// The labels that tell one from another.
-    pub(crate) labels: &'static [&'static str],
+    pub labels: &'static [&'static str],
     /// Each one's state, by the values of these labels.
-    pub(crate) found: BTreeMap<Vec<String>, Found>,
+    pub found: BTreeMap<Vec<String>, Found>,
 }
 
 /// The state of something in an engine.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Found {
+pub enum Found {
+    /// A switch that is on.
     Running,
+    /// A switch that is off.
     Paused,
+    /// A pool of this size.
     Slots(u32),
     /// It is there, but cannot become a target, for this reason.
     Unfit(&'static str),
@@ -49,16 +48,19 @@ pub(crate) enum Found {
 
 /// A changed text, and what was changed.
 #[derive(Debug, Default)]
-pub(crate) struct Proposal {
-    pub(crate) text: String,
-    pub(crate) added: BTreeMap<TargetId, Found>,
-    pub(crate) removed: BTreeSet<TargetId>,
+pub struct Proposal {
+    /// The edited policy file.
+    pub text: String,
+    /// The new targets, with the state that the engine reports.
+    pub added: BTreeMap<TargetId, Found>,
+    /// The targets that the engine no longer has.
+    pub removed: BTreeSet<TargetId>,
     /// How many of the file's targets the engine has.
-    pub(crate) unchanged: usize,
+    pub unchanged: usize,
     /// Targets that were neither added nor removed, by the reason.
-    pub(crate) passed_over: BTreeMap<&'static str, Vec<TargetId>>,
+    pub passed_over: BTreeMap<&'static str, Vec<TargetId>>,
     /// The keys of the table that was added, if one was.
-    pub(crate) table: Option<String>,
+    pub table: Option<String>,
 }
 
 impl Listing {
@@ -107,7 +109,7 @@ impl Listing {
     }
 
     /// Compares it with a policy file, as far as targets are `in_scope`. A new table also gets `more_keys`.
-    pub(crate) fn propose(
+    pub fn propose(
         &self,
         source: Source<'_>,
         in_scope: impl Fn(&TargetId) -> bool,

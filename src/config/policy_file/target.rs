@@ -9,17 +9,12 @@ use super::{
     stated,
     text::{AmountText, ChoiceText, SeriesText, SwitchState, TargetText, TasksText},
 };
-use crate::{
-    config::{
-        duration::SpanText,
-        error::{ConfigError, Source},
-    },
-    knowledge::{
-        genesis::{MAX_PLANS_PER_HOUR, MAX_SEEN_SERIES, REMEMBERED, check_kind, check_labels},
-        policy::{Labels, Mode, Selector, Target, TargetKind},
-    },
-    types::{Millis, PublicKey, TargetId},
+use quorate_documents::{
+    genesis::{MAX_PLANS_PER_HOUR, MAX_SEEN_SERIES, REMEMBERED, check_kind, check_labels},
+    policy::{Labels, Mode, Selector, Target, TargetKind},
 };
+use quorate_runtime::config_file::{ConfigError, Source, SpanText};
+use quorate_types::{Millis, PublicKey, TargetId};
 
 /// The longest name of an owner: that of other names in documents.
 const MAX_OWNER_NAME_BYTES: usize = 128;

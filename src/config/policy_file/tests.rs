@@ -8,21 +8,20 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 use super::PolicyFile;
-use crate::{
-    config::{Completion, IncompleteTarget, POLICY_EXAMPLE, Place, policy_text},
-    knowledge::{
-        genesis::{Genesis, Parameters},
-        observation::AttributeValue,
-        plan::OnStale,
-        policy::{
-            Action, Approvals, BoundSource, Capacity, Change, Combine, Condition, Controls, Detection,
-            Direction, IfWorse, Indicator, Judged, Mode, OwnersApproval, Policy, Risk, Selector, Side,
-            Statistic, TargetKind, Tunable, Way,
-        },
-        rules::Rules,
+use crate::{Completion, IncompleteTarget, POLICY_EXAMPLE, policy_text};
+use quorate_documents::{
+    genesis::{Genesis, Parameters},
+    observation::AttributeValue,
+    plan::OnStale,
+    policy::{
+        Action, Approvals, BoundSource, Capacity, Change, Combine, Condition, Controls, Detection, Direction,
+        IfWorse, Indicator, Judged, Mode, OwnersApproval, Policy, Risk, Selector, Side, Statistic,
+        TargetKind, Tunable, Way,
     },
-    types::{Millis, PublicKey, Quantity, SecretKey, Sensitivity, ShortName, SourceId, TargetId},
+    rules::Rules,
 };
+use quorate_runtime::config_file::Place;
+use quorate_types::{Millis, PublicKey, Quantity, SecretKey, Sensitivity, ShortName, SourceId, TargetId};
 
 const AIRFLOW: &str = include_str!("../../../examples/policies/airflow.toml");
 
@@ -97,7 +96,7 @@ fn the_example_states_the_defaults() {
 
 #[test]
 fn every_example_is_the_same_genesis_once_written() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/policies");
     for example in std::fs::read_dir(folder).expect("the folder is there") {
         let file = PolicyFile::read(&example.expect("it can be listed").path()).expect("it is valid");
         let genesis = file.genesis(&completion_for(&file)).expect("every target has an agent");

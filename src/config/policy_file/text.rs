@@ -6,17 +6,13 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 
 use super::limit::LimitText;
-use crate::{
-    config::{
-        duration::SpanText,
-        values::{Attribute, Decimal},
-    },
-    knowledge::{
-        plan::OnStale,
-        policy::{Combine, Detection, IfWorse, Labels, Mode, Risk, Statistic},
-    },
-    types::{Digest, Sensitivity, ShortName, SourceId, TargetId},
+use crate::values::{Attribute, Decimal};
+use quorate_documents::{
+    plan::OnStale,
+    policy::{Combine, Detection, IfWorse, Labels, Mode, Risk, Statistic},
 };
+use quorate_runtime::config_file::SpanText;
+use quorate_types::{Digest, Sensitivity, ShortName, SourceId, TargetId};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -9,17 +9,12 @@ use super::{
     target::check_owner,
     text::{ApprovalsText, BoundSourceText, ThenText},
 };
-use crate::{
-    config::{
-        duration::SpanText,
-        error::{ConfigError, Source, did_you_mean},
-    },
-    knowledge::{
-        genesis::{MAX_OPERATORS, MAX_WITNESSES, check_witness},
-        policy::{Approvals, BoundSource, OwnersApproval, Policy},
-    },
-    types::Millis,
+use quorate_documents::{
+    genesis::{MAX_OPERATORS, MAX_WITNESSES, check_witness},
+    policy::{Approvals, BoundSource, OwnersApproval, Policy},
 };
+use quorate_runtime::config_file::{ConfigError, Source, SpanText, did_you_mean};
+use quorate_types::Millis;
 
 /// How long operators have when a policy does not say: as long as one may need to notice.
 const DEFAULT_TIME: Millis = Millis::from_secs(15 * 60);
@@ -94,11 +89,9 @@ pub(super) fn check_approvals(then: &ThenText, source: Source<'_>) -> Result<App
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        config::PolicyFile,
-        knowledge::policy::{Approvals, OwnersApproval},
-        types::Millis,
-    };
+    use crate::PolicyFile;
+    use quorate_documents::policy::{Approvals, OwnersApproval};
+    use quorate_types::Millis;
 
     const GOOD: &str = r#"
 [[source]]

@@ -8,9 +8,10 @@ use std::{
 };
 
 use super::{ReplicaConfig, ReplicaFlags};
-use crate::{
-    config::{ConfigError, Place, REPLICA_EXAMPLE},
-    process::telemetry::LogFormat,
+use crate::REPLICA_EXAMPLE;
+use quorate_runtime::{
+    config_file::{ConfigError, Place},
+    telemetry::LogFormat,
 };
 
 #[derive(clap::Parser)]

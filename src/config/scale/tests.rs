@@ -1,11 +1,9 @@
 //! What a speed does to spans of time, and what it leaves alone.
 
 use super::{Speed, scaled};
-use crate::{
-    config::{Completion, POLICY_EXAMPLE, PolicyFile, policy_text},
-    knowledge::{genesis::Genesis, rules::Rules},
-    types::{Millis, SecretKey},
-};
+use crate::{Completion, POLICY_EXAMPLE, PolicyFile, policy_text};
+use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_types::{Millis, SecretKey};
 
 fn genesis() -> Genesis {
     let file = PolicyFile::parse("example", POLICY_EXAMPLE).expect("it is valid");

@@ -1,6 +1,6 @@
 //! Proposals name batches by digest, so that a command crosses each link once.
 //!
-//! [`Batches`] stands between a [`Core`](super::Core) and its links, for every protocol. It is sans-IO as well, and keeps nothing across a
+//! [`Batches`] stands between a [`Core`](crate::Core) and its links, for every protocol. It is sans-IO as well, and keeps nothing across a
 //! restart. Invariant: the core gets whole proposals, which it verifies and makes durable like any other. So nothing here can change
 //! what is decided, only when.
 //!
@@ -26,18 +26,17 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{
-    block::Block,
-    command::Command,
+use crate::{
+    chain::{block::Block, command::Command},
     limits::{MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, PBFT_WINDOW},
     machine::Rejected,
     message::Message,
     pbft::PbftMessage,
-    slot::Slot,
+    voting::slot::Slot,
 };
-use crate::types::{Digest, Height, Millis, ReplicaIndex};
 use outline::proposed;
 pub use outline::{BatchMessage, Outline};
+use quorate_types::{Digest, Height, Millis, ReplicaIndex};
 pub use store::Run;
 use store::Store;
 

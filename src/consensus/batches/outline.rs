@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use super::store::{Run, Store};
 use crate::{
-    consensus::{
+    chain::{
         block::{Block, Payload, bounded_list},
         command::Command,
-        limits::{MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS},
-        message::{Message, Proposal},
-        pbft::{PbftMessage, PrePrepare},
-        slot::Slot,
     },
-    types::Digest,
+    limits::{MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS},
+    message::{Message, Proposal},
+    pbft::{PbftMessage, PrePrepare},
+    voting::slot::Slot,
 };
+use quorate_types::Digest;
 
 /// What replicas say to each other about batches.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

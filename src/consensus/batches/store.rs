@@ -10,12 +10,10 @@ use std::{
 };
 
 use crate::{
-    consensus::{
-        command::{Command, digest_of_all},
-        limits::{MAX_PENDING_BYTES, MAX_PENDING_COMMANDS},
-    },
-    types::{Digest, Millis, ReplicaIndex},
+    chain::command::{Command, digest_of_all},
+    limits::{MAX_PENDING_BYTES, MAX_PENDING_COMMANDS},
 };
+use quorate_types::{Digest, Millis, ReplicaIndex};
 
 /// The distance between anchors: a shorter run from the middle of a batch may be missed, and is carried then.
 const ANCHOR_BYTES: usize = 32 * 1024;

@@ -9,12 +9,10 @@ use super::{
     Batches, FIRST_PENALTY, LEAST_NAMED_BYTES, MAX_HELD, Outline, Run, WAIT, proposed,
 };
 use crate::{
-    consensus::{
-        Block, Command, Message, Payload, Proposal, QuorumCertificate, Rejected,
-        limits::{MAX_COMMAND_BYTES, MAX_PENDING_COMMANDS},
-    },
-    types::{Digest, Height, Millis, ReplicaIndex, Signature, View},
+    Block, Command, Message, Payload, Proposal, QuorumCertificate, Rejected,
+    limits::{MAX_COMMAND_BYTES, MAX_PENDING_COMMANDS},
 };
+use quorate_types::{Digest, Height, Millis, ReplicaIndex, Signature, View};
 
 const SUBMITTER: ReplicaIndex = ReplicaIndex::new(0);
 const LEADER: ReplicaIndex = ReplicaIndex::new(1);

@@ -5,20 +5,17 @@
 #[cfg(test)]
 mod tests;
 
-use super::{
-    base::ReadBase,
-    certificate::{QuorumCertificate, Verified},
-    checkpoint::StableCheckpoint,
-    closing::Closing,
+use crate::{
+    chain::tree::CommittedBlock,
+    checkpoints::{checkpoint::StableCheckpoint, closing::Closing, snapshot::SnapshotId},
     hotstuff::HotStuff,
     machine::{Agreement, Buffered, Config, Input, Machine, Output, RecoveryError, Rejected},
     pbft::Pbft,
-    record::Record,
-    snapshot::SnapshotId,
-    transfer::TransferProgress,
-    tree::CommittedBlock,
+    storage::{base::ReadBase, record::Record},
+    sync::transfer::TransferProgress,
+    voting::certificate::{QuorumCertificate, Verified},
 };
-use crate::types::{ConductCounts, Height, Millis, Protocol, View};
+use quorate_types::{ConductCounts, Height, Millis, Protocol, View};
 
 /// One replica's consensus. A copy is for models that ask what comes next; a driver runs one, for two of one key are
 /// two replicas that contradict each other.
@@ -207,7 +204,7 @@ impl Recovery {
     ///
     /// # Errors
     /// As [`Self::record`].
-    pub(in crate::consensus) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
+    pub(crate) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
         with!(&mut self.0.0, machine => machine.base(base))
     }
 

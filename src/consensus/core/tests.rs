@@ -12,15 +12,15 @@ mod transfer;
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{Config, Core, Input, Output, Recovery, Rejected};
-use crate::consensus::{
+use crate::{
     Asked, Block, BlockRequest, BlockResponse, Certificates, ChunkRequest, Chunks, Command, CommittedBlock,
     Gone, Message, Proposal, ProvenChunk, QuorumCertificate, Record, SignedTimeoutView, Snapshot,
     StableCheckpoint, Timeout, TimeoutCertificate, ViewTimes, Vote,
-    certificate::{proposal_statement, statement, timeout_statement, vote_statement},
     limits::{LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES, MAX_GOSSIP_BYTES},
     message::certificates_bytes,
+    voting::certificate::{proposal_statement, statement, timeout_statement, vote_statement},
 };
-use crate::types::{
+use quorate_types::{
     Committee, Digest, Epoch, Evidence, Height, InclusionProof, Millis, Protocol, ReplicaIndex, SecretKey,
     StatementKind, View, leaf_hash,
 };
@@ -299,7 +299,7 @@ fn a_proposal_of_a_view_that_is_over_still_teaches_its_certificate() {
     let mut cluster = Cluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
-    let payload = || crate::consensus::Payload::default();
+    let payload = || crate::Payload::default();
     let first = Block::new(View::new(1), ReplicaIndex::new(1), genesis.clone(), payload());
     let second = Arc::new(Block::new(View::new(2), ReplicaIndex::new(2), certificate(4, &first), payload()));
     let timeouts = [0, 1, 2].map(|sender| SignedTimeoutView {
@@ -355,7 +355,7 @@ fn a_second_proposal_for_one_view_gets_no_vote() {
     let mut cluster = Cluster::new(4);
     let committee = committee(4);
     let proposal = |text: &str| {
-        let payload = crate::consensus::Payload::new(vec![command(text)]);
+        let payload = crate::Payload::new(vec![command(text)]);
         let justify = QuorumCertificate::genesis(&committee);
         let leader = ReplicaIndex::new(1);
         let block = Arc::new(Block::new(View::new(1), leader, justify, payload));
@@ -376,7 +376,7 @@ fn a_proposal_by_another_than_the_leader_is_refused() {
     let committee = committee(4);
     let me = ReplicaIndex::new(2);
     let justify = QuorumCertificate::genesis(&committee);
-    let block = Arc::new(Block::new(View::new(1), me, justify, crate::consensus::Payload::default()));
+    let block = Arc::new(Block::new(View::new(1), me, justify, crate::Payload::default()));
     let signature = key(2).sign(&proposal_bytes(&committee, &block));
     let message = Message::Proposal(Proposal { block, entry: None, signature });
     let refused = cluster.give(0, Input::Message { from: me, message });
@@ -387,7 +387,7 @@ fn a_proposal_by_another_than_the_leader_is_refused() {
 fn a_vote_that_names_another_height_for_the_block_spoils_no_certificate() {
     let mut cluster = Cluster::new(4);
     let committee = committee(4);
-    let payload = crate::consensus::Payload::new(vec![command("a")]);
+    let payload = crate::Payload::new(vec![command("a")]);
     let leader = ReplicaIndex::new(1);
     let justify = QuorumCertificate::genesis(&committee);
     let block = Arc::new(Block::new(View::new(1), leader, justify, payload));
@@ -507,7 +507,7 @@ fn a_timeout_of_a_later_view_needs_its_certificate() {
 fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
     let mut cluster = Cluster::new(4);
     let block_in = |view: u64, justify: QuorumCertificate| {
-        let payload = crate::consensus::Payload::new(vec![command(&view.to_string())]);
+        let payload = crate::Payload::new(vec![command(&view.to_string())]);
         let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("below four"));
         Arc::new(Block::new(View::new(view), leader, justify, payload))
     };
@@ -548,7 +548,7 @@ fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody(
         view,
         ReplicaIndex::new(1),
         QuorumCertificate::genesis(&committee),
-        crate::consensus::Payload::default(),
+        crate::Payload::default(),
     ));
     let signature = key(1).sign(&proposal_bytes(&committee, &block));
     let high_qc = certificate(4, &block);
@@ -588,7 +588,7 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     // In view 1 all vote, but replica 0 hears of no vote and takes the timeout certificate instead.
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
-    let payload = crate::consensus::Payload::new(vec![command("one")]);
+    let payload = crate::Payload::new(vec![command("one")]);
     let block = Arc::new(Block::new(View::new(1), ReplicaIndex::new(1), genesis.clone(), payload));
     let high_qc = certificate(4, &block);
     let certificates = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc: None });

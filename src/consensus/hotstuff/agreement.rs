@@ -7,18 +7,20 @@ use std::sync::Arc;
 
 use super::{pacemaker::Pacemaker, phases::phases, safety::SafetyRecord};
 use crate::{
-    consensus::{
+    chain::block::Block,
+    conduct::misbehaviour::{Checked, Spoken},
+    machine::{Agreement, Caution, Config, Machine, Output, RecoveryError, Rejected},
+    message::{Message, Proposal},
+    storage::{
         base::{HotStuffSafety, RestatedSafety},
-        block::Block,
-        certificate::{CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signers},
-        machine::{Agreement, Caution, Config, Machine, Output, RecoveryError, Rejected},
-        message::{Message, Proposal},
-        misbehaviour::{Checked, Spoken},
         record::{Record, StoredProposal},
+    },
+    voting::{
+        certificate::{CertificateError, QuorumCertificate, TimeoutCertificate, Verified, check_signers},
         votes::Votes,
     },
-    types::{Millis, ReplicaIndex, StatementKind, View},
 };
+use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 /// The first valid proposal of the current view, kept until its parent is here.
 #[derive(Clone, Debug)]
@@ -30,7 +32,7 @@ pub(super) struct Candidate {
 
 /// What a replica of either HotStuff has beside what all have.
 #[derive(Clone, Debug)]
-pub(in crate::consensus) struct HotStuff {
+pub(crate) struct HotStuff {
     pub(super) safety: SafetyRecord,
     pub(super) pacemaker: Pacemaker,
     pub(super) votes: Votes,
@@ -40,7 +42,7 @@ pub(in crate::consensus) struct HotStuff {
 }
 
 impl HotStuff {
-    pub(in crate::consensus) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let (committee, size) = (&config.committee, config.committee.size());
         Self {
             safety: SafetyRecord::new(committee),
@@ -64,7 +66,7 @@ impl Machine<HotStuff> {
 #[cfg(test)]
 impl Machine<HotStuff> {
     /// Whether a leader counts as silent (rule HS-P5).
-    pub(in crate::consensus) fn misses(&self, leader: ReplicaIndex) -> bool {
+    pub(crate) fn misses(&self, leader: ReplicaIndex) -> bool {
         self.protocol.pacemaker.is_silent(leader)
     }
 }

@@ -4,16 +4,14 @@ use std::sync::Arc;
 
 use super::{agreement::HotStuff, handlers::with_checked_justify};
 use crate::{
-    consensus::{
-        block::Block,
-        certificate::QuorumCertificate,
-        fetch::CertifiedBlock,
-        limits::MAX_FETCHED_BLOCKS,
-        machine::{Agreement, Machine, Rejected},
-        message::BlockResponse,
-    },
-    types::ReplicaIndex,
+    chain::block::Block,
+    limits::MAX_FETCHED_BLOCKS,
+    machine::{Agreement, Machine, Rejected},
+    message::BlockResponse,
+    sync::fetch::CertifiedBlock,
+    voting::certificate::QuorumCertificate,
 };
+use quorate_types::ReplicaIndex;
 
 impl Machine<HotStuff> {
     /// As many of the blocks, lowest first, as have a certificate for the last.

@@ -7,16 +7,16 @@ use super::{
     safety::check_proposal,
 };
 use crate::{
-    consensus::{
-        block::Block,
+    chain::block::Block,
+    conduct::misbehaviour::{Checked, Spoken},
+    machine::{Agreement, Machine, Output, Rejected},
+    message::{Certificates, Message, Proposal, Timeout},
+    voting::{
         certificate::{CertificateError, Counted, QuorumCertificate, TimeoutCertificate, Verified},
-        machine::{Agreement, Machine, Output, Rejected},
-        message::{Certificates, Message, Proposal, Timeout},
-        misbehaviour::{Checked, Spoken},
         vote::Vote,
     },
-    types::{Millis, ReplicaIndex, StatementKind},
 };
+use quorate_types::{Millis, ReplicaIndex, StatementKind};
 
 /// Votes this many views back are the usual surplus of a pipeline and need no answer.
 const USUAL_LATENESS_VIEWS: u64 = 3;

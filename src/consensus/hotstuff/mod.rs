@@ -82,4 +82,4 @@ mod recovery;
 mod safety;
 mod steps;
 
-pub(super) use agreement::HotStuff;
+pub(crate) use agreement::HotStuff;

@@ -5,13 +5,11 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    consensus::{
-        certificate::{SignedTimeoutView, TimeoutCertificate, Verified},
-        machine::{Caution, ViewTimes},
-        message::Timeout,
-    },
-    types::{CommitteeSize, Millis, ReplicaIndex, View},
+    machine::{Caution, ViewTimes},
+    message::Timeout,
+    voting::certificate::{SignedTimeoutView, TimeoutCertificate, Verified},
 };
+use quorate_types::{CommitteeSize, Millis, ReplicaIndex, View};
 
 /// A silent leader's view gets this fraction of the timer: enough for a leader that is back to be heard.
 const SILENT_LEADER_FRACTION: u64 = 8;
@@ -307,7 +305,7 @@ impl Pacemaker {
 #[cfg(test)]
 mod tests {
     use super::{Caution, Pacemaker, ViewTimes};
-    use crate::types::{CommitteeSize, Millis, View};
+    use quorate_types::{CommitteeSize, Millis, View};
 
     fn pacemaker() -> Pacemaker {
         Pacemaker::new(CommitteeSize::new(4).expect("four"), ViewTimes::default(), 2)

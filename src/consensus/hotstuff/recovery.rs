@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use super::agreement::{Candidate, HotStuff};
 use crate::{
-    consensus::{
+    machine::{Agreement, Machine, RecoveryError},
+    message::Message,
+    storage::{
         base::HotStuffSafety,
-        certificate::{QuorumCertificate, TimeoutCertificate, Verified},
-        machine::{Agreement, Machine, RecoveryError},
-        message::Message,
         record::{Record, VoteEntry},
+    },
+    voting::{
+        certificate::{QuorumCertificate, TimeoutCertificate, Verified},
         slot::Slot,
     },
-    types::{StatementKind, View},
 };
+use quorate_types::{StatementKind, View};
 
 impl Machine<HotStuff> {
     pub(super) fn recover_statement(&mut self, record: Record) -> Result<(), RecoveryError> {

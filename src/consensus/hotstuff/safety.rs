@@ -6,17 +6,17 @@
 use std::sync::Arc;
 
 use crate::{
-    consensus::{
-        block::{Block, Payload},
+    chain::block::{Block, Payload},
+    machine::InvalidProposal,
+    message::{Proposal, Timeout, certificates_bytes},
+    voting::{
         certificate::{QuorumCertificate, TimeoutCertificate, Verified},
-        machine::InvalidProposal,
-        message::{Proposal, Timeout, certificates_bytes},
         signer::Signer,
         slot::Slot,
         vote::Vote,
     },
-    types::{Committee, Digest, Protocol, ReplicaIndex, StatementKind, View},
 };
+use quorate_types::{Committee, Digest, Protocol, ReplicaIndex, StatementKind, View};
 
 /// Why no vote is given for a valid proposal (rule HS-V1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,9 +188,9 @@ pub(super) fn check_proposal(
 #[cfg(test)]
 mod tests {
     use super::{InvalidProposal, SafetyRecord, Signer, VoteRefusal, check_proposal};
-    use crate::{
-        consensus::{Block, Payload, QuorumCertificate, TimeoutCertificate, Verified, Vote},
-        types::{Committee, Digest, Epoch, Height, Protocol, ReplicaIndex, SecretKey, StatementKind, View},
+    use crate::{Block, Payload, QuorumCertificate, TimeoutCertificate, Verified, Vote};
+    use quorate_types::{
+        Committee, Digest, Epoch, Height, Protocol, ReplicaIndex, SecretKey, StatementKind, View,
     };
     use std::sync::Arc;
 

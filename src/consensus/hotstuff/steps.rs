@@ -10,18 +10,18 @@ use super::{
     phases::phases,
 };
 use crate::{
-    consensus::{
-        block::Block,
+    chain::block::Block,
+    conduct::misbehaviour::{Checked, Spoken},
+    machine::{Agreement, Machine, Output},
+    message::{Certificates, Message},
+    storage::record::{Record, StoredProposal, VoteEntry},
+    voting::{
         certificate::{QuorumCertificate, TimeoutCertificate, Verified},
-        machine::{Agreement, Machine, Output},
-        message::{Certificates, Message},
-        misbehaviour::{Checked, Spoken},
-        record::{Record, StoredProposal, VoteEntry},
         slot::Slot,
         vote::Vote,
     },
-    types::View,
 };
+use quorate_types::View;
 
 impl Machine<HotStuff> {
     /// Whether the candidate or an uncommitted block on the highest certificate's chain is one that somebody waits

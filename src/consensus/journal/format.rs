@@ -6,8 +6,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use twox_hash::XxHash3_128;
 
-use super::header::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
-use crate::types::{Digest, KeyId};
+use quorate_disk::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
+use quorate_types::{Digest, KeyId};
 
 /// The most bytes of a segment: recovery holds one segment in memory, and an old one is freed as a whole.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;

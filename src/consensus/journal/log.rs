@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::{
-    disk::{ALIGNMENT, Disk, DiskError},
     format::{
         Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, RECORD_HEAD_BYTES, Record, RecordHead, SEAL_BYTES,
         SEGMENT_BYTES, SEGMENT_HEADER_BYTES, Seal, Sealing, SegmentHeader,
     },
-    header::Salt,
     recovery::{OpenError, Recovery, file_name, read_all},
 };
+use quorate_disk::{ALIGNMENT, Disk, DiskError, Salt};
 
 /// The empty file whose name says that records were durable here (JOURNAL-10).
 pub const BEGUN_FILE: &str = "begun";
@@ -166,7 +165,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// As [`Self::append`], of what `write` adds to the record: a block is copied once.
-    pub(in crate::consensus) fn append_with(
+    pub(crate) fn append_with(
         &mut self,
         kind: u8,
         write: impl FnOnce(&mut Vec<u8>),
@@ -302,7 +301,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// The error for an entry that is not what was written there.
-    pub(in crate::consensus) fn damaged(location: EntryLocation) -> JournalError {
+    pub(crate) fn damaged(location: EntryLocation) -> JournalError {
         JournalError::Damaged { file: file_name(location.segment), offset: location.offset }
     }
 

@@ -1,7 +1,7 @@
 //! The journal: the local record of all that must be durable before a message that depends on it leaves.
 //!
 //! It keeps typed, opaque entries in the order of their appending and gives them back at the next start. It
-//! knows no vote and no block: [`crate::consensus`] decides what an entry means and when it must be synced.
+//! knows no vote and no block: [`crate`] decides what an entry means and when it must be synced.
 //! It reads no clock, and only `files` and `direct` touch the world: everything else works over the trait [`Disk`].
 //! Invariant: what [`Journal::open`] hands out is exactly what was appended, in order, without a gap, and
 //! reaches at least as far as the last sync that was reported as done; or it refuses and says why.
@@ -41,24 +41,12 @@
 //! last segment that was cut short anywhere. A replica learns of it from its peers and its Postgres, which prove more
 //! than the journal holds.
 
-#[cfg(feature = "service")]
-mod direct;
-mod disk;
-#[cfg(feature = "service")]
-mod files;
 mod format;
-mod header;
 mod log;
 mod recovery;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use disk::{Disk, DiskError};
-#[cfg(feature = "service")]
-pub use files::{FileDisk, FileDiskError, LOCK_FILE};
 pub use format::{Entry, EntryLocation, Identity, MAX_ENTRY_BYTES, SEGMENT_BYTES};
-#[cfg(feature = "service")]
-pub(crate) use header::{HeaderError, decode_header, encode_header};
-pub use header::{SALT_BYTES, Salt};
 pub use log::{BEGUN_FILE, Journal, JournalConfig, JournalError};
 pub use recovery::{Damage, OpenError, Recovery, TornTail};

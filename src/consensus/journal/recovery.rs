@@ -6,14 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    disk::{Disk, DiskError},
-    format::{
-        Entry, EntryLocation, Identity, RECORD_MAGIC, Record, RecordHead, SEGMENT_BYTES,
-        SEGMENT_HEADER_BYTES, Seal, SegmentHeader,
-    },
-    header::{HeaderError, Salt},
+use super::format::{
+    Entry, EntryLocation, Identity, RECORD_MAGIC, Record, RecordHead, SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
+    Seal, SegmentHeader,
 };
+use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
 /// What was found when a journal was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

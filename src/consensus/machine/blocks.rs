@@ -6,24 +6,21 @@ use std::sync::Arc;
 
 use super::{Agreement, Machine, Output, Rejected};
 use crate::{
-    consensus::{
-        block::Block,
-        certificate::QuorumCertificate,
-        fetch::CertifiedBlock,
-        limits::{MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES},
-        message::{BlockRequest, Message},
-        rate_limiter::Answer,
-        record::Record,
-    },
-    types::{Height, Millis, ReplicaIndex},
+    chain::block::Block,
+    limits::{MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES},
+    message::{BlockRequest, Message},
+    storage::record::Record,
+    sync::{fetch::CertifiedBlock, rate_limiter::Answer},
+    voting::certificate::QuorumCertificate,
 };
+use quorate_types::{Height, Millis, ReplicaIndex};
 
 impl<P> Machine<P>
 where
     Self: Agreement,
 {
     /// Commits the next block of the chain.
-    pub(in crate::consensus) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) {
+    pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) {
         self.pending.commit_block(block.payload());
         self.room.committed();
         let committed = self.tree.commit(block, certificate);
@@ -77,7 +74,7 @@ where
     }
 
     /// Takes note of what a peer's answer was worth, once its form and its certificates are known.
-    pub(in crate::consensus) fn weigh_answer(
+    pub(crate) fn weigh_answer(
         &mut self,
         from: ReplicaIndex,
         chain: Result<Vec<CertifiedBlock>, Rejected>,

@@ -7,20 +7,18 @@ use std::{collections::BTreeSet, sync::Arc};
 use strum::IntoStaticStr;
 
 use crate::{
-    consensus::{
-        EpochEnd,
-        base::Restated,
-        certificate::CertificateError,
+    EpochEnd,
+    chain::{command::Command, tree::CommittedBlock},
+    checkpoints::{
         checkpoint::StableCheckpoint,
-        command::Command,
-        message::{BlockRequest, ChunkRequest, Message},
-        pending::Share,
-        record::Record,
         snapshot::{Snapshot, SnapshotId},
-        tree::CommittedBlock,
     },
-    types::{Committee, ConductCounter, Evidence, Height, Millis, ReplicaIndex, SecretKey},
+    mempool::pending::Share,
+    message::{BlockRequest, ChunkRequest, Message},
+    storage::{base::Restated, record::Record},
+    voting::certificate::CertificateError,
 };
+use quorate_types::{Committee, ConductCounter, Evidence, Height, Millis, ReplicaIndex, SecretKey};
 
 /// What a replica needs to know to take part.
 #[derive(Clone, Debug)]
@@ -62,7 +60,7 @@ impl Default for ViewTimes {
 
 impl ViewTimes {
     /// The timer of a view when so many have failed since the last commit: half as long again for each, up to the cap.
-    pub(in crate::consensus) fn after(self, failed_views: u64) -> Millis {
+    pub(crate) fn after(self, failed_views: u64) -> Millis {
         let (mut millis, most) = (self.base.as_millis(), self.most.as_millis());
         for _ in 0..failed_views {
             if millis >= most {
@@ -85,12 +83,12 @@ pub struct Caution {
 
 impl Caution {
     /// The longest timer right after a commit.
-    pub(in crate::consensus) const fn base(&self, times: ViewTimes) -> Millis {
+    pub(crate) const fn base(&self, times: ViewTimes) -> Millis {
         if self.halves_timer { Millis::new(times.base.as_millis().div_ceil(2)) } else { times.base }
     }
 
     /// What a leader gets of a view's timer.
-    pub(in crate::consensus) fn share_of(&self, leader: ReplicaIndex, timer: Millis) -> Millis {
+    pub(crate) fn share_of(&self, leader: ReplicaIndex, timer: Millis) -> Millis {
         if self.distrusted.contains(&leader) { Millis::new(timer.as_millis().div_ceil(4)) } else { timer }
     }
 }
@@ -145,7 +143,7 @@ pub enum Input {
     Reloaded(Height),
     /// The application asks for this caution from the next timer on.
     Caution(Caution),
-    /// The time that [`Core::next_timeout`](crate::consensus::Core::next_timeout) named has come.
+    /// The time that [`Core::next_timeout`](crate::Core::next_timeout) named has come.
     Timer,
 }
 

@@ -3,22 +3,20 @@
 
 use super::{Agreement, Machine, Output, Rejected};
 use crate::{
-    consensus::{
-        base::Restated,
-        certificate::{Counted, QuorumCertificate, Verified, vote_kind},
+    checkpoints::{
         checkpoint::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint},
-        checkpoints::Settled,
         closing::{CLOSED, Closing},
         heirs::EpochEnd,
-        limits::MAX_SENT_CHUNKS_BYTES,
-        message::{Asked, ChunkRequest, Chunks, Gone, Message},
-        rate_limiter::Answer,
-        record::Record,
         snapshot::{Snapshot, SnapshotId},
-        transfer::Taken,
+        tracker::Settled,
     },
-    types::{Height, Millis, ReplicaIndex},
+    limits::MAX_SENT_CHUNKS_BYTES,
+    message::{Asked, ChunkRequest, Chunks, Gone, Message},
+    storage::{base::Restated, record::Record},
+    sync::{rate_limiter::Answer, transfer::Taken},
+    voting::certificate::{Counted, QuorumCertificate, Verified, vote_kind},
 };
+use quorate_types::{Height, Millis, ReplicaIndex};
 
 impl<P> Machine<P>
 where
@@ -42,7 +40,7 @@ where
 
     /// Closes the epoch, the application's state being this one (rule CONS-E4). What comes of it may leave once all outputs up to here are
     /// durable. There is none where the journal was lost before: this replica does not know what it has signed.
-    pub(in crate::consensus) fn close(&mut self, state: SnapshotId) -> Option<Closing> {
+    pub(crate) fn close(&mut self, state: SnapshotId) -> Option<Closing> {
         if self.forgotten.is_some_and(|view| view != CLOSED) {
             return None;
         }

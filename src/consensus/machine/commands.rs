@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use super::{Agreement, Machine, Output, Rejected};
 use crate::{
-    consensus::{
+    chain::{
         block::{Block, Payload},
         command::Command,
-        limits::{BATCH_BYTES, MAX_GOSSIP_COMMANDS},
-        message::Message,
-        pending::{Admission, Admissions, Share},
-        rate_limiter::Answer,
-        record::Record,
     },
-    types::{Digest, Millis, ReplicaIndex},
+    limits::{BATCH_BYTES, MAX_GOSSIP_COMMANDS},
+    mempool::pending::{Admission, Admissions, Share},
+    message::Message,
+    storage::record::Record,
+    sync::rate_limiter::Answer,
 };
+use quorate_types::{Digest, Millis, ReplicaIndex};
 
 impl<P> Machine<P>
 where
@@ -83,7 +83,7 @@ where
 
 impl<P> Machine<P> {
     /// Some peer may lack the commands that this replica waits for, and rest.
-    pub(in crate::consensus) fn spread_oldest(&mut self) {
+    pub(crate) fn spread_oldest(&mut self) {
         let commands = self.pending.oldest(None);
         if !commands.is_empty() {
             self.batch_room = 0;
@@ -92,13 +92,13 @@ impl<P> Machine<P> {
     }
 
     /// The commands of a block that follows these.
-    pub(in crate::consensus) fn payload_after(&mut self, path: &[Arc<Block>]) -> Payload {
+    pub(crate) fn payload_after(&mut self, path: &[Arc<Block>]) -> Payload {
         let earlier: Vec<_> = path.iter().map(|block| block.payload()).collect();
         self.pending.next_payload(&earlier, self.room.bytes())
     }
 
     /// Puts a block into the tree and the journal, once, and its commands among the waiting ones.
-    pub(in crate::consensus) fn store_block(&mut self, block: &Arc<Block>) {
+    pub(crate) fn store_block(&mut self, block: &Arc<Block>) {
         if self.tree.contains(block.id()) {
             return;
         }
@@ -108,7 +108,7 @@ impl<P> Machine<P> {
     }
 
     /// A block's commands wait like any others: whether it is committed or not, all shall know them.
-    pub(in crate::consensus) fn wait_for_commands_of(&mut self, block: &Block) {
+    pub(crate) fn wait_for_commands_of(&mut self, block: &Block) {
         self.pending.insert_block(block.proposer(), block.payload());
     }
 }

@@ -12,27 +12,32 @@ mod recovery;
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{
-    base::RestatedSafety,
-    block::Block,
-    certificate::{CertificateError, QuorumCertificate, Verified},
-    checkpoint::StableCheckpoint,
-    checkpoints::Checkpoints,
-    digest_map::HashKey,
-    fetch::Fetch,
+use crate::{
+    chain::{block::Block, tree::BlockTree},
+    checkpoints::{checkpoint::StableCheckpoint, tracker::Checkpoints},
+    conduct::{
+        misbehaviour::{Checked, Spoken, Witness},
+        observer::{Heard, Observer},
+    },
+    mempool::{
+        digest_map::HashKey,
+        pending::{Pending, Share},
+        room::Room,
+    },
     message::Message,
-    misbehaviour::{Checked, Spoken, Witness},
-    observer::{Heard, Observer},
-    pending::{Pending, Share},
-    rate_limiter::{Answer, RateLimiter},
-    record::Record,
-    room::Room,
-    signer::Signer,
-    slot::Slot,
-    transfer::{Transfer, TransferProgress},
-    tree::BlockTree,
+    storage::{base::RestatedSafety, record::Record},
+    sync::{
+        fetch::Fetch,
+        rate_limiter::{Answer, RateLimiter},
+        transfer::{Transfer, TransferProgress},
+    },
+    voting::{
+        certificate::{CertificateError, QuorumCertificate, Verified},
+        signer::Signer,
+        slot::Slot,
+    },
 };
-use crate::types::{Committee, ConductCounts, Height, Millis, ReplicaIndex, StatementKind, View};
+use quorate_types::{Committee, ConductCounts, Height, Millis, ReplicaIndex, StatementKind, View};
 
 pub use boundary::{Caution, Config, Input, InvalidProposal, Output, Rejected, ViewTimes};
 pub use recovery::RecoveryError;
@@ -47,9 +52,9 @@ pub struct Buffered {
     pub votes: usize,
     /// Timeouts, in PBFT view changes: at most one for each peer.
     pub timeouts: usize,
-    /// Uncommitted blocks, at most [`MAX_TREE_BLOCKS`](crate::consensus::limits::MAX_TREE_BLOCKS).
+    /// Uncommitted blocks, at most [`MAX_TREE_BLOCKS`](crate::limits::MAX_TREE_BLOCKS).
     pub uncommitted_blocks: usize,
-    /// Committed blocks, at most [`COMMITTED_BLOCKS_IN_MEMORY`](crate::consensus::limits::COMMITTED_BLOCKS_IN_MEMORY).
+    /// Committed blocks, at most [`COMMITTED_BLOCKS_IN_MEMORY`](crate::limits::COMMITTED_BLOCKS_IN_MEMORY).
     pub committed_blocks: usize,
     /// Waiting commands of the submitter with the most, at most what all shares may have together.
     pub commands_of_one: usize,
@@ -60,7 +65,7 @@ pub struct Buffered {
 }
 
 /// What only the protocol can do or answer.
-pub(super) trait Agreement {
+pub(crate) trait Agreement {
     /// Takes a message by which replicas agree; the others are the same in every protocol.
     fn handle_statement(&mut self, now: Millis, from: ReplicaIndex, message: Message)
     -> Result<(), Rejected>;
@@ -117,34 +122,34 @@ pub(super) trait Agreement {
 
 /// One replica's consensus by the protocol `P`.
 #[derive(Clone, Debug)]
-pub(super) struct Machine<P> {
-    pub(super) committee: Arc<Committee>,
-    pub(super) me: ReplicaIndex,
-    pub(super) signer: Signer,
-    pub(super) tree: BlockTree,
-    pub(super) witness: Witness,
-    pub(super) observer: Observer,
-    pub(super) pending: Pending,
+pub(crate) struct Machine<P> {
+    pub(crate) committee: Arc<Committee>,
+    pub(crate) me: ReplicaIndex,
+    pub(crate) signer: Signer,
+    pub(crate) tree: BlockTree,
+    pub(crate) witness: Witness,
+    pub(crate) observer: Observer,
+    pub(crate) pending: Pending,
     /// How many more bytes fit the batch that was put out last.
     batch_room: usize,
-    pub(super) room: Room,
-    pub(super) fetch: Fetch,
-    pub(super) checkpoints: Checkpoints,
-    pub(super) transfer: Transfer,
-    pub(super) rate_limiter: RateLimiter,
+    pub(crate) room: Room,
+    pub(crate) fetch: Fetch,
+    pub(crate) checkpoints: Checkpoints,
+    pub(crate) transfer: Transfer,
+    pub(crate) rate_limiter: RateLimiter,
     /// Proof that this replica signed more than its journal knows: it signs nothing any more.
-    pub(super) forgotten: Option<View>,
+    pub(crate) forgotten: Option<View>,
     /// Whether another process signs with this replica's key: it signs nothing until it is started again.
     key_in_use: bool,
     /// Whether no input has come since the start: the timers have never been looked at.
     fresh: bool,
-    pub(super) outputs: VecDeque<Output>,
+    pub(crate) outputs: VecDeque<Output>,
     /// What the protocol alone has.
-    pub(super) protocol: P,
+    pub(crate) protocol: P,
 }
 
 impl<P> Machine<P> {
-    pub(super) fn new(config: Config, protocol: P) -> Self {
+    pub(crate) fn new(config: Config, protocol: P) -> Self {
         let Config { committee, me, key, times, checkpoint_interval } = config;
         let size = committee.size();
         Self {
@@ -170,53 +175,53 @@ impl<P> Machine<P> {
     }
 
     /// Whether this replica signs nothing (rules CONS-R2, CONS-R3).
-    pub(super) const fn is_silent(&self) -> bool {
+    pub(crate) const fn is_silent(&self) -> bool {
         self.forgotten.is_some() || self.key_in_use
     }
 
-    pub(super) const fn forgotten(&self) -> Option<View> {
+    pub(crate) const fn forgotten(&self) -> Option<View> {
         self.forgotten
     }
 
-    pub(super) fn poll_output(&mut self) -> Option<Output> {
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.batch_room = 0;
         self.outputs.pop_front()
     }
 
-    pub(super) fn signed_view(&self) -> View {
+    pub(crate) fn signed_view(&self) -> View {
         self.signer.signed_view()
     }
 
-    pub(super) const fn observed(&self) -> &ConductCounts {
+    pub(crate) const fn observed(&self) -> &ConductCounts {
         self.observer.counts()
     }
 
-    pub(super) fn pending_commands(&self) -> usize {
+    pub(crate) fn pending_commands(&self) -> usize {
         self.pending.len()
     }
 
-    pub(super) const fn committed_height(&self) -> Height {
+    pub(crate) const fn committed_height(&self) -> Height {
         self.tree.committed_height()
     }
 
-    pub(super) fn fetching(&self) -> Option<Height> {
+    pub(crate) fn fetching(&self) -> Option<Height> {
         self.fetch.target().map(|target| target.get().height)
     }
 
-    pub(super) fn transfer(&self) -> Option<TransferProgress> {
+    pub(crate) fn transfer(&self) -> Option<TransferProgress> {
         self.transfer.progress()
     }
 
-    pub(super) fn stable_checkpoint(&self) -> Option<&StableCheckpoint> {
+    pub(crate) fn stable_checkpoint(&self) -> Option<&StableCheckpoint> {
         self.checkpoints.stable().map(Verified::get)
     }
 
-    pub(super) const fn installed(&self) -> Height {
+    pub(crate) const fn installed(&self) -> Height {
         self.checkpoints.installed()
     }
 
     /// Rule CONS-R2: a statement of this replica's that its journal does not hold.
-    pub(super) fn remember_forgotten(&mut self, view: View) {
+    pub(crate) fn remember_forgotten(&mut self, view: View) {
         if self.forgotten < Some(view) {
             self.forgotten = Some(view);
             self.outputs.push_back(Output::Persist(Record::Forgotten(view)));
@@ -224,14 +229,14 @@ impl<P> Machine<P> {
     }
 
     /// Looks for own signatures in a verified QC (rule CONS-R2).
-    pub(super) fn look_for_own_vote(&mut self, kind: StatementKind, qc: &QuorumCertificate) {
+    pub(crate) fn look_for_own_vote(&mut self, kind: StatementKind, qc: &QuorumCertificate) {
         if self.signer.has_forgotten(kind, qc) {
             self.remember_forgotten(qc.view);
         }
     }
 
     /// Rule CONS-Y1.
-    pub(super) fn witness(
+    pub(crate) fn witness(
         &mut self,
         current: Slot,
         spoken: impl IntoIterator<Item = Spoken>,
@@ -244,7 +249,7 @@ impl<P> Machine<P> {
     }
 
     /// Answers a peer that is behind, unless it was just answered.
-    pub(super) fn answer_stale(
+    pub(crate) fn answer_stale(
         &mut self,
         now: Millis,
         to: ReplicaIndex,
@@ -260,7 +265,7 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
-    pub(super) fn handle(&mut self, now: Millis, input: Input) -> Result<(), Rejected> {
+    pub(crate) fn handle(&mut self, now: Millis, input: Input) -> Result<(), Rejected> {
         self.witness.renew(now);
         let voted = VOTES.map(|kind| self.signer.newest(kind));
         let result = match input {
@@ -351,7 +356,7 @@ where
     }
 
     /// Right after the start that is at once: what the journal left unfinished needs its timers though no peer speaks.
-    pub(super) fn next_timeout(&self) -> Option<Millis> {
+    pub(crate) fn next_timeout(&self) -> Option<Millis> {
         if self.fresh {
             return Some(Millis::ZERO);
         }
@@ -364,7 +369,7 @@ where
         deadlines.into_iter().flatten().min()
     }
 
-    pub(super) fn buffered(&self) -> Buffered {
+    pub(crate) fn buffered(&self) -> Buffered {
         let (votes, timeouts) = self.kept_statements();
         Buffered {
             votes,

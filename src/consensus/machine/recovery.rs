@@ -6,17 +6,14 @@ use std::sync::Arc;
 
 use super::{Agreement, Machine, Output};
 use crate::{
-    consensus::{
-        base::ReadBase,
-        certificate::{BlockId, QuorumCertificate, Verified},
-        checkpoint::{Checkpoint, CheckpointVote, StableCheckpoint},
-        message::Message,
-        pending::Share,
-        record::Record,
-        tree::CommittedBlock,
-    },
-    types::ReplicaIndex,
+    chain::tree::CommittedBlock,
+    checkpoints::checkpoint::{Checkpoint, CheckpointVote, StableCheckpoint},
+    mempool::pending::Share,
+    message::Message,
+    storage::{base::ReadBase, record::Record},
+    voting::certificate::{BlockId, QuorumCertificate, Verified},
 };
+use quorate_types::ReplicaIndex;
 
 /// A journal that does not tell one replica's history. The replica must not vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,10 +37,7 @@ where
     Self: Agreement,
 {
     /// Takes the next record. A committed block is given back for the application to apply again.
-    pub(in crate::consensus) fn record(
-        &mut self,
-        record: Record,
-    ) -> Result<Option<CommittedBlock>, RecoveryError> {
+    pub(crate) fn record(&mut self, record: Record) -> Result<Option<CommittedBlock>, RecoveryError> {
         match record {
             Record::Block(_)
             | Record::Proposal { .. }
@@ -60,7 +54,7 @@ where
     }
 
     /// Takes a whole base (rule CONS-K3): a record like any other, which lowers nothing.
-    pub(in crate::consensus) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
+    pub(crate) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
         let ReadBase { checkpoint, blocks, safety } = base;
         let Checkpoint { height, view, block, .. } = *checkpoint.checkpoint();
         if height > self.tree.committed_height() {
@@ -83,17 +77,14 @@ where
     }
 
     /// Takes back an own statement about a checkpoint.
-    pub(in crate::consensus) fn recover_checkpoint(
-        &mut self,
-        vote: CheckpointVote,
-    ) -> Result<(), RecoveryError> {
+    pub(crate) fn recover_checkpoint(&mut self, vote: CheckpointVote) -> Result<(), RecoveryError> {
         self.is_mine(vote.voter)?;
         self.signer.recover_checkpoint(vote);
         Ok(())
     }
 
     /// Whether a statement in the journal is this replica's.
-    pub(in crate::consensus) fn is_mine(&self, signer: ReplicaIndex) -> Result<(), RecoveryError> {
+    pub(crate) fn is_mine(&self, signer: ReplicaIndex) -> Result<(), RecoveryError> {
         if signer == self.me { Ok(()) } else { Err(RecoveryError::AnotherReplica(signer)) }
     }
 
@@ -117,7 +108,7 @@ where
     }
 
     /// Goes on where the journal ends, with the own messages of that view to send again.
-    pub(in crate::consensus) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
             && self.checkpoints.stable().is_none()
         {

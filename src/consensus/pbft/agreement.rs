@@ -10,24 +10,23 @@ use super::{
     patience::Patience,
 };
 use crate::{
-    consensus::{
-        base::RestatedSafety,
-        block::Block,
+    chain::block::Block,
+    conduct::misbehaviour::{Checked, Spoken},
+    limits::PBFT_WINDOW,
+    machine::{Agreement, Caution, Config, Machine, RecoveryError, Rejected},
+    message::Message,
+    storage::{base::RestatedSafety, record::Record},
+    voting::{
         certificate::{BlockId, CertificateError, QuorumCertificate, Verified},
-        limits::PBFT_WINDOW,
-        machine::{Agreement, Caution, Config, Machine, RecoveryError, Rejected},
-        message::Message,
-        misbehaviour::{Checked, Spoken},
-        record::Record,
         slot::Slot,
         votes::Votes,
     },
-    types::{Height, Millis, ReplicaIndex, StatementKind, View},
 };
+use quorate_types::{Height, Millis, ReplicaIndex, StatementKind, View};
 
 /// What a replica of PBFT has beside what all have.
 #[derive(Clone, Debug)]
-pub(in crate::consensus) struct Pbft {
+pub(crate) struct Pbft {
     pub(super) view: View,
     /// How the view began; `None` in the first.
     pub(super) new_view: Option<NewView>,
@@ -51,7 +50,7 @@ pub(in crate::consensus) struct Pbft {
 }
 
 impl Pbft {
-    pub(in crate::consensus) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let size = config.committee.size();
         Self {
             view: View::new(1),

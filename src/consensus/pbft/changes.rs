@@ -10,16 +10,16 @@ use super::{
     selection::Selection,
 };
 use crate::{
-    consensus::{
+    conduct::misbehaviour::{Checked, Spoken},
+    machine::{Agreement, Machine, Output, Rejected},
+    message::Message,
+    storage::record::Record,
+    voting::{
         certificate::{QuorumCertificate, Verified},
-        machine::{Agreement, Machine, Output, Rejected},
-        message::Message,
-        misbehaviour::{Checked, Spoken},
-        record::Record,
         slot::Slot,
     },
-    types::{ReplicaIndex, StatementKind, View},
 };
+use quorate_types::{ReplicaIndex, StatementKind, View};
 
 impl Machine<Pbft> {
     /// Nothing was committed in time: asks for the next view, or says again that it does while too few others have (rule PBFT-V1).

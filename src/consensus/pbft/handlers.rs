@@ -7,19 +7,17 @@ use super::{
     message::{PbftMessage, PrePrepare, Status},
 };
 use crate::{
-    consensus::{
-        block::Block,
+    chain::{block::Block, tree::CommittedBlock},
+    conduct::misbehaviour::{Checked, Spoken},
+    machine::{Agreement, InvalidProposal, Machine, Output, Rejected},
+    message::Message,
+    sync::{fetch::CertifiedBlock, rate_limiter::Answer},
+    voting::{
         certificate::{Counted, Verified, check_signature, statement},
-        fetch::CertifiedBlock,
-        machine::{Agreement, InvalidProposal, Machine, Output, Rejected},
-        message::Message,
-        misbehaviour::{Checked, Spoken},
-        rate_limiter::Answer,
-        tree::CommittedBlock,
         vote::Vote,
     },
-    types::{Millis, ReplicaIndex, StatementKind},
 };
+use quorate_types::{Millis, ReplicaIndex, StatementKind};
 
 impl Machine<Pbft> {
     pub(super) fn handle_pbft(

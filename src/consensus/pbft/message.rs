@@ -6,19 +6,21 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    consensus::{
+    chain::{
         block::{Block, Header, bounded_list},
+        tree::CommittedBlock,
+    },
+    checkpoints::checkpoint::CheckpointVote,
+    limits::MAX_FETCHED_BLOCKS,
+    voting::{
         certificate::{
             BlockId, CertificateError, QuorumCertificate, Verified, check_signature, check_signers, statement,
         },
-        checkpoint::CheckpointVote,
-        limits::MAX_FETCHED_BLOCKS,
         slot::Slot,
-        tree::CommittedBlock,
         vote::Vote,
     },
-    types::{Committee, Digest, MAX_REPLICAS, ReplicaIndex, Signature, StatementKind, View},
 };
+use quorate_types::{Committee, Digest, MAX_REPLICAS, ReplicaIndex, Signature, StatementKind, View};
 
 /// Anything that is said in PBFT alone.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -64,5 +64,5 @@ mod recovery;
 mod selection;
 mod steps;
 
-pub(super) use agreement::Pbft;
+pub(crate) use agreement::Pbft;
 pub use message::{NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, ViewChange};

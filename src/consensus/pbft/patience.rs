@@ -4,10 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    consensus::machine::{Caution, ViewTimes},
-    types::{CommitteeSize, Digest, Millis, ReplicaIndex, View},
-};
+use crate::machine::{Caution, ViewTimes};
+use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
 
 /// How often in the time of a view a replica looks whether anything was committed: links that lose a message cost a part of that time, not all.
 const LOOKS_IN_A_VIEW: u64 = 4;
@@ -148,10 +146,8 @@ fn look_after(duration: Millis) -> Millis {
 #[cfg(test)]
 mod tests {
     use super::{Look, Patience};
-    use crate::{
-        consensus::ViewTimes,
-        types::{CommitteeSize, Digest, Millis, ReplicaIndex, View},
-    };
+    use crate::ViewTimes;
+    use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
 
     const VIEW: View = View::new(1);
 

@@ -7,15 +7,10 @@ use super::{
     message::{PbftRecord, PbftSafety, Prepared},
 };
 use crate::{
-    consensus::{
-        certificate::Verified,
-        machine::{Agreement, Machine, RecoveryError},
-        slot::Slot,
-        vote::Vote,
-        votes::Votes,
-    },
-    types::{Height, StatementKind},
+    machine::{Agreement, Machine, RecoveryError},
+    voting::{certificate::Verified, slot::Slot, vote::Vote, votes::Votes},
 };
+use quorate_types::{Height, StatementKind};
 
 impl Machine<Pbft> {
     pub(super) fn recover_record(&mut self, record: PbftRecord) -> Result<(), RecoveryError> {

@@ -1,7 +1,7 @@
 //! What a new view begins with, as a function of its view changes (rule PBFT-V5).
 
 use super::message::{Prepared, ViewChange};
-use crate::consensus::certificate::QuorumCertificate;
+use crate::voting::certificate::QuorumCertificate;
 
 /// Where a view begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,10 +25,8 @@ impl<'a> Selection<'a> {
 #[cfg(test)]
 mod tests {
     use super::Selection;
-    use crate::{
-        consensus::{Header, Prepared, QuorumCertificate, ViewChange},
-        types::{Digest, Height, ReplicaIndex, SecretKey, View},
-    };
+    use crate::{Header, Prepared, QuorumCertificate, ViewChange};
+    use quorate_types::{Digest, Height, ReplicaIndex, SecretKey, View};
 
     fn certificate(view: u64, height: u64, block: Digest) -> QuorumCertificate {
         let signatures = Vec::new();

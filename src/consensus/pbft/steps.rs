@@ -10,18 +10,18 @@ use super::{
     message::{PbftMessage, PbftRecord, PrePrepare, Prepared},
 };
 use crate::{
-    consensus::{
-        block::Block,
+    chain::block::Block,
+    limits::PBFT_WINDOW,
+    machine::{Agreement, Machine, Output},
+    message::Message,
+    storage::record::Record,
+    voting::{
         certificate::{BlockId, QuorumCertificate, Verified},
-        limits::PBFT_WINDOW,
-        machine::{Agreement, Machine, Output},
-        message::Message,
-        record::Record,
         vote::Vote,
         votes::Votes,
     },
-    types::{Height, StatementKind, View},
 };
+use quorate_types::{Height, StatementKind, View};
 
 impl Machine<Pbft> {
     /// Whether this replica votes in the current view (rule PBFT-N6).

@@ -1,15 +1,13 @@
 //! What a policy in shadow advises: derived and certified by all, scored by the metrics, applied by nobody.
 
 use super::{Cluster, FIRST, backlog, cycle_of, genesis};
-use crate::{
-    knowledge::{
-        change::{Change, Regret},
-        genesis::Genesis,
-        policy::{Change as PolicyChange, Controls, Policy},
-        receipt::Outcome,
-    },
-    types::CycleNumber,
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Change as PolicyChange, Controls, Policy},
+    receipt::Outcome,
 };
+use quorate_knowledge::log::change::{Change, Regret};
+use quorate_types::CycleNumber;
 
 /// The policy is in shadow; one that acts after it does something else for the same target, if it is to.
 fn shadowing(acts_as_well: bool) -> Genesis {

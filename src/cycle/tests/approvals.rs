@@ -2,19 +2,19 @@
 //! lets an agent apply it.
 
 use super::{Cluster, FIRST, genesis};
-use crate::{
-    knowledge::{
-        command::ControlCommand,
-        fixtures::{operator_keys, target},
-        genesis::Genesis,
-        head::Mode,
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        operator_request::{OperatorAction, OperatorRequest},
-        plan::Plan,
-        policy::{Approvals, BoundSource, OwnersApproval, Risk},
-    },
-    types::{Digest, Epoch, Millis, Quantity, SourceId, UnixMillis},
+use quorate_documents::{
+    fixtures::{operator_keys, target},
+    genesis::Genesis,
+    head::Mode,
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::Plan,
+    policy::{Approvals, BoundSource, OwnersApproval, Risk},
 };
+use quorate_knowledge::{
+    log::command::ControlCommand,
+    operator_request::{OperatorAction, OperatorRequest},
+};
+use quorate_types::{Digest, Epoch, Millis, Quantity, SourceId, UnixMillis};
 
 fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")

@@ -1,12 +1,9 @@
 //! An agent that says what the metrics deny: all replicas find it, and plan no further on it.
 
 use super::{Cluster, FIRST, backlog, genesis};
-use crate::{
-    knowledge::{
-        change::Change, finding::Symptom, observation::WindowSummary, policy::IfWorse, receipt::Outcome,
-    },
-    types::Quantity,
-};
+use quorate_documents::{finding::Symptom, observation::WindowSummary, policy::IfWorse, receipt::Outcome};
+use quorate_knowledge::log::change::Change;
+use quorate_types::Quantity;
 
 /// A backlog that grows, and a pool that its series say has 3 slots, whatever its agent says.
 fn summary(waiting: i64) -> WindowSummary {

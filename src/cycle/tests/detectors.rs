@@ -1,13 +1,11 @@
 //! A detector as a policy's condition, in four control cycles: its state is replicated, and what it finds becomes a plan.
 
 use super::{Cluster, FIRST, backlog, genesis};
-use crate::{
-    knowledge::{
-        plan::{DesiredState, Reason},
-        policy::{Condition, Detection},
-    },
-    types::{Millis, Quantity},
+use quorate_documents::{
+    plan::{DesiredState, Reason},
+    policy::{Condition, Detection},
 };
+use quorate_types::{Millis, Quantity};
 
 /// The backlog grows by one a window and is at 100 after a hundred of them.
 #[test]

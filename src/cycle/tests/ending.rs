@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use super::{Cluster, FIRST, backlog, genesis};
-use crate::{
-    consensus::{Base, Checkpoint, Snapshot, StableCheckpoint},
-    cycle::{Cycle, CycleConfig, Ending, EndingError},
-    knowledge::{
-        command::ControlCommand,
-        fixtures::{next_root, owner_keys, replica_keys, root, seal},
-        root::{ROOT_TYPE, Recovery, Root, RootError, VerifiedRoot},
-    },
-    types::{Millis, ReplicaIndex, SecretKey},
+use crate::{Cycle, CycleConfig, Ending, EndingError};
+use quorate_consensus::{Base, Checkpoint, Snapshot, StableCheckpoint};
+use quorate_documents::{
+    fixtures::{next_root, owner_keys, replica_keys, root, seal},
+    root::{ROOT_TYPE, Recovery, Root, RootError, VerifiedRoot},
 };
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{Millis, ReplicaIndex, SecretKey};
 
 fn first() -> VerifiedRoot {
     let first = Root { genesis: genesis().digest(), ..root() };

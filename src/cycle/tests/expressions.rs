@@ -1,19 +1,19 @@
 //! A policy over two series: all derive its plans alike, and go to its fallback when one of them is gone.
 
 use super::{Cluster, FIRST, cycle_of, genesis};
-use crate::{
-    knowledge::{
-        change::{Change, Effect},
+use quorate_documents::{
+    finding::Symptom,
+    genesis::Genesis,
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::{DesiredState, Reason, VerifyOp},
+    policy::{
+        Change as Doing, Condition, Fallback,
         expression::{Comparison, Expression, Step},
-        finding::Symptom,
-        genesis::Genesis,
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        plan::{DesiredState, Reason, VerifyOp},
-        policy::{Change as Doing, Condition, Fallback},
-        receipt::Outcome,
     },
-    types::{Millis, Quantity, SourceId},
+    receipt::Outcome,
 };
+use quorate_knowledge::log::change::{Change, Effect};
+use quorate_types::{Millis, Quantity, SourceId};
 
 /// `backlog / workers > 5` adds three slots; without sight for a minute there are to be eight.
 fn starved() -> Genesis {

@@ -1,16 +1,14 @@
 //! Many targets, each with a policy of its own, that all need a plan in one window.
 
 use super::{Cluster, FIRST, WINDOW, backlog, genesis};
-use crate::{
-    knowledge::{
-        change::Change,
-        genesis::Genesis,
-        head::Head,
-        policy::{Action, ForEach, Policy, Target},
-        rules::Rules,
-    },
-    types::{CycleNumber, Millis, TargetId, WindowIndex},
+use quorate_documents::{
+    genesis::Genesis,
+    head::Head,
+    policy::{Action, ForEach, Policy, Target},
+    rules::Rules,
 };
+use quorate_knowledge::log::change::Change;
+use quorate_types::{CycleNumber, Millis, TargetId, WindowIndex};
 
 fn fleet(rules: Rules, size: usize) -> Genesis {
     let one = genesis();

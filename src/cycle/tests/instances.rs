@@ -1,24 +1,24 @@
 //! `examples/policies/fleet.toml` through four control cycles: each DAG has its own count, plan, judgement and evidence.
 
 use super::{Cluster, FIRST, cycle_of};
-use crate::{
-    config::{Completion, PolicyFile},
-    knowledge::{
+use quorate_config::{Completion, PolicyFile};
+use quorate_documents::{
+    fixtures::{agent_key, operator_keys, receipt, seal},
+    genesis::Genesis,
+    observation::{AttributeValue, SeriesKey, SeriesSummary, WindowSummary},
+    plan::Plan,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    rules::Rules,
+};
+use quorate_knowledge::{
+    log::{
         change::{Change, Effect},
         command::ControlCommand,
-        fixtures::{agent_key, operator_keys, receipt, seal},
-        genesis::Genesis,
-        observation::{AttributeValue, SeriesKey, SeriesSummary, WindowSummary},
-        operator_request::{OperatorAction, OperatorRequest},
-        plan::Plan,
-        policy_list::PolicyList,
-        receipt::{Outcome, RECEIPT_TYPE, Receipt},
-        rules::Rules,
-        target_list::TargetChange,
     },
-    monitor::Unseen,
-    types::{Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex},
+    operator_request::{OperatorAction, OperatorRequest, policy_list::PolicyList, target_list::TargetChange},
 };
+use quorate_monitor::Unseen;
+use quorate_types::{Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const EXAMPLE: &str = include_str!("../../../examples/policies/fleet.toml");
 
@@ -215,7 +215,7 @@ fn a_signature_for_a_template_does_not_count_for_more_targets_than_its_signer_sa
 fn replicas_refuse_a_target_that_a_template_does_not_fit() {
     let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
     let mut wanted = genesis(EXAMPLE, "a b");
-    wanted.targets[1].kind = crate::knowledge::policy::TargetKind::Notice;
+    wanted.targets[1].kind = quorate_documents::policy::TargetKind::Notice;
     fleet.sign(&[0, 1], &wanted);
     let Some(Change::OperatorRequestRefused { why, .. }) = fleet.cluster.said[0].changes.last() else {
         panic!("it is taken")

@@ -1,19 +1,17 @@
 //! Policies that change while a symptom lasts.
 
 use super::{Cluster, FIRST, backlog, cycle_of, genesis};
-use crate::{
-    knowledge::{
-        change::Change,
-        command::ControlCommand,
-        fixtures::{finding_policy, operator_keys},
-        genesis::{Genesis, policies_digest},
-        operator_request::{OperatorAction, OperatorRequest},
-        plan::DesiredState,
-        policy::{Change as Doing, Condition, Policy},
-        policy_list::PolicyList,
-    },
-    types::{Digest, Millis, UnixMillis},
+use quorate_documents::{
+    fixtures::{finding_policy, operator_keys},
+    genesis::{Genesis, policies_digest},
+    plan::DesiredState,
+    policy::{Change as Doing, Condition, Policy},
 };
+use quorate_knowledge::{
+    log::{change::Change, command::ControlCommand},
+    operator_request::{OperatorAction, OperatorRequest, policy_list::PolicyList},
+};
+use quorate_types::{Digest, Millis, UnixMillis};
 
 /// The backlog must last for two windows.
 fn patient() -> Genesis {

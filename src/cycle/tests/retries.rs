@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{Cluster, FIRST, WINDOW, cycle_of, genesis};
-use crate::{
-    knowledge::{
-        genesis::Genesis,
-        observation::{SeriesKey, SeriesSummary, WindowSummary},
-        plan::{DesiredState, Plan},
-        policy::{Change, Condition, Side, Statistic, TargetKind},
-        receipt::{Outcome, Refusal},
-    },
-    types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex},
+use quorate_documents::{
+    genesis::Genesis,
+    observation::{SeriesKey, SeriesSummary, WindowSummary},
+    plan::{DesiredState, Plan},
+    policy::{Change, Condition, Side, Statistic, TargetKind},
+    receipt::{Outcome, Refusal},
 };
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const REST: Millis = Millis::from_secs(60);
 

@@ -1,11 +1,11 @@
 //! Plans that made things worse are taken back by all, and their policy rests longer each time.
 
 use super::{Cluster, FIRST, backlog, genesis};
-use crate::knowledge::{
-    change::{Change, Effect},
+use quorate_documents::{
     plan::{DesiredState, Plan, Reason},
     receipt::{Outcome, Refusal},
 };
+use quorate_knowledge::log::change::{Change, Effect};
 
 fn slots(plan: &Plan) -> u32 {
     let DesiredState::Slots { slots } = plan.desired else { panic!("{plan:?} is of no pool") };

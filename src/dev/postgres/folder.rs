@@ -20,7 +20,7 @@ use super::{
     server::{PREDECESSOR_TIMEOUT, START_POLL, SUPERUSER},
     user::ServerUser,
 };
-use crate::types::Digest;
+use quorate_types::Digest;
 
 /// A socket's path must fit `sockaddr_un` with its final NUL: 107 bytes, of which the file's name takes 14.
 const SOCKET_FOLDER_BYTES_MAX: usize = 107 - "/.s.PGSQL.5432".len();

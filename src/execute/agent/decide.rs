@@ -6,18 +6,15 @@
 use std::fmt;
 
 use super::state::{AgentState, Aim, Equivocation, HeadMark, Progress};
-use crate::{
-    knowledge::{
-        certified::{CertificateError, Certified},
-        head::{Head, HeadEntry, Mode},
-        plan::{DesiredState, Limits, OnStale, Plan},
-        receipt::Refusal,
-        root::Roots,
-    },
-    types::{
-        CycleNumber, Digest, Envelope, Epoch, HeadNumber, Millis, Shard, TargetId, UnixMillis,
-        from_strict_json,
-    },
+use quorate_documents::{
+    certified::{CertificateError, Certified},
+    head::{Head, HeadEntry, Mode},
+    plan::{DesiredState, Limits, OnStale, Plan},
+    receipt::Refusal,
+    root::Roots,
+};
+use quorate_types::{
+    CycleNumber, Digest, Envelope, Epoch, HeadNumber, Millis, Shard, TargetId, UnixMillis, from_strict_json,
 };
 
 /// What the agent was told by hand and trusts.
@@ -162,7 +159,7 @@ pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>
 }
 
 /// The target's line in a head that names it exactly once.
-pub(crate) fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> {
+pub fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> {
     let mut named = head.targets.iter().filter(|entry| entry.target == *target);
     named.next().filter(|_| named.next().is_none())
 }

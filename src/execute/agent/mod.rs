@@ -33,10 +33,10 @@ mod decide;
 mod state;
 
 pub use decide::{
-    DocumentRefusal, Freshness, HeadRefusal, Idle, Situation, Step, Trust, admit_head, judge, keeps_mark,
-    newest_head, verify_head,
+    DocumentRefusal, Freshness, HeadRefusal, Idle, Situation, Step, Trust, admit_head, entry_of, judge,
+    keeps_mark, newest_head, verify_head,
 };
-pub(crate) use decide::{entry_of, keeps_limits, times_in_order};
+pub(crate) use decide::{keeps_limits, times_in_order};
 pub use state::{
     Account, AgentState, Aim, Attempt, Equivocation, HeadMark, PlanMark, Progress, Settlement, StateError,
 };

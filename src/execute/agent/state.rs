@@ -6,18 +6,16 @@
 use serde::{Deserialize, Serialize};
 use std::{fmt, sync::Arc};
 
-use crate::{
-    knowledge::{
-        certified::{CertificateError, Certified},
-        head::Head,
-        plan::{DesiredState, Plan},
-        receipt::{Outcome, RECEIPT_TYPE, Receipt},
-        root::Roots,
-    },
-    types::{
-        Digest, Envelope, Epoch, HeadNumber, SecretKey, Shard, StrictJsonError, TargetId, UnixMillis,
-        from_strict_json, pae,
-    },
+use quorate_documents::{
+    certified::{CertificateError, Certified},
+    head::Head,
+    plan::{DesiredState, Plan},
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    root::Roots,
+};
+use quorate_types::{
+    Digest, Envelope, Epoch, HeadNumber, SecretKey, Shard, StrictJsonError, TargetId, UnixMillis,
+    from_strict_json, pae,
 };
 
 /// How many receipts wait for replicas at most. A plan comes at most every few seconds, so this is minutes
@@ -533,15 +531,13 @@ mod tests {
     use super::{
         Account, AgentState, Aim, Attempt, Equivocation, Progress, RECEIPTS_KEPT, Settlement, StateError,
     };
-    use crate::{
-        knowledge::{
-            fixtures::{agent_key, certified_head, certified_plan, committee, head, plan, roots, target},
-            head::Mode,
-            plan::DesiredState,
-            receipt::{Outcome, VerifiedReceipt},
-        },
-        types::{Digest, SecretKey, TargetId, UnixMillis},
+    use quorate_documents::{
+        fixtures::{agent_key, certified_head, certified_plan, committee, head, plan, roots, target},
+        head::Mode,
+        plan::DesiredState,
+        receipt::{Outcome, VerifiedReceipt},
     };
+    use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 
     const SLOTS: fn(u32) -> DesiredState = |slots| DesiredState::Slots { slots };
 

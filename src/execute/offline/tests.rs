@@ -4,17 +4,13 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{DocumentsRefusal, verify_documents};
-use crate::{
-    knowledge::{
-        fixtures::{
-            certified_head, certified_plan, head, head_of, owner_keys, plan, replica_keys, root, seal,
-        },
-        head::{HEAD_TYPE, Head, Mode},
-        plan::{DesiredState, Limits, PLAN_TYPE, Plan, Preconditions},
-        root::{ROOT_TYPE, Root},
-    },
-    types::{Digest, Envelope, Epoch, SecretKey, Signature, TargetId, UnixMillis, pae},
+use quorate_documents::{
+    fixtures::{certified_head, certified_plan, head, head_of, owner_keys, plan, replica_keys, root, seal},
+    head::{HEAD_TYPE, Head, Mode},
+    plan::{DesiredState, Limits, PLAN_TYPE, Plan, Preconditions},
+    root::{ROOT_TYPE, Root},
 };
+use quorate_types::{Digest, Envelope, Epoch, SecretKey, Signature, TargetId, UnixMillis, pae};
 
 #[derive(Clone)]
 struct Documents {
@@ -79,7 +75,7 @@ fn python(documents: &Documents) -> (Option<i32>, String) {
         fs::write(&path, bytes).expect("the folder is writable");
         path
     };
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/verify.py");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/verify.py");
     let output = Command::new("python3")
         .arg("-I")
         .arg(script)

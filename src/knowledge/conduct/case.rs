@@ -10,12 +10,10 @@ use std::{
 };
 
 use super::{ConductSettings, DrillRecord, NotedPattern, OpenMotion, Reach, Response, Threat, listed};
-use crate::{
-    knowledge::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence},
-    types::{
-        Committee, ConductCounter, Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, Protocol,
-        ReplicaIndex, SecretKey, UnixMillis, from_strict_json, on_off, pae,
-    },
+use crate::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence};
+use quorate_types::{
+    Committee, ConductCounter, Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, Protocol, ReplicaIndex,
+    SecretKey, UnixMillis, from_strict_json, on_off, pae,
 };
 
 /// The DSSE type of a case.
@@ -26,7 +24,7 @@ pub const MAX_CASE_BYTES: usize = 2 * 1024 * 1024;
 
 /// All replicas at a glance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "ConductOverview"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ConductOverview"))]
 pub struct Overview {
     /// The epoch.
     pub epoch: Epoch,
@@ -52,7 +50,7 @@ pub struct Overview {
 
 /// One replica at a glance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReplicaSummary {
     /// Which.
     pub replica: ReplicaIndex,
@@ -88,7 +86,7 @@ impl ReplicaSummary {
 
 /// One logged piece of evidence.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Offence {
     /// What it proves.
     pub kind: EvidenceKind,
@@ -104,7 +102,7 @@ pub struct Offence {
 
 /// A root that the owners have signed in advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Standby {
     /// The epoch that it would begin.
     pub epoch: Epoch,

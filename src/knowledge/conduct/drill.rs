@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
 use super::listed;
-use crate::types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, span_text};
+use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, span_text};
 
 /// The longest drill: the committee bears fewer real faults meanwhile.
 pub const LONGEST_DRILL: Millis = Millis::from_secs(600);
@@ -17,7 +17,7 @@ pub const LONGEST_DELAY: Millis = Millis::from_secs(2);
 
 /// What the drilled replicas do.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Trouble {
     /// They keep their proposals to themselves.
@@ -45,7 +45,7 @@ pub enum Trouble {
 
 /// A drill as operators ask for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Drill {
     /// Who takes part.
@@ -107,7 +107,7 @@ impl fmt::Display for Drill {
 
 /// Why a drill ended.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "why", rename_all = "snake_case")]
 pub enum DrillEnd {
     /// Its time was over.
@@ -139,7 +139,7 @@ impl fmt::Display for DrillEnd {
 
 /// A drill that was ordered.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DrillRecord {
     /// SHA-256 of the request that began it.
     pub request: Digest,

@@ -7,7 +7,7 @@ use std::fmt;
 use strum::IntoStaticStr;
 
 use super::{ConductSettings, Drill, DrillEnd, NotedPattern, Pattern, Response, Standby, ThreatChange};
-use crate::types::ReplicaIndex;
+use quorate_types::ReplicaIndex;
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]

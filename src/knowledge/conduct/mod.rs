@@ -1,6 +1,6 @@
 //! The conduct of replicas: what they say of each other, what follows from it, and what owners decide about it.
 //!
-//! These are the words; the rules stand in [`fold::conduct`](super::fold::conduct), and `docs/conduct.md` explains them to operators.
+//! These are the words; the rules stand in [`fold::conduct`](crate::fold::conduct), and `docs/conduct.md` explains them to operators.
 //! Invariant: all of it is a function of the log, so it is equal at all honest replicas.
 
 mod case;

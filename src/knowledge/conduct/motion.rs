@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt};
 
 use super::{ConductSettings, Drill};
-use crate::types::ReplicaIndex;
+use quorate_types::ReplicaIndex;
 
 /// A motion.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Motion {
     /// These settings are to be in force.
@@ -52,7 +52,7 @@ impl fmt::Display for Motion {
 
 /// A motion that waits for signatures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OpenMotion {
     /// The motion.
     pub motion: Motion,

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fmt};
 use strum::{Display, VariantArray};
 
 use super::listed;
-use crate::types::{ReplicaIndex, UnixMillis};
+use quorate_types::{ReplicaIndex, UnixMillis};
 
 /// The kinds of patterns.
 #[derive(
@@ -26,7 +26,7 @@ use crate::types::{ReplicaIndex, UnixMillis};
     Display,
     VariantArray,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Pattern {
@@ -72,7 +72,7 @@ impl Pattern {
 
 /// A pattern that lasts.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NotedPattern {
     /// Which.
     pub pattern: Pattern,

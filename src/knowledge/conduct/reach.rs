@@ -5,17 +5,17 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-use crate::types::ReplicaIndex;
+use quorate_types::ReplicaIndex;
 
 /// For each replica in order, the peers that it does not hear, if it has said so lately.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(into = "Vec<Row>", from = "Vec<Row>")]
 pub struct Reach(pub Vec<Option<BTreeSet<ReplicaIndex>>>);
 
 /// A row in JSON, where signed documents have no null.
 #[derive(Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "UnheardPeers"))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "UnheardPeers"))]
 #[serde(rename_all = "snake_case")]
 enum Row {
     Unknown,
@@ -99,7 +99,7 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::Reach;
-    use crate::types::ReplicaIndex;
+    use quorate_types::ReplicaIndex;
 
     #[test]
     fn a_bad_link_is_a_pair_and_a_partition_has_sides() {

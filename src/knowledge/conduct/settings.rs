@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::RangeInclusive};
 
-use crate::types::{CommitteeSize, Millis, Sensitivity, on_off, span_text};
+use quorate_types::{CommitteeSize, Millis, Sensitivity, on_off, span_text};
 
 const MINUTE: Millis = Millis::from_secs(60);
 const HOUR: Millis = MINUTE.times(60);
@@ -14,12 +14,12 @@ const DAY: Millis = HOUR.times(24);
 
 /// The settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConductSettings {
     /// Whether responses take effect. Otherwise they are only shown.
     #[serde(with = "on_off")]
-    #[cfg_attr(test, schemars(with = "on_off::OnOff"))]
+    #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub respond: bool,
     /// How many witnesses a pattern needs; 0 stands for f + 1, the least.
     pub witnesses: u16,
@@ -31,7 +31,7 @@ pub struct ConductSettings {
     pub retention_ms: Millis,
     /// Whether standby roots may begin their epochs.
     #[serde(with = "on_off")]
-    #[cfg_attr(test, schemars(with = "on_off::OnOff"))]
+    #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub switch: bool,
     /// How long after one such switch the next must wait.
     pub switch_pause_ms: Millis,

@@ -6,7 +6,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use strum::VariantArray as _;
 
-use crate::types::{
+use quorate_types::{
     Committee, CommitteeSize, ConductCounter, ConductCounts, Digest, ReplicaIndex, SecretKey, Signature,
     SignedStatement, StatementKind, WindowIndex, statement_bytes,
 };

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use strum::{Display, VariantArray};
 
-use crate::types::{Epoch, Protocol, UnixMillis};
+use quorate_types::{Epoch, Protocol, UnixMillis};
 
 /// How much danger the committee is in.
 #[derive(
@@ -25,7 +25,7 @@ use crate::types::{Epoch, Protocol, UnixMillis};
     Display,
     VariantArray,
 )]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ThreatLevel {
@@ -60,7 +60,7 @@ impl ThreatLevel {
 
 /// The level, and how it came to be.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Threat {
     /// The level in force.
     pub level: ThreatLevel,
@@ -70,7 +70,7 @@ pub struct Threat {
 
 /// A change of the level, or a switch that it led to.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ThreatChange {
     /// When, in agreed time.
     pub at_ms: UnixMillis,

@@ -3,15 +3,13 @@
 use borsh::BorshSerialize;
 
 use super::{EvidenceError, EvidenceKind, Slot, VerifiedEvidence, signatures_in};
-use crate::{
-    knowledge::{
-        fixtures::{committee, double_report, replica_keys},
-        observation::{Missed, ReportHeader, Tick},
-    },
-    types::{
-        Committee, Digest, Domain, Epoch, Evidence, Height, Origin, ReplicaIndex, SecretKey, Signature,
-        SignedStatement, StatementKind, UnixMillis, View, WindowIndex, statement_bytes,
-    },
+use quorate_documents::{
+    fixtures::{committee, double_report, replica_keys},
+    observation::{Missed, ReportHeader, Tick},
+};
+use quorate_types::{
+    Committee, Digest, Domain, Epoch, Evidence, Height, Origin, ReplicaIndex, SecretKey, Signature,
+    SignedStatement, StatementKind, UnixMillis, View, WindowIndex, statement_bytes,
 };
 
 const OFFENDER: ReplicaIndex = ReplicaIndex::new(1);

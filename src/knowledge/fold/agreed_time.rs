@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::types::{Committee, CommitteeSize, Millis, ReplicaIndex, UnixMillis};
+use quorate_types::{Committee, CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
 /// Each replica's largest logged time, and what follows from all of them.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]

@@ -6,16 +6,14 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeSet;
 
-use crate::{
-    knowledge::{
-        genesis::MAX_OPERATORS,
-        plan::{Plan, Reason},
-        policy::{Approvals, OwnersApproval, Policy},
-        refusal::NotAwaited,
-        root::{Operator, Operators},
-    },
-    types::{Digest, KeyId, UnixMillis},
+use crate::log::refusal::NotAwaited;
+use quorate_documents::{
+    genesis::MAX_OPERATORS,
+    plan::{Plan, Reason},
+    policy::{Approvals, OwnersApproval, Policy},
+    root::{Operator, Operators},
 };
+use quorate_types::{Digest, KeyId, UnixMillis};
 
 /// The approvals of one plan.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -5,19 +5,21 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    knowledge::{
-        change::ClosedWindow,
-        finding::{Claim, Finding, Interval, Symptom},
-        genesis::Parameters,
+    log::change::ClosedWindow,
+    windows::{
         merge::says_something,
-        observation::Missed,
-        plan::DesiredState,
-        policy::{Selector, Statistic, Target},
         selection::SeriesLookup,
         snapshot::{Contradiction, Finality},
     },
-    types::{CommitteeSize, CycleNumber, Digest, Quantity, UnixMillis},
 };
+use quorate_documents::{
+    finding::{Claim, Finding, Interval, Symptom},
+    genesis::Parameters,
+    observation::Missed,
+    plan::DesiredState,
+    policy::{Selector, Statistic, Target},
+};
+use quorate_types::{CommitteeSize, CycleNumber, Digest, Quantity, UnixMillis};
 
 /// The receipt that tells a target's state.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]

@@ -5,16 +5,19 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::permit::Permit;
 use crate::{
-    knowledge::{
-        change::{ClosedWindow, Effect, Regret},
-        expression::{Expression, Truth, Value},
-        genesis::Genesis,
-        head::Mode,
-        policy::{Condition, Side},
-        snapshot::{AdviceRecord, Finality, Reading, Seen, TrackRecord},
-    },
-    types::{CycleNumber, Digest, Quantity, UnixMillis},
+    log::change::{ClosedWindow, Effect, Regret},
+    windows::snapshot::{AdviceRecord, Finality, Seen, TrackRecord},
 };
+use quorate_documents::{
+    genesis::Genesis,
+    head::Mode,
+    policy::{
+        Condition, Side,
+        expression::{Expression, Truth, Value},
+    },
+    reading::Reading,
+};
+use quorate_types::{CycleNumber, Digest, Quantity, UnixMillis};
 
 /// A logged plan whose effect is not settled yet.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]

@@ -284,7 +284,7 @@
 //!
 //! # Evidence
 //!
-//! - **FOLD-V1** Evidence is refused unless its offender's own signatures prove it ([`super::evidence`]). Rules 1 know none of a proposal
+//! - **FOLD-V1** Evidence is refused unless its offender's own signatures prove it ([`crate::evidence`]). Rules 1 know none of a proposal
 //!   that its signer had no right to make.
 //! - **FOLD-V2** It is refused as a duplicate when an offence of the same kind and about the same thing is proven of the
 //!   replica.

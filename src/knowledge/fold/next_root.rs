@@ -5,16 +5,14 @@
 use std::{collections::BTreeSet, fmt};
 
 use super::{Operations, Parties};
-use crate::{
-    knowledge::{
-        genesis::Genesis,
-        policy::TargetKind,
-        refusal::RootRefusal,
-        root::{Before, VerifiedRoot},
-        rules::Rules,
-    },
-    types::{Digest, KeyId, Millis, PublicKey, UnixMillis},
+use crate::log::refusal::RootRefusal;
+use quorate_documents::{
+    genesis::Genesis,
+    policy::TargetKind,
+    root::{Before, VerifiedRoot},
+    rules::Rules,
 };
+use quorate_types::{Digest, KeyId, Millis, PublicKey, UnixMillis};
 
 /// How much longer than agreed time a root must be trusted.
 const LEAST_TRUST: Millis = Millis::from_secs(24 * 3600);

@@ -6,12 +6,10 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    knowledge::{
-        evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, Slot, VerifiedEvidence},
-        refusal::EvidenceRefusal,
-    },
-    types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis},
+    evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, Slot, VerifiedEvidence},
+    log::refusal::EvidenceRefusal,
 };
+use quorate_types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis};
 
 /// What is proven, by replica and kind, and by what it is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

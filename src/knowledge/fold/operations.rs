@@ -17,18 +17,20 @@ use super::{
     policies::{Asked, PolicySignature, PolicySignatures, Wanted, wanted},
 };
 use crate::{
-    knowledge::{
+    conduct::Motion,
+    log::{
         change::Turn,
-        conduct::Motion,
-        genesis::Genesis,
-        operator_request::{All, OperatorAction, Selection, VerifiedOperatorRequest},
-        policy::Target,
         refusal::{NotAwaited, OperatorRefusal},
-        root::{Operator, Operators},
-        rules::Rules,
     },
-    types::{CycleNumber, Digest, KeyId, PublicKey, TargetId, UnixMillis},
+    operator_request::{All, OperatorAction, Selection, VerifiedOperatorRequest},
 };
+use quorate_documents::{
+    genesis::Genesis,
+    policy::Target,
+    root::{Operator, Operators},
+    rules::Rules,
+};
+use quorate_types::{CycleNumber, Digest, KeyId, PublicKey, TargetId, UnixMillis};
 
 /// How far a request's counter may be above the key's newest one. Any clock's milliseconds since 1970 are a first
 /// counter until the year 2527, and a million of the widest jumps by mistake still leave a larger counter.
@@ -333,7 +335,7 @@ impl Operations {
     }
 
     /// FOLD-A3: takes the counter of a receipt by this key; `None` when it counts no more.
-    pub(crate) fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<Turn> {
+    pub fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<Turn> {
         self.permit(place)?.take_receipt_counter(key, counter)
     }
 

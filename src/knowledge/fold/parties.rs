@@ -1,9 +1,7 @@
 //! What operators' requests are judged against, beside what operators have ordered. It judges nothing.
 
-use crate::{
-    knowledge::{genesis::Genesis, root::Operators},
-    types::Committee,
-};
+use quorate_documents::{genesis::Genesis, root::Operators};
+use quorate_types::Committee;
 
 /// Whose request it is, and everything it is judged against.
 #[derive(Clone, Copy, Debug)]

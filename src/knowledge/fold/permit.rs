@@ -5,16 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::approvals::Consent;
 use crate::{
-    knowledge::{
-        change::Turn,
-        head::Mode,
-        operator_request::StopMode,
-        policy::Target,
-        refusal::OperatorRefusal,
-        root::{Operator, Operators},
-    },
-    types::{CycleNumber, KeyId, PublicKey, UnixMillis},
+    log::{change::Turn, refusal::OperatorRefusal},
+    operator_request::StopMode,
 };
+use quorate_documents::{
+    head::Mode,
+    policy::Target,
+    root::{Operator, Operators},
+};
+use quorate_types::{CycleNumber, KeyId, PublicKey, UnixMillis};
 
 /// The most keys that are bound to one target: an agent and its spare on each of several machines.
 pub const MAX_BOUND_KEYS: usize = 8;

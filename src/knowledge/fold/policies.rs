@@ -9,18 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::parties::Parties;
 use crate::{
-    knowledge::{
-        genesis::{Genesis, Parameters},
-        policy::{BoundSource, Policy, Target, TargetKind},
+    log::refusal::OperatorRefusal,
+    operator_request::{
         policy_list::PolicyList,
-        refusal::OperatorRefusal,
-        root::Operators,
         source_owners::SourceChange,
         target_list::{OwnersAsked, TargetChange, TargetList},
         times_change::TimesChange,
     },
-    types::{Digest, KeyId, UnixMillis},
 };
+use quorate_documents::{
+    genesis::{Genesis, Parameters},
+    policy::{BoundSource, Policy, Target, TargetKind},
+    root::Operators,
+};
+use quorate_types::{Digest, KeyId, UnixMillis};
 
 /// Whose signatures stand behind the policies in force, and behind others that wait for more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

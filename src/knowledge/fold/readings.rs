@@ -4,15 +4,12 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
-use crate::{
-    knowledge::{
-        finding::Interval,
-        genesis::Parameters,
-        merge::Merged,
-        snapshot::{Finality, Reading, Seen},
-    },
-    types::{Millis, WindowIndex},
+use crate::windows::{
+    merge::Merged,
+    snapshot::{Finality, Seen},
 };
+use quorate_documents::{finding::Interval, genesis::Parameters, reading::Reading};
+use quorate_types::{Millis, WindowIndex};
 
 /// How many distances between windows with samples are remembered: enough that single late exports do not
 /// move their median, few enough that a changed cadence is learned within five exports.

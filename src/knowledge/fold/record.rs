@@ -9,16 +9,16 @@ use std::{
 
 use super::{claim::Claimed, effect::Pending, permit::Permit, readings::REMEMBERED_VALUES};
 use crate::{
-    knowledge::{
-        certified::Certified,
-        change::Effect,
-        genesis::{Genesis, MAX_PLANS_PER_HOUR},
-        plan::{Plan, Reason},
-        policy::{Target, TargetKind},
-        snapshot::{AdviceRecord, FailedPlan, Judging, TargetState},
-    },
-    types::{CycleNumber, Digest, UnixMillis},
+    log::change::Effect,
+    windows::snapshot::{AdviceRecord, FailedPlan, Judging, TargetState},
 };
+use quorate_documents::{
+    certified::Certified,
+    genesis::{Genesis, MAX_PLANS_PER_HOUR},
+    plan::{Plan, Reason},
+    policy::{Target, TargetKind},
+};
+use quorate_types::{CycleNumber, Digest, UnixMillis};
 
 /// How many of a target's newest plans a receipt may be about (FOLD-A2): an agent that was away answers for its
 /// last few plans; older ones no longer tell what the target is.

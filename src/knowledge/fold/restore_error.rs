@@ -1,6 +1,6 @@
 //! Why a state cannot be read back. The state and its parts say so. It holds words alone, and nothing of the bytes is trusted.
 
-use crate::knowledge::genesis::GenesisError;
+use quorate_documents::genesis::GenesisError;
 
 /// Why bytes are not a state of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,13 +6,9 @@
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
 
-use crate::{
-    knowledge::{
-        genesis::Genesis,
-        selection::{EarlierSelection, SeriesSelection},
-    },
-    types::Digest,
-};
+use crate::windows::selection::{EarlierSelection, SeriesSelection};
+use quorate_documents::genesis::Genesis;
+use quorate_types::Digest;
 
 /// With the one in force, as many as a replica has open windows, each of which may have begun under another.
 const MAX_EARLIER: u8 = 7;

@@ -5,16 +5,13 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::{
-    knowledge::{
-        finding::Interval,
-        genesis::Genesis,
-        merge::Merged,
-        policy::{Condition, Policy, Side},
-        snapshot::Finality,
-    },
-    types::{Millis, Quantity, UnixMillis, WindowIndex},
+use crate::windows::{merge::Merged, snapshot::Finality};
+use quorate_documents::{
+    finding::Interval,
+    genesis::Genesis,
+    policy::{Condition, Policy, Side},
 };
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// Into how many buckets a span is cut, so that a count takes at most 2 KiB of the state however long its span is.
 const BUCKETS: u64 = 30;
@@ -110,7 +107,7 @@ mod tests {
     use super::{
         Condition, Finality, Genesis, Interval, Merged, Millis, Policy, Quantity, Side, Spans, WindowIndex,
     };
-    use crate::knowledge::{fixtures::finding_policy, genesis::Parameters, rules::Rules};
+    use quorate_documents::{fixtures::finding_policy, genesis::Parameters, rules::Rules};
 
     fn value(events: i64) -> Merged {
         let point = Quantity::from_i64(events);

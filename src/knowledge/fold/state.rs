@@ -30,29 +30,34 @@ use super::{
     windows::{Closing, HeldReport, OpenWindows, Reports, counted, is_too_new},
 };
 use crate::{
-    knowledge::{
-        advice::Advice,
-        certified::{CertificateError, Certified},
+    conduct::Motion,
+    log::{
         change::{Change, ClosedWindow, Turn},
         command::{ControlCommand, SharedBody},
-        conduct::Motion,
-        genesis::{Genesis, GenesisError},
-        head::{Mode, SHARD_TARGETS},
-        merge::{ByReport, CountedReports},
-        observation::{Missed, SignedReport, SignedTick, WindowSummary},
-        operator_request::{OperatorAction, VerifiedOperatorRequest},
-        plan::Plan,
-        policy::{Condition, Mode as TargetMode, Policy, Selector, TargetKind},
-        receipt::{ReceiptError, VerifiedReceipt, claimed_target},
         refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal},
-        root::{Operators, VerifiedRoot},
+    },
+    operator_request::{OperatorAction, VerifiedOperatorRequest},
+    windows::{
+        merge::{ByReport, CountedReports},
         selection::SeriesSelection,
-        snapshot::{Finality, Reading, Seen, Snapshot, TargetState},
+        snapshot::{Finality, Seen, Snapshot, TargetState},
     },
-    types::{
-        Committee, CycleNumber, Digest, Envelope, EnvelopeError, ReplicaIndex, Shard, TargetId, UnixMillis,
-        WindowIndex,
-    },
+};
+use quorate_documents::{
+    advice::Advice,
+    certified::{CertificateError, Certified},
+    genesis::{Genesis, GenesisError},
+    head::{Mode, SHARD_TARGETS},
+    observation::{Missed, SignedReport, SignedTick, WindowSummary},
+    plan::Plan,
+    policy::{Condition, Mode as TargetMode, Policy, Selector, TargetKind},
+    reading::Reading,
+    receipt::{ReceiptError, VerifiedReceipt, claimed_target},
+    root::{Operators, VerifiedRoot},
+};
+use quorate_types::{
+    Committee, CycleNumber, Digest, Envelope, EnvelopeError, ReplicaIndex, Shard, TargetId, UnixMillis,
+    WindowIndex,
 };
 
 /// The most bytes that a report's body may have: the default limit of 10,000 series at 300 bytes each, which

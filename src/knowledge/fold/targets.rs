@@ -20,23 +20,27 @@ use super::{
     restore_error::RestoreError,
 };
 use crate::{
-    knowledge::{
-        advice::Advice,
-        certified::Certified,
+    log::{
         change::{Change, ClosedWindow, Effect, Regret, Turn},
-        genesis::{Changing, Genesis, MAX_PLANS_PER_HOUR, REMEMBERED},
-        head::{Head, HeadEntry, Mode, SHARD_TARGETS},
-        plan::{DesiredState, Plan, Reason},
-        policy::{Policy, Selector, Target, TargetKind, notice_name},
-        receipt::{Outcome, Receipt},
         refusal::{PlanRefusal, ReceiptRefusal},
+    },
+    windows::{
         selection::SeriesLookup,
         snapshot::{RecentPlan, Seen, StandingAdvice, TargetState},
     },
-    types::{
-        Committee, CommitteeSize, CycleNumber, Digest, HeadNumber, MerkleTree, Millis, Shard, TargetId,
-        UnixMillis, WindowIndex,
-    },
+};
+use quorate_documents::{
+    advice::Advice,
+    certified::Certified,
+    genesis::{Changing, Genesis, MAX_PLANS_PER_HOUR, REMEMBERED},
+    head::{Head, HeadEntry, Mode, SHARD_TARGETS},
+    plan::{DesiredState, Plan, Reason},
+    policy::{Policy, Selector, Target, TargetKind, notice_name},
+    receipt::{Outcome, Receipt},
+};
+use quorate_types::{
+    Committee, CommitteeSize, CycleNumber, Digest, HeadNumber, MerkleTree, Millis, Shard, TargetId,
+    UnixMillis, WindowIndex,
 };
 
 /// All targets, in the genesis' order, with the log of plans and the heads' numbers.

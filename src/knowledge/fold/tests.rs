@@ -5,31 +5,36 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applied, State};
 use crate::{
-    knowledge::{
+    log::{
         change::{Change, ClosedWindow, Turn},
         command::{ControlCommand, SharedBody},
-        fixtures::operators,
-        genesis::{Genesis, Parameters},
-        head::{Head, Mode},
-        merge::{CountedReports, Weighted},
-        observation::{Missed, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
-        plan::{
-            DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify,
-            VerifyElse, VerifyOp,
-        },
-        policy::{
-            Action, Change as Doing, Combine, Condition, Controls, Indicator, Policy, Risk, Selector, Side,
-            Statistic, Target, TargetKind,
-        },
-        receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
         refusal::{PlanRefusal, ReceiptRefusal, ReportRefusal},
-        rules::Rules,
-        snapshot::{Finality, Reading, RecentPlan},
     },
-    types::{
-        Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Millis, Quantity, ReplicaIndex,
-        SecretKey, ShortName, SourceId, TargetId, UnixMillis, WindowIndex, pae,
+    windows::{
+        merge::{CountedReports, Weighted},
+        snapshot::{Finality, RecentPlan},
     },
+};
+use quorate_documents::{
+    fixtures::operators,
+    genesis::{Genesis, Parameters},
+    head::{Head, Mode},
+    observation::{Missed, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
+    plan::{
+        DesiredState, Limits, Measure, OnStale, PLAN_TYPE, Plan, Preconditions, Reason, Verify, VerifyElse,
+        VerifyOp,
+    },
+    policy::{
+        Action, Change as Doing, Combine, Condition, Controls, Indicator, Policy, Risk, Selector, Side,
+        Statistic, Target, TargetKind,
+    },
+    reading::Reading,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt, Refusal},
+    rules::Rules,
+};
+use quorate_types::{
+    Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Millis, Quantity, ReplicaIndex, SecretKey,
+    ShortName, SourceId, TargetId, UnixMillis, WindowIndex, pae,
 };
 
 mod approvals;
@@ -219,7 +224,7 @@ fn genesis() -> Genesis {
         agent: agent().public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: crate::knowledge::policy::Mode::Act,
+        mode: quorate_documents::policy::Mode::Act,
     };
     let pool = TargetKind::Pool { initial: 8, min: 1, max: 64, max_step: 16 };
     let switch = TargetKind::Switch { initially_paused: false };

@@ -9,15 +9,15 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{agreed_time::AgreedTime, selections::Selections};
 use crate::{
-    knowledge::{
-        genesis::{Genesis, Parameters},
-        merge::{Weighted, says_something},
-        observation::{Missed, MissedSources, ReportHeader, WindowSummary},
-        policy::Selector,
-        refusal::ReportRefusal,
-    },
-    types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex},
+    log::refusal::ReportRefusal,
+    windows::merge::{Weighted, says_something},
 };
+use quorate_documents::{
+    genesis::{Genesis, Parameters},
+    observation::{Missed, MissedSources, ReportHeader, WindowSummary},
+    policy::Selector,
+};
+use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
 /// How many open windows of one replica are kept (FOLD-W5): two more than the default deadline spans, so that
 /// a short disorder loses nothing, and few enough that a replica cannot fill the memory of the others.

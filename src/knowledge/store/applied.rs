@@ -3,15 +3,15 @@
 use sqlx::PgConnection;
 use std::time::Duration;
 
-use super::{
+use crate::{
     error::{ApplyError, ReadError, StatementError},
     values::{Row, counter, time_ms},
 };
-use crate::types::{Digest, Epoch, Height, UnixMillis, View};
+use quorate_types::{Digest, Epoch, Height, UnixMillis, View};
 
 /// A transaction takes milliseconds, or a second when it has many blocks; past this the connection is taken for dead. It is above what the
 /// server itself gives a lock or a statement, so that the server's reason is heard when it has one.
-pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How far the log is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,13 +39,13 @@ pub struct LogGap {
 
 /// The newest block that is stored.
 #[derive(Clone, Copy)]
-pub(super) struct Newest {
-    pub(super) height: Height,
-    pub(super) digest: Digest,
-    pub(super) agreed_time: UnixMillis,
+pub(crate) struct Newest {
+    pub(crate) height: Height,
+    pub(crate) digest: Digest,
+    pub(crate) agreed_time: UnixMillis,
 }
 
-pub(super) async fn read_applied(connection: &mut PgConnection) -> Result<AppliedHeight, ReadError> {
+pub(crate) async fn read_applied(connection: &mut PgConnection) -> Result<AppliedHeight, ReadError> {
     let applied = sqlx::query!(
         r#"SELECT height, digest, to_unix_ms(agreed_time) AS "agreed_time_ms!", signed_epoch, signed_view
            FROM applied_height"#
@@ -63,7 +63,7 @@ pub(super) async fn read_applied(connection: &mut PgConnection) -> Result<Applie
     })
 }
 
-pub(super) async fn lock_applied_height(
+pub(crate) async fn lock_applied_height(
     connection: &mut PgConnection,
     generation: i64,
 ) -> Result<Newest, ApplyError> {
@@ -86,7 +86,7 @@ pub(super) async fn lock_applied_height(
     })
 }
 
-pub(super) async fn move_applied_height(
+pub(crate) async fn move_applied_height(
     connection: &mut PgConnection,
     newest: &Newest,
     (epoch, signed): (Epoch, View),
@@ -108,7 +108,7 @@ pub(super) async fn move_applied_height(
 }
 
 /// The newest gap, if there is any.
-pub(super) async fn read_newest_gap(connection: &mut PgConnection) -> Result<Option<LogGap>, ReadError> {
+pub(crate) async fn read_newest_gap(connection: &mut PgConnection) -> Result<Option<LogGap>, ReadError> {
     let newest =
         sqlx::query!("SELECT first_height, last_height FROM log_gaps ORDER BY first_height DESC LIMIT 1")
             .fetch_optional(connection)

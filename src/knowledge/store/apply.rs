@@ -7,7 +7,7 @@
 use sqlx::{Connection as _, PgConnection};
 use std::sync::Arc;
 
-use super::{
+use crate::{
     applied::{APPLY_TIMEOUT, Newest, lock_applied_height, move_applied_height},
     connect::Writer,
     decisions::{self, Refusals},
@@ -15,10 +15,8 @@ use super::{
     values::{Place, Row, counter},
     windows::{self, Findings},
 };
-use crate::{
-    knowledge::change::Change,
-    types::{Digest, Height, Millis, ReplicaIndex, UnixMillis, View},
-};
+use quorate_knowledge::log::change::Change;
+use quorate_types::{Digest, Height, Millis, ReplicaIndex, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::apply";
 

@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU32;
 
-use crate::knowledge::rules::Rules;
+use quorate_documents::rules::Rules;
 
 /// Three to four days of 10,000 series, or two weeks of 2,500.
 const DEFAULT_GB: u32 = 15;
@@ -29,12 +29,12 @@ impl Budget {
     }
 
     /// Above this the oldest day goes. The last tenth is for what comes until the next sweep.
-    pub(super) fn drops_above(self) -> Option<i64> {
+    pub(crate) fn drops_above(self) -> Option<i64> {
         self.most_bytes.map(|most| most / 10 * 9)
     }
 
     /// How many bytes the bodies of heads may have together. Each repeats its whole shard, and the next one supersedes it.
-    pub(super) fn head_bytes(self) -> i64 {
+    pub(crate) fn head_bytes(self) -> i64 {
         self.most_bytes.map_or(i64::MAX, |most| most / 100)
     }
 }

@@ -11,16 +11,16 @@ use sqlx::{
 };
 use std::{env, sync::LazyLock, time::Duration};
 
-use super::{
+use crate::{
     applied::{AppliedHeight, LogGap, Newest, read_applied, read_newest_gap},
     budget::Budget,
     error::{ConnectError, ReadError, StatementError},
     values::{Row, column_i64},
 };
-use crate::types::{Digest, Epoch, Height, KeyId, Millis, ReplicaIndex, View};
+use quorate_types::{Digest, Epoch, Height, KeyId, Millis, ReplicaIndex, View};
 
 /// How long a connection may take to be made before the database counts as away.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the checks of a new connection may take: they read single rows.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,7 +36,7 @@ const SERVER_VERSION_MIN: i32 = 140_000;
 
 /// What every session sets. Times print in UTC, and nothing may hold a lock or a connection for ever. The server
 /// gives up before the client does, so that its reason is heard: a lock after 5 s, a statement after 10 s, and
-/// the client a block after [`super::applied::APPLY_TIMEOUT`].
+/// the client a block after [`crate::applied::APPLY_TIMEOUT`].
 ///
 /// A machine that vanished holds the database for half a minute, not for two hours. Statements touch few rows, whatever the planner
 /// expects: compiling them took a sixth of a busy machine. These are statements and not parameters of the connection, because
@@ -84,12 +84,12 @@ const WRITER_LOCK: i64 = 0x0071_756f_7261_7465;
 
 /// The tables as the programs of rules 1 know them. Such a program refuses a database in which any other migration stands, so this
 /// set is complete.
-static MIGRATIONS: Migrator = sqlx::migrate!();
+static MIGRATIONS: Migrator = sqlx::migrate!("../../../migrations");
 
 /// What came later. It only adds what earlier programs do without, and stands in a table of its own, in which those that read it
 /// skip what they do not know: so each of them can return.
 static ADDITIONS: LazyLock<Migrator> = LazyLock::new(|| {
-    let mut additions = sqlx::migrate!("migrations/additions");
+    let mut additions = sqlx::migrate!("../../../migrations/additions");
     additions.dangerous_set_table_name(ADDITIONS_TABLE);
     additions.set_ignore_missing(true);
     additions
@@ -119,15 +119,15 @@ pub struct StoreIdentity {
 /// connection still does on the server is settled by the lock that it holds until it ends.
 #[derive(Debug)]
 pub struct Writer {
-    pub(super) connection: PgConnection,
-    pub(super) window: Millis,
-    pub(super) generation: i64,
-    pub(super) epoch: Epoch,
+    pub(crate) connection: PgConnection,
+    pub(crate) window: Millis,
+    pub(crate) generation: i64,
+    pub(crate) epoch: Epoch,
     /// As [`StoreIdentity::begins`].
-    pub(super) begins: Option<(Height, Digest)>,
+    pub(crate) begins: Option<(Height, Digest)>,
     applied: AppliedHeight,
-    pub(super) gap: Option<LogGap>,
-    pub(super) budget: Budget,
+    pub(crate) gap: Option<LogGap>,
+    pub(crate) budget: Budget,
 }
 
 impl Writer {
@@ -218,7 +218,7 @@ impl Writer {
     }
 
     /// A transaction that moved the applied height is committed.
-    pub(super) fn moved_to(&mut self, newest: Newest, signed: View) {
+    pub(crate) fn moved_to(&mut self, newest: Newest, signed: View) {
         let Newest { height, digest, agreed_time } = newest;
         let before = Some(self.applied.signed_view).filter(|_| self.applied.signed_epoch == self.epoch);
         let (signed_epoch, signed_view) = (self.epoch, before.unwrap_or_default().max(signed));

@@ -3,37 +3,39 @@
 use sqlx::PgConnection;
 use std::collections::BTreeMap;
 
-use super::{
+use crate::{
     applied::APPLY_TIMEOUT,
     connect::Writer,
     error::{ApplyError, RecordHeadError, StatementError},
     values::{Place, Row, column_i64, counter, state_json, text, time_ms},
 };
-use crate::{
-    knowledge::{
-        certified::Certified,
+use quorate_documents::{
+    certified::Certified,
+    genesis::policies_digest,
+    head::Head,
+    plan::Plan,
+    receipt::{Outcome, Receipt},
+    root::VerifiedRoot,
+};
+use quorate_knowledge::{
+    conduct::Fact,
+    evidence::VerifiedEvidence,
+    log::{
         change::{Effect, PolicyChange, Regret, Turn},
-        conduct::Fact,
-        evidence::VerifiedEvidence,
-        genesis::policies_digest,
-        head::Head,
-        operator_request::VerifiedOperatorRequest,
-        plan::Plan,
-        receipt::{Outcome, Receipt},
         refusal::{
             EvidenceRefusal, OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal, RootRefusal,
         },
-        root::VerifiedRoot,
-        snapshot::StandingAdvice,
     },
-    types::{Digest, Height, ReplicaIndex, TargetId},
+    operator_request::VerifiedOperatorRequest,
+    windows::snapshot::StandingAdvice,
 };
+use quorate_types::{Digest, Height, ReplicaIndex, TargetId};
 
 /// A refusal's detail may repeat what a stranger sent: so many characters are enough to see what it was.
 const DETAIL_CHARACTERS_MAX: usize = 500;
 
 /// Stores a logged plan, its envelope and each signature.
-pub(super) async fn insert_plan(
+pub(crate) async fn insert_plan(
     connection: &mut PgConnection,
     place: Place,
     certified: &Certified<Plan>,
@@ -88,7 +90,7 @@ pub(super) async fn insert_plan(
 }
 
 /// Stores what plans were derived from, once: it is named by its content.
-pub(super) async fn insert_bundle(
+pub(crate) async fn insert_bundle(
     connection: &mut PgConnection,
     height: Height,
     bundle: &[u8],
@@ -107,7 +109,7 @@ pub(super) async fn insert_bundle(
 }
 
 /// Whether the plan is stored.
-pub(super) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Result<bool, ApplyError> {
+pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Result<bool, ApplyError> {
     let stored = sqlx::query_scalar!(
         r#"SELECT EXISTS (SELECT FROM plans WHERE digest = $1) AS "stored!""#,
         plan.as_bytes().as_slice()
@@ -116,7 +118,7 @@ pub(super) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Res
 }
 
 /// Stores a derived head. When its certificate came first, the row is there and must be of the same bytes.
-pub(super) async fn insert_head(
+pub(crate) async fn insert_head(
     connection: &mut PgConnection,
     place: Place,
     head: &Head,
@@ -194,7 +196,7 @@ impl Writer {
 
 /// Stores a receipt and moves its plan's state. As in the fold, a refusal takes nothing back: another agent, or a
 /// later look, refused what is in force or was taken back already.
-pub(super) async fn insert_receipt(
+pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
     place: Place,
     receipt: &Receipt,
@@ -248,7 +250,7 @@ pub(super) async fn insert_receipt(
 }
 
 /// Stores an operator's request that took effect.
-pub(super) async fn insert_operator_request(
+pub(crate) async fn insert_operator_request(
     connection: &mut PgConnection,
     place: Place,
     request: &VerifiedOperatorRequest,
@@ -274,7 +276,7 @@ pub(super) async fn insert_operator_request(
 }
 
 /// Stores which policies took the place of which, and who signed for them.
-pub(super) async fn insert_policy_change(
+pub(crate) async fn insert_policy_change(
     connection: &mut PgConnection,
     place: Place,
     change: &PolicyChange,
@@ -304,7 +306,7 @@ pub(super) async fn insert_policy_change(
 }
 
 /// Stores what is proven of a replica.
-pub(super) async fn insert_evidence(
+pub(crate) async fn insert_evidence(
     connection: &mut PgConnection,
     place: Place,
     evidence: &VerifiedEvidence,
@@ -328,7 +330,7 @@ pub(super) async fn insert_evidence(
     Ok(())
 }
 
-pub(super) async fn insert_fact(
+pub(crate) async fn insert_fact(
     connection: &mut PgConnection,
     place: Place,
     fact: &Fact,
@@ -352,7 +354,7 @@ pub(super) async fn insert_fact(
 }
 
 /// Stores the root that begins the next epoch.
-pub(super) async fn insert_epoch(
+pub(crate) async fn insert_epoch(
     connection: &mut PgConnection,
     place: Place,
     next: &VerifiedRoot,
@@ -374,7 +376,7 @@ pub(super) async fn insert_epoch(
 }
 
 /// Stores the quorum's judgement of a plan.
-pub(super) async fn settle_effect(
+pub(crate) async fn settle_effect(
     connection: &mut PgConnection,
     place: Place,
     plan: Digest,
@@ -393,7 +395,7 @@ pub(super) async fn settle_effect(
 }
 
 /// Stores what became of an advice that nobody followed.
-pub(super) async fn insert_advice(
+pub(crate) async fn insert_advice(
     connection: &mut PgConnection,
     place: Place,
     (policy, target): (&str, &TargetId),
@@ -423,7 +425,7 @@ pub(super) async fn insert_advice(
 /// A block's refused commands, gathered for one statement. Equal ones are one row: a replica may have thousands of them
 /// ordered in each block.
 #[derive(Default)]
-pub(super) struct Refusals(BTreeMap<Refused, Counted>);
+pub(crate) struct Refusals(BTreeMap<Refused, Counted>);
 
 /// What is said of refused commands.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -449,13 +451,13 @@ struct Subject {
 }
 
 impl Refusals {
-    pub(super) fn push_plan(&mut self, place: Place, plan: Option<Digest>, why: &PlanRefusal) {
+    pub(crate) fn push_plan(&mut self, place: Place, plan: Option<Digest>, why: &PlanRefusal) {
         let detail = if let PlanRefusal::NotCertified(detail) = why { Some(detail) } else { None };
         let plan = plan.map(|digest| digest.as_bytes().to_vec());
         self.push(place, "plan", why.as_str(), detail, Subject { plan, ..Subject::default() });
     }
 
-    pub(super) fn push_receipt(&mut self, place: Place, target: Option<&TargetId>, why: &ReceiptRefusal) {
+    pub(crate) fn push_receipt(&mut self, place: Place, target: Option<&TargetId>, why: &ReceiptRefusal) {
         let detail = match why {
             ReceiptRefusal::NotVerified(detail) => Some(detail.clone()),
             ReceiptRefusal::UnboundKey(key) => Some(key.to_string()),
@@ -465,28 +467,28 @@ impl Refusals {
         self.push(place, "receipt", why.as_str(), detail.as_ref(), Subject { target, ..Subject::default() });
     }
 
-    pub(super) fn push_operator_request(&mut self, place: Place, why: &OperatorRefusal) {
+    pub(crate) fn push_operator_request(&mut self, place: Place, why: &OperatorRefusal) {
         let detail = why.to_string();
         self.push(place, "operator_request", why.as_str(), Some(&detail), Subject::default());
     }
 
-    pub(super) fn push_report(&mut self, place: Place, replica: ReplicaIndex, why: ReportRefusal) {
+    pub(crate) fn push_report(&mut self, place: Place, replica: ReplicaIndex, why: ReportRefusal) {
         let replica = Some(i32::from(replica.place()));
         self.push(place, "report", why.as_str(), None, Subject { replica, ..Subject::default() });
     }
 
-    pub(super) fn push_evidence(&mut self, place: Place, offender: ReplicaIndex, why: &EvidenceRefusal) {
+    pub(crate) fn push_evidence(&mut self, place: Place, offender: ReplicaIndex, why: &EvidenceRefusal) {
         let replica = Some(i32::from(offender.place()));
         let detail = why.to_string();
         self.push(place, "evidence", why.as_str(), Some(&detail), Subject { replica, ..Subject::default() });
     }
 
     /// Owners are asked for by the same name as operators: the tables know no other.
-    pub(super) fn push_root(&mut self, place: Place, why: &RootRefusal) {
+    pub(crate) fn push_root(&mut self, place: Place, why: &RootRefusal) {
         self.push(place, "operator_request", why.as_str(), Some(&why.to_string()), Subject::default());
     }
 
-    pub(super) fn push_malformed(&mut self, place: Place) {
+    pub(crate) fn push_malformed(&mut self, place: Place) {
         self.push(place, "malformed", "malformed", None, Subject::default());
     }
 
@@ -503,7 +505,7 @@ impl Refusals {
         counted.or_insert(Counted { first: place.ordinal, commands: 0 }).commands += 1;
     }
 
-    pub(super) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {
+    pub(crate) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {
         if self.0.is_empty() {
             return Ok(());
         }

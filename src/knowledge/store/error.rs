@@ -4,8 +4,9 @@
 use sqlx::{migrate::MigrateError, postgres::PgDatabaseError};
 use std::time::Duration;
 
-use super::{StoreTrouble, trouble::classify};
-use crate::types::{Digest, Epoch, Height, ReplicaIndex};
+use crate::trouble::classify;
+use quorate_knowledge::StoreTrouble;
+use quorate_types::{Digest, Epoch, Height, ReplicaIndex};
 
 /// A statement that did not succeed.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +154,7 @@ impl ConnectError {
     }
 
     /// For `map_err` on the first words with the server.
-    pub(super) fn connecting(error: sqlx::Error) -> Self {
+    pub(crate) fn connecting(error: sqlx::Error) -> Self {
         let refusal = error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
         if refusal.is_some_and(|refusal| refusal.routine().is_none()) {
             // Postgres names the routine that refuses.
@@ -301,7 +302,7 @@ impl StatementError {
     }
 
     /// For `map_err` on a statement for this table.
-    pub(super) fn on(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
+    pub(crate) fn on(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| {
             if classify(&source).passes() {
                 Self::Unavailable { table, source }

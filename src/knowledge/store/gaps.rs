@@ -5,7 +5,7 @@
 use sqlx::{Connection as _, PgConnection};
 use std::sync::Arc;
 
-use super::{
+use crate::{
     applied::{APPLY_TIMEOUT, LogGap, Newest, lock_applied_height, move_applied_height},
     apply::ApplyOutcome,
     connect::Writer,
@@ -13,10 +13,8 @@ use super::{
     error::{ApplyError, StatementError},
     values::{Place, counter, time_ms},
 };
-use crate::{
-    knowledge::{certified::Certified, plan::Plan},
-    types::{Digest, Height, UnixMillis, View},
-};
+use quorate_documents::{certified::Certified, plan::Plan};
+use quorate_types::{Digest, Height, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::gaps";
 

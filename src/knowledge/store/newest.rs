@@ -2,7 +2,7 @@
 //!
 //! Invariant: what is read is bounded, however much is stored.
 
-use super::{
+use crate::{
     connect::Writer,
     error::{ApplyError, StatementError},
     retention::in_time,

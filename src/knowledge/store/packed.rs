@@ -8,8 +8,8 @@ use std::{
     fmt::{Display, Write as _},
 };
 
-use super::{error::StatementError, values::ReadingRow};
-use crate::knowledge::{finding::Interval, policy::Statistic, snapshot::Reading};
+use crate::{error::StatementError, values::ReadingRow};
+use quorate_documents::{finding::Interval, policy::Statistic, reading::Reading};
 
 /// How many series or indicators share a row; the views know it too. So many that two rows fill a page of 8 KB when nothing
 /// can be compressed.
@@ -62,7 +62,7 @@ fn column<K>(rows: &BTreeMap<K, Arrays>, of: fn(&Arrays) -> &SparseArray) -> Vec
 }
 
 /// Stores values by the identifiers of their series.
-pub(super) async fn insert_values(
+pub(crate) async fn insert_values(
     connection: &mut PgConnection,
     start_ms: i64,
     mut values: Vec<(i64, Statistic, &Interval)>,
@@ -96,7 +96,7 @@ pub(super) async fn insert_values(
     Ok(())
 }
 
-pub(super) async fn insert_readings(
+pub(crate) async fn insert_readings(
     connection: &mut PgConnection,
     start_ms: i64,
     readings: &[Reading],

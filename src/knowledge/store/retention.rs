@@ -11,14 +11,14 @@
 use sqlx::AssertSqlSafe;
 use std::num::NonZeroU32;
 
-use super::{
+use crate::{
     applied::APPLY_TIMEOUT,
     budget::Budget,
     connect::Writer,
     error::{ApplyError, StatementError},
     values::time_ms,
 };
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::retention";
 
@@ -241,7 +241,7 @@ impl Writer {
     }
 }
 
-pub(super) async fn in_time<T>(
+pub(crate) async fn in_time<T>(
     work: impl Future<Output = Result<T, StatementError>>,
 ) -> Result<T, ApplyError> {
     match tokio::time::timeout(APPLY_TIMEOUT, work).await {

@@ -1,8 +1,8 @@
 //! Maps each Postgres or driver error to one [`StoreTrouble`].
 
-use crate::knowledge::StoreTrouble;
+use quorate_knowledge::StoreTrouble;
 
-pub(super) fn classify(error: &sqlx::Error) -> StoreTrouble {
+pub(crate) fn classify(error: &sqlx::Error) -> StoreTrouble {
     if let Some(refusal) = error.as_database_error() {
         return classify_code(&refusal.code().unwrap_or_default());
     }

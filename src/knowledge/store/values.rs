@@ -3,16 +3,14 @@
 
 use std::fmt::Display;
 
-use super::error::{ApplyError, CorruptRow};
-use crate::{
-    knowledge::{
-        finding::Interval,
-        observation::{AttributeValue, Attributes},
-        plan::DesiredState,
-        snapshot::Reading,
-    },
-    types::{Digest, Millis, ReplicaIndex, UnixMillis},
+use crate::error::{ApplyError, CorruptRow};
+use quorate_documents::{
+    finding::Interval,
+    observation::{AttributeValue, Attributes},
+    plan::DesiredState,
+    reading::Reading,
 };
+use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
 /// The last millisecond of the year 9999. A later time, which only a broken or lying clock has, is stored as
 /// this one: it must not make the block unstorable.
@@ -20,35 +18,35 @@ const LATEST_MS: u64 = 253_402_300_799_999;
 
 /// Where in the log and in agreed time a change stands.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    pub(super) height: i64,
-    pub(super) ordinal: i32,
-    pub(super) agreed_time: UnixMillis,
-    pub(super) window: Millis,
+pub(crate) struct Place {
+    pub(crate) height: i64,
+    pub(crate) ordinal: i32,
+    pub(crate) agreed_time: UnixMillis,
+    pub(crate) window: Millis,
 }
 
 /// A point in time as a timestamp's milliseconds.
-pub(super) fn time_ms(time: UnixMillis) -> i64 {
+pub(crate) fn time_ms(time: UnixMillis) -> i64 {
     column_i64(time.as_millis().min(LATEST_MS))
 }
 
 /// A claimed number, cut to what a column holds.
-pub(super) fn column_i64(number: u64) -> i64 {
+pub(crate) fn column_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// A counter of the log, which must be stored exactly.
-pub(super) fn counter(table: &'static str, column: &'static str, value: u64) -> Result<i64, ApplyError> {
+pub(crate) fn counter(table: &'static str, column: &'static str, value: u64) -> Result<i64, ApplyError> {
     i64::try_from(value).map_err(|_| ApplyError::OutOfRange { table, column, value })
 }
 
 /// Text for people: U+0000, which Postgres cannot hold, becomes U+FFFD.
-pub(super) fn text(text: &str) -> String {
+pub(crate) fn text(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
 /// Attributes as a JSON object's text, for people.
-pub(super) fn attributes_json(attributes: &Attributes) -> String {
+pub(crate) fn attributes_json(attributes: &Attributes) -> String {
     let object: serde_json::Map<String, serde_json::Value> = attributes
         .iter()
         .map(|(name, value)| {
@@ -64,20 +62,20 @@ pub(super) fn attributes_json(attributes: &Attributes) -> String {
 }
 
 /// A target's state as a JSON object's text.
-pub(super) fn state_json(state: &DesiredState) -> String {
+pub(crate) fn state_json(state: &DesiredState) -> String {
     serde_json::to_string(state).expect("integers and strings are valid JSON")
 }
 
 /// Intervals as three columns of decimal text, which Postgres turns into exact numbers.
 #[derive(Default)]
-pub(super) struct IntervalColumns {
-    pub(super) low: Vec<Option<String>>,
-    pub(super) median: Vec<Option<String>>,
-    pub(super) high: Vec<Option<String>>,
+pub(crate) struct IntervalColumns {
+    pub(crate) low: Vec<Option<String>>,
+    pub(crate) median: Vec<Option<String>>,
+    pub(crate) high: Vec<Option<String>>,
 }
 
 impl IntervalColumns {
-    pub(super) fn push(&mut self, interval: Option<&Interval>) {
+    pub(crate) fn push(&mut self, interval: Option<&Interval>) {
         self.low.push(interval.map(|interval| interval.low.to_string()));
         self.median.push(interval.map(|interval| interval.median.to_string()));
         self.high.push(interval.map(|interval| interval.high.to_string()));
@@ -85,15 +83,15 @@ impl IntervalColumns {
 }
 
 /// A reading by its columns.
-pub(super) struct ReadingRow<'a> {
-    pub(super) kind: &'static str,
-    pub(super) value: Option<&'a Interval>,
-    pub(super) since_ms: Option<i64>,
-    pub(super) learned_interval_ms: Option<i64>,
+pub(crate) struct ReadingRow<'a> {
+    pub(crate) kind: &'static str,
+    pub(crate) value: Option<&'a Interval>,
+    pub(crate) since_ms: Option<i64>,
+    pub(crate) learned_interval_ms: Option<i64>,
 }
 
 impl<'a> ReadingRow<'a> {
-    pub(super) fn of(reading: &'a Reading) -> Self {
+    pub(crate) fn of(reading: &'a Reading) -> Self {
         let (kind, value, since, learned) = match reading {
             Reading::Fresh(value) => ("fresh", Some(value), None, None),
             Reading::Held { value, since } => ("held", Some(value), Some(*since), None),
@@ -107,34 +105,34 @@ impl<'a> ReadingRow<'a> {
 }
 
 /// A row that is being read.
-pub(super) struct Row {
+pub(crate) struct Row {
     table: &'static str,
     key: String,
 }
 
 impl Row {
-    pub(super) fn new(table: &'static str, key: impl Display) -> Self {
+    pub(crate) fn new(table: &'static str, key: impl Display) -> Self {
         Self { table, key: key.to_string() }
     }
 
-    pub(super) fn corrupt(&self, column: &'static str, problem: impl Display) -> CorruptRow {
+    pub(crate) fn corrupt(&self, column: &'static str, problem: impl Display) -> CorruptRow {
         CorruptRow { table: self.table, row: self.key.clone(), column, problem: problem.to_string() }
     }
 
-    pub(super) fn digest(&self, column: &'static str, bytes: &[u8]) -> Result<Digest, CorruptRow> {
+    pub(crate) fn digest(&self, column: &'static str, bytes: &[u8]) -> Result<Digest, CorruptRow> {
         let bytes: [u8; 32] = bytes.try_into().map_err(|_| self.corrupt(column, "not 32 bytes"))?;
         Ok(Digest::from_bytes(bytes))
     }
 
-    pub(super) fn counter(&self, column: &'static str, number: i64) -> Result<u64, CorruptRow> {
+    pub(crate) fn counter(&self, column: &'static str, number: i64) -> Result<u64, CorruptRow> {
         u64::try_from(number).map_err(|_| self.corrupt(column, "negative"))
     }
 
-    pub(super) fn time(&self, column: &'static str, ms: i64) -> Result<UnixMillis, CorruptRow> {
+    pub(crate) fn time(&self, column: &'static str, ms: i64) -> Result<UnixMillis, CorruptRow> {
         self.counter(column, ms).map(UnixMillis::new)
     }
 
-    pub(super) fn replica(&self, column: &'static str, place: i32) -> Result<ReplicaIndex, CorruptRow> {
+    pub(crate) fn replica(&self, column: &'static str, place: i32) -> Result<ReplicaIndex, CorruptRow> {
         u16::try_from(place)
             .map(ReplicaIndex::new)
             .map_err(|_| self.corrupt(column, "no place in a committee"))

@@ -3,21 +3,19 @@
 use sqlx::PgConnection;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
+use crate::{
     error::{ApplyError, StatementError},
     packed,
     values::{IntervalColumns, Place, ReadingRow, attributes_json, counter, text, time_ms},
 };
-use crate::{
-    knowledge::{
-        change::ClosedWindow,
-        finding::{Claim, Finding, Interval},
-        observation::{Missed, SeriesKey},
-        policy::Statistic,
-        snapshot::Reading,
-    },
-    types::{CycleNumber, Digest, WindowIndex},
+use quorate_documents::{
+    finding::{Claim, Finding, Interval},
+    observation::{Missed, SeriesKey},
+    policy::Statistic,
+    reading::Reading,
 };
+use quorate_knowledge::log::change::ClosedWindow;
+use quorate_types::{CycleNumber, Digest, WindowIndex};
 
 /// A report may carry 10,000 series. A statement holds its rows several times, as columns and as what is sent, and the
 /// connection keeps room for the largest one.
@@ -30,7 +28,7 @@ const MOST_VALUE_ROWS: usize = 2_000;
 const MOST_READING_ROWS: usize = 512;
 
 /// Stores a closed window with its readings and values, and its day's partitions when it is the day's first.
-pub(super) async fn insert_window(
+pub(crate) async fn insert_window(
     connection: &mut PgConnection,
     place: Place,
     closed: &ClosedWindow,
@@ -245,7 +243,7 @@ struct SeriesColumns {
 }
 
 /// Stores a range of windows that nobody reported.
-pub(super) async fn insert_gap(
+pub(crate) async fn insert_gap(
     connection: &mut PgConnection,
     place: Place,
     first: WindowIndex,
@@ -273,7 +271,7 @@ fn claim_json(claim: &Claim) -> String {
 
 /// A block's findings, gathered for one statement.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(crate) struct Findings {
     ordinal: Vec<i32>,
     cycle: Vec<i64>,
     policy: Vec<Option<String>>,
@@ -287,7 +285,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         place: Place,
         cycle: CycleNumber,
@@ -306,7 +304,7 @@ impl Findings {
         Ok(())
     }
 
-    pub(super) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {
+    pub(crate) async fn insert(self, connection: &mut PgConnection, height: i64) -> Result<(), ApplyError> {
         if self.ordinal.is_empty() {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use sqlparser::ast::{
 use std::ops::Bound::{Excluded, Included};
 
 use super::tokens::parts;
-use crate::lineage::rows::{Key, Rows};
+use crate::rows::{Key, Rows};
 
 /// How deep a chain of `AND` and `OR`, or of casts, is followed.
 const MAX_DEPTH: usize = 64;

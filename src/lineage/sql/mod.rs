@@ -23,7 +23,7 @@ use self::{
     conditions::{inserted, matching, name_of, partition, queried, selected},
     tokens::keyword,
 };
-use super::rows::{Key, Rows};
+use crate::rows::{Key, Rows};
 
 /// Longer SQL is not read: its tokens take a hundred times its size.
 const MAX_SQL_BYTES: usize = 256 * 1024;
@@ -36,7 +36,7 @@ const MAX_RECURSION: usize = 16;
 
 /// How a table is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) enum Write {
+pub(crate) enum Write {
     Unknown,
     /// Rows are added.
     Append,
@@ -50,21 +50,21 @@ pub(super) enum Write {
 
 /// What a run does to one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Effect {
+pub(crate) struct Effect {
     /// What it reads before its last write, or without writing. A change in place, such as `SET n = n + 1`, is no read.
-    pub(super) read: Option<Rows>,
-    pub(super) write: Option<(Write, Rows)>,
+    pub(crate) read: Option<Rows>,
+    pub(crate) write: Option<(Write, Rows)>,
     /// Others may see a state between two of its writes.
-    pub(super) is_stepwise: bool,
+    pub(crate) is_stepwise: bool,
     /// All of it happens in one transaction that the text begins.
-    pub(super) is_atomic: bool,
+    pub(crate) is_atomic: bool,
     /// This transaction keeps other writers out from its first access on.
-    pub(super) is_locked: bool,
+    pub(crate) is_locked: bool,
 }
 
 impl Effect {
     /// Adds a later write.
-    pub(super) fn then(&mut self, how: Write, rows: Rows) {
+    pub(crate) fn then(&mut self, how: Write, rows: Rows) {
         use Write::{Append, Change, Delete, Replace, Unknown};
         let Some((earlier, before)) = self.write.take() else {
             self.write = Some((how, rows));
@@ -82,9 +82,9 @@ impl Effect {
 
 /// The effects of a run's statements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Script {
+pub(crate) struct Script {
     /// Every statement was understood.
-    pub(super) is_whole: bool,
+    pub(crate) is_whole: bool,
     /// By the parts of the table's name.
     tables: Vec<(Vec<Key>, Effect)>,
 }
@@ -92,7 +92,7 @@ pub(super) struct Script {
 impl Script {
     /// Reads SQL in the dialect of this name, if there is one, and else or failing that in the generic one. The run's data sets
     /// tell whether `orders` and `staging.orders` are one table.
-    pub(super) fn read(sql: &str, dialect: &str, datasets: &[&str]) -> Self {
+    pub(crate) fn read(sql: &str, dialect: &str, datasets: &[&str]) -> Self {
         if sql.len() > MAX_SQL_BYTES {
             return Self::default();
         }
@@ -116,7 +116,7 @@ impl Script {
     }
 
     /// What it does to the table with this full name, which SQL may shorten from the left.
-    pub(super) fn effect(&self, name: &str) -> Option<&Effect> {
+    pub(crate) fn effect(&self, name: &str) -> Option<&Effect> {
         let name: Vec<Key> = tokens::parts(name).collect();
         self.tables
             .iter()
@@ -125,7 +125,7 @@ impl Script {
             .map(|(_, effect)| effect)
     }
 
-    pub(super) fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         self.tables.iter().any(|(_, effect)| effect.write.is_some())
     }
 }

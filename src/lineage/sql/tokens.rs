@@ -4,7 +4,7 @@
 
 use sqlparser::{keywords::Keyword, tokenizer::Token};
 
-use crate::lineage::rows::Key;
+use crate::rows::Key;
 
 /// The most tokens of a statement without its subqueries. A chain of operators is a tree half as deep, which is dropped recursively.
 const MAX_TOKENS: usize = 4_096;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Edit as _, REBUILD, at, decoded, end, event, examined, found, start};
-use crate::lineage::{BadBody, BadEvent, Confidence, Flaw, decode};
+use crate::{BadBody, BadEvent, Confidence, Flaw, decode};
 
 #[test]
 fn flawed_runs_are_named_and_race_with_nobody() {

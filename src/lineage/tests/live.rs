@@ -9,7 +9,7 @@ use super::{
     locks::steps,
     start,
 };
-use crate::lineage::{
+use crate::{
     Flaw, Inbox, Measured, Tracker, Untimely,
     live::{MAX_DATASETS, MAX_KEPT},
     rows::Key,

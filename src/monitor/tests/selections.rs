@@ -6,16 +6,14 @@ use super::{
     Batch, Closed, Monitor, STARTED_AT, SeriesSummary, WINDOW, at, batch, cumulative, level, parameters,
     series, window,
 };
-use crate::{
-    knowledge::{
-        observation::{AttributeValue, Attributes, SeriesKey},
-        policy::Selector,
-        rules::Rules,
-        selection::SeriesSelection,
-    },
-    monitor::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, OverQuota},
-    types::SourceId,
+use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, OverQuota};
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, SeriesKey},
+    policy::Selector,
+    rules::Rules,
 };
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::SourceId;
 
 fn selection(name: &str) -> Arc<SeriesSelection> {
     Arc::new(SeriesSelection::new([&Selector {

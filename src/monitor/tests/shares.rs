@@ -7,10 +7,8 @@ use super::{
     Batch, Closed, Measure, Monitor, Reason, STARTED_AT, Sample, SeriesKey, SeriesSummary, SourceId, WINDOW,
     at, cumulative, level, parameters, series, window,
 };
-use crate::{
-    knowledge::{observation::WindowSummary, rules::Rules},
-    monitor::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, ShareLimits, Unseen},
-};
+use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, ShareLimits, Unseen};
+use quorate_documents::{observation::WindowSummary, rules::Rules};
 
 /// Small, so that little is a flood.
 const SHARE: ShareLimits = ShareLimits { streams: 20, samples: 300 };

@@ -1,15 +1,15 @@
 //! Bundles as they are read, and plans as they are computed from them.
 
 use super::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
-use crate::knowledge::{
-    finding::Symptom,
-    policy::{Change, Policy},
-};
-use crate::plan::{
+use crate::{
     Planned, plan,
     testing::{POOL, backlog, finding, genesis, policy, snapshot, target},
 };
-use crate::types::Digest;
+use quorate_documents::{
+    finding::Symptom,
+    policy::{Change, Policy},
+};
+use quorate_types::Digest;
 
 fn planned() -> Planned {
     plan(&snapshot(&backlog()), &[finding("backlog", Symptom::Threshold)])

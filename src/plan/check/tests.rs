@@ -1,21 +1,23 @@
 //! For each invariant, plans that break it and nothing else.
 
 use super::Violation;
-use crate::knowledge::{
-    finding::{Finding, Symptom},
-    genesis::Genesis,
-    plan::{DesiredState, Limits, Plan, Reason},
-    policy::{Action, Change, Controls, Direction, IfWorse, Mode, Risk, TargetKind, Way},
-    snapshot::{Contradiction, FailedPlan, Finality, Judging, Snapshot, TrackRecord},
-};
-use crate::plan::{
+use crate::{
     plan,
     testing::{
         self, Alter, NOW, POOL, TASKS, backlog, finding, genesis, id, in_state, name, owner, planned_before,
         policy, recent, snapshot, target, value, versions, witnessed_backlog,
     },
 };
-use crate::types::{CycleNumber, Digest, Epoch, Millis, WindowIndex};
+use quorate_documents::{
+    finding::{Finding, Symptom},
+    genesis::Genesis,
+    plan::{DesiredState, Limits, Plan, Reason},
+    policy::{Action, Change, Controls, Direction, IfWorse, Mode, Risk, TargetKind, Way},
+};
+use quorate_knowledge::windows::snapshot::{
+    Contradiction, FailedPlan, Finality, Judging, Snapshot, TrackRecord,
+};
+use quorate_types::{CycleNumber, Digest, Epoch, Millis, WindowIndex};
 
 const PAUSED: Direction = Direction { way: Way::Paused, ..Direction::OPEN };
 

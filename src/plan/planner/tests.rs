@@ -9,7 +9,14 @@ mod properties;
 use proptest::prelude::*;
 
 use super::{Planned, plan};
-use crate::knowledge::{
+use crate::{
+    Decision, Hold, Limit, Precedence, Quiet, Shadow, Violation, check,
+    testing::{
+        self, Alter, NOW, POOL, SWITCH, TASKS, backlog, finding, genesis, id, in_state, name, owner,
+        planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
+    },
+};
+use quorate_documents::{
     advice::Advice,
     finding::{Finding, Interval, Symptom},
     genesis::{Genesis, LONGEST_EXPIRY, REMEMBERED},
@@ -18,19 +25,13 @@ use crate::knowledge::{
         Approvals, BoundSource, Change, Condition, Controls, Direction, Fallback, IfWorse, Mode, Risk,
         Target, TargetKind, Way,
     },
-    snapshot::{
-        AdviceRecord, Contradiction, FailedPlan, Finality, Judging, Reading, RecentPlan, Snapshot,
-        StandingAdvice, TrackRecord,
-    },
+    reading::Reading,
 };
-use crate::plan::{
-    Decision, Hold, Limit, Precedence, Quiet, Shadow, Violation, check,
-    testing::{
-        self, Alter, NOW, POOL, SWITCH, TASKS, backlog, finding, genesis, id, in_state, name, owner,
-        planned_before, policy, recent, snapshot, target, value, versions, witnessed_backlog,
-    },
+use quorate_knowledge::windows::snapshot::{
+    AdviceRecord, Contradiction, FailedPlan, Finality, Judging, RecentPlan, Snapshot, StandingAdvice,
+    TrackRecord,
 };
-use crate::types::{
+use quorate_types::{
     CycleNumber, Digest, Epoch, Millis, Quantity, ShortName, SourceId, UnixMillis, WindowIndex,
 };
 
@@ -131,7 +132,7 @@ fn an_indicator_is_verified_in_the_direction_of_its_condition() {
         planned.plans.first().map(|plan| (plan.verify.op, plan.verify.value.value))
     };
     let below = Condition::Threshold {
-        side: crate::knowledge::policy::Side::Below,
+        side: quorate_documents::policy::Side::Below,
         enter: Quantity::ONE,
         leave: Quantity::from_i64(9),
         hold: Millis::ZERO,
@@ -361,7 +362,7 @@ fn what_the_checker_refuses_stands_in_the_report() {
 fn a_threshold_that_no_document_can_carry_makes_no_plan() {
     let mut genesis = backlog();
     genesis.policies[0].condition = Condition::Threshold {
-        side: crate::knowledge::policy::Side::Above,
+        side: quorate_documents::policy::Side::Above,
         enter: Quantity::from_nanos(i128::MAX),
         leave: Quantity::from_nanos(i128::MAX),
         hold: Millis::ZERO,

@@ -12,7 +12,7 @@ use super::{
     speakers::Speaker,
     told::{Dropped, Lag, SpeakerProgress},
 };
-use crate::types::UnixMillis;
+use quorate_types::UnixMillis;
 
 /// A body that was given out and is not settled.
 #[derive(Clone, Debug)]

@@ -6,12 +6,9 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::speakers::Speaker;
-pub(super) use crate::consensus::journal::HeaderError;
-use crate::{
-    consensus::journal::{Salt, decode_header, encode_header},
-    monitor::{body::MAX_BODY_BYTES, form::Protocol},
-    types::UnixMillis,
-};
+use quorate_disk::{HeaderError, Salt, decode_header, encode_header};
+use quorate_ingest::{body::MAX_BODY_BYTES, form::Protocol};
+use quorate_types::UnixMillis;
 
 /// The longest value of a header that is kept with a body.
 pub(crate) const MAX_HEADER_BYTES: usize = 256;

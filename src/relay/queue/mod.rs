@@ -83,4 +83,4 @@ pub use store::{LEAST_QUEUE_BYTES, Queue, QueueConfig};
 pub use told::{Dropped, Lag, LaneStatus, Outcome, QueueStatus, SpeakerProgress};
 
 #[cfg(doc)]
-use crate::consensus::journal::Disk;
+use quorate_disk::Disk;

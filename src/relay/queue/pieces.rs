@@ -4,7 +4,7 @@
 //! when a failure is believed. Invariant: what is not zeroed here is what the disk gave.
 
 use super::recovery::Damage;
-use crate::consensus::journal::{Disk, DiskError};
+use quorate_disk::{Disk, DiskError};
 
 /// A disk loses whole sectors, of at most so many bytes; pieces begin at multiples of this.
 pub(super) const PIECE_BYTES: u64 = 4096;

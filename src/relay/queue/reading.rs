@@ -13,10 +13,8 @@ use super::{
     speakers::Speaker,
     store::Queue,
 };
-use crate::{
-    consensus::journal::{Disk, DiskError},
-    types::UnixMillis,
-};
+use quorate_disk::{Disk, DiskError};
+use quorate_types::UnixMillis;
 
 /// How many bytes are read at once: what the next turns are likely to want. A body that is longer is read alone.
 const CHUNK_BYTES: u64 = 256 * 1024;

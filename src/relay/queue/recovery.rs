@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 
 use super::{
     format::{
-        Cursor, Found, HeaderError, MAX_RECORD_BYTES, Note, Progress, Record, RecordKind,
-        SEGMENT_HEADER_BYTES, SegmentHeader, Walk,
+        Cursor, Found, MAX_RECORD_BYTES, Note, Progress, Record, RecordKind, SEGMENT_HEADER_BYTES,
+        SegmentHeader, Walk,
     },
     pieces::read_pieces,
     segment::{Located, Segment},
     speakers::Speaker,
     store::LONGEST_SEGMENT_BYTES,
 };
-use crate::consensus::journal::{Disk, DiskError, Salt};
+use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
 /// What was found when a queue was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

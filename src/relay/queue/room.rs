@@ -10,7 +10,7 @@ use super::{
     speakers::Speaker,
     store::{Queue, Staged},
 };
-use crate::consensus::journal::{Disk, DiskError};
+use quorate_disk::{Disk, DiskError};
 
 /// A body, with the lanes for which it is not settled.
 struct Spared {

@@ -5,10 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::speakers::Speaker;
-use crate::{
-    consensus::journal::Salt,
-    types::{Millis, UnixMillis},
-};
+use quorate_disk::Salt;
+use quorate_types::{Millis, UnixMillis};
 
 /// A file of the queue.
 #[derive(Debug)]

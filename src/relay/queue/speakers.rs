@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::types::{Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 /// How many speakers have a place of their own: more than engines post to one relay, and few enough that everybody's
 /// turn comes soon.
@@ -64,7 +64,7 @@ impl Speakers {
 #[cfg(test)]
 mod tests {
     use super::{MAX_SPEAKERS, SILENCE, Speaker, Speakers};
-    use crate::types::{Millis, UnixMillis};
+    use quorate_types::{Millis, UnixMillis};
 
     #[test]
     fn invented_names_share_a_place_and_take_nobodys() {

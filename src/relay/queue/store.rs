@@ -13,10 +13,8 @@ use super::{
     speakers::{Speaker, Speakers},
     told::{Dropped, LaneStatus, Outcome, QueueStatus, SpeakerProgress},
 };
-use crate::{
-    consensus::journal::{Disk, DiskError, Salt},
-    types::{Millis, UnixMillis},
-};
+use quorate_disk::{Disk, DiskError, Salt};
+use quorate_types::{Millis, UnixMillis};
 
 /// The smallest bound of a queue: sixteen segments, any of which may hold one body of the largest size.
 pub const LEAST_QUEUE_BYTES: u64 = 64 * 1024 * 1024;

@@ -11,14 +11,12 @@ use super::{
     Damage, Kept, OpenError, Outcome, Queue, QueueConfig, Recovery, Speaker, Taken, Wanted,
     format::{Cursor, Found, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, Walk},
 };
-use crate::{
-    consensus::journal::{
-        Disk, DiskError, Salt,
-        tests::memory::{MemoryDisk, Unsynced},
-    },
-    monitor::form::Protocol,
-    types::{Millis, UnixMillis},
+use quorate_disk::{
+    Disk, DiskError, Salt,
+    testing::{MemoryDisk, Unsynced},
 };
+use quorate_ingest::form::Protocol;
+use quorate_types::{Millis, UnixMillis};
 
 const NOW: UnixMillis = UnixMillis::new(1_000_000);
 

@@ -5,7 +5,8 @@
 use serde::Serialize;
 
 use super::{recovery::Damage, speakers::Speaker};
-use crate::{consensus::journal::DiskError, types::UnixMillis};
+use quorate_disk::DiskError;
+use quorate_types::UnixMillis;
 
 /// Bodies that a replica never got, by why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

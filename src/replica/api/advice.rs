@@ -6,7 +6,7 @@ use axum::{Json, Router, extract::State, routing::get};
 use serde::Serialize;
 
 use super::AgentApi;
-use crate::types::Envelope;
+use quorate_types::Envelope;
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/advice", get(advice))
@@ -45,16 +45,14 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::{
-        knowledge::{
-            advice::{ADVICE_TYPE, Advice},
-            certified::Certified,
-            fixtures::{committee, plan, replica_keys, seal},
-            plan::Plan,
-        },
-        replica::api::testing::Replica,
-        types::CycleNumber,
+    use crate::api::testing::Replica;
+    use quorate_documents::{
+        advice::{ADVICE_TYPE, Advice},
+        certified::Certified,
+        fixtures::{committee, plan, replica_keys, seal},
+        plan::Plan,
     };
+    use quorate_types::CycleNumber;
 
     fn certified(cycle: u64) -> Certified<Advice> {
         let advice = Advice::new(Plan { seq: CycleNumber::new(cycle), ..plan() });

@@ -11,7 +11,7 @@ use axum::{
 };
 
 use super::{AgentApi, ApiError};
-use crate::types::Digest;
+use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/bundles/{digest}", get(bundle))
@@ -54,7 +54,8 @@ async fn bundle(
 mod tests {
     use axum::http::StatusCode;
 
-    use crate::{replica::api::testing::Replica, types::Digest};
+    use crate::api::testing::Replica;
+    use quorate_types::Digest;
 
     #[tokio::test]
     async fn a_bundle_is_served_by_its_digest_as_it_is() {

@@ -10,10 +10,8 @@ use axum::{
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError, Members};
-use crate::{
-    knowledge::{conduct::Overview, fold::Conduct},
-    types::{Envelope, ReplicaIndex},
-};
+use quorate_knowledge::{conduct::Overview, fold::Conduct};
+use quorate_types::{Envelope, ReplicaIndex};
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/replicas", get(overview)).route("/v1/replicas/{replica}/case", get(case))

@@ -11,13 +11,11 @@ use axum::{
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError, news};
-use crate::{
-    api::Heads,
-    execute::feed::{AGENT_HEADER, HEADS_HEADER},
-    knowledge::head::Head,
-    process::clock::wall_clock,
-    types::{HeadNumber, Shard},
-};
+use quorate_api::Heads;
+use quorate_documents::head::Head;
+use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{HeadNumber, Shard};
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/heads", get(heads))
@@ -93,12 +91,10 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::{
-        knowledge::{
-            fixtures::{certified_head, head},
-            head::Mode,
-        },
-        replica::api::testing::Replica,
+    use crate::api::testing::Replica;
+    use quorate_documents::{
+        fixtures::{certified_head, head},
+        head::Mode,
     };
 
     #[tokio::test]

@@ -10,10 +10,8 @@ use std::{
 
 use axum::http::HeaderMap;
 
-use crate::{
-    execute::feed::TARGET_HEADER,
-    types::{KeyId, Millis, TargetId, UnixMillis},
-};
+use quorate_execute::feed::TARGET_HEADER;
+use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
 
 /// More than a cluster's targets; further names are not kept.
 const MAX_NAMES: usize = 16_384;
@@ -94,8 +92,8 @@ impl HeardAgents {
 #[cfg(test)]
 mod tests {
     use super::{HeardAgents, TARGET_HEADER};
-    use crate::types::{TargetId, UnixMillis};
     use axum::http::HeaderMap;
+    use quorate_types::{TargetId, UnixMillis};
 
     #[test]
     fn an_agent_that_asked_and_no_longer_does_is_silent() {

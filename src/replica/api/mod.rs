@@ -32,18 +32,11 @@ use axum::{
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::{
-    execute::feed::Feed,
-    knowledge::{
-        fold::{Conduct, EvidenceLog, Operations, Parties},
-        root::Operators,
-    },
-    types::{Committee, SecretKey},
-};
+use quorate_documents::root::Operators;
+use quorate_execute::feed::Feed;
+use quorate_knowledge::fold::{Conduct, EvidenceLog, Operations, Parties};
+use quorate_types::{Committee, SecretKey};
 
-pub use crate::api::{
-    HeadMark, Outcome, ProvenOffences, RequestOutcome, SeriesList, ServedPolicies, ServedSeries,
-};
 pub use heard::HeardAgents;
 pub use openapi::OPENAPI;
 pub use policies::InForce;
@@ -200,7 +193,7 @@ impl From<PathRejection> for ApiError {
 impl From<BytesRejection> for ApiError {
     fn from(rejection: BytesRejection) -> Self {
         if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE {
-            Self::TooLarge(format!("a document has at most {} bytes", crate::types::MAX_ENVELOPE_BYTES))
+            Self::TooLarge(format!("a document has at most {} bytes", quorate_types::MAX_ENVELOPE_BYTES))
         } else {
             Self::BadRequest(rejection.body_text())
         }
@@ -210,5 +203,7 @@ impl From<BytesRejection> for ApiError {
 #[cfg(test)]
 pub(crate) use openapi::describe::Description;
 
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "other crates use only `api_over`"))]
+#[doc(hidden)]
+pub mod testing;

@@ -13,14 +13,12 @@ use axum::{
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError};
-use crate::{
-    api::{ProvenOffences, status::EvidenceStatus},
-    knowledge::{
-        evidence::{EVIDENCE_TYPE, VerifiedEvidence},
-        fold::Proven,
-    },
-    types::Digest,
+use quorate_api::{ProvenOffences, status::EvidenceStatus};
+use quorate_knowledge::{
+    evidence::{EVIDENCE_TYPE, VerifiedEvidence},
+    fold::Proven,
 };
+use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/evidence", get(list)).route("/v1/evidence/{digest}", get(document))
@@ -34,7 +32,7 @@ pub(super) fn describe(document: &mut super::Description) {
     document
         .get("/v1/evidence/{digest}", "The proof of one offence")
         .part::<Digest>("digest", "The proof's `digest` in the list")
-        .json_as::<crate::knowledge::evidence::EvidenceDocument>(
+        .json_as::<quorate_knowledge::evidence::EvidenceDocument>(
             EVIDENCE_TYPE,
             200,
             "The proof; `quorate evidence verify` checks it",
@@ -69,14 +67,10 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::{
-        knowledge::{
-            evidence::VerifiedEvidence,
-            fixtures::{committee, double_report},
-        },
-        replica::api::testing::Replica,
-        types::Digest,
-    };
+    use crate::api::testing::Replica;
+    use quorate_documents::fixtures::{committee, double_report};
+    use quorate_knowledge::evidence::VerifiedEvidence;
+    use quorate_types::Digest;
 
     #[tokio::test]
     async fn what_is_proven_is_listed_and_each_document_verifies() {

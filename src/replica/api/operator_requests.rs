@@ -19,15 +19,12 @@ use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
 use super::{AgentApi, ApiError, DocumentKind, LONGEST_WAIT_SECONDS, Stage, request_log::OUTCOMES_KEPT};
-use crate::{
-    api::RequestOutcome,
-    knowledge::{
-        command::ControlCommand,
-        operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorRequestError, VerifiedOperatorRequest},
-        refusal::OperatorRefusal,
-    },
-    types::{Digest, EnvelopeError},
+use quorate_api::RequestOutcome;
+use quorate_knowledge::{
+    log::{command::ControlCommand, refusal::OperatorRefusal},
+    operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorRequestError, VerifiedOperatorRequest},
 };
+use quorate_types::{Digest, EnvelopeError};
 
 const LOG_TARGET: &str = "quorate::replica::api::operator_requests";
 
@@ -42,7 +39,7 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::Description) {
     document
         .post("/v1/operator-requests", "Post an operator's request")
-        .takes_json::<crate::types::Envelope>("The signed request")
+        .takes_json::<quorate_types::Envelope>("The signed request")
         .json::<RequestOutcome>(200, "It was ordered before: what became of it")
         .json::<Queued>(202, "It waits to be ordered: ask what becomes of it by its digest")
         .refuses(&[
@@ -217,20 +214,17 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::{
-        consensus::Rejected,
-        knowledge::{
-            change::Change,
-            command::ControlCommand,
-            fixtures::{committee, operator_keys, owner_keys, seal, target},
-            operator_request::{
-                OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
-                VerifiedOperatorRequest,
-            },
+    use crate::api::testing::Replica;
+    use quorate_consensus::Rejected;
+    use quorate_documents::fixtures::{committee, operator_keys, owner_keys, seal, target};
+    use quorate_knowledge::{
+        log::{change::Change, command::ControlCommand},
+        operator_request::{
+            OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
+            VerifiedOperatorRequest,
         },
-        replica::api::testing::Replica,
-        types::{Digest, Epoch, HeadNumber, Height, MAX_ENVELOPE_BYTES, Shard, TargetId, UnixMillis},
     };
+    use quorate_types::{Digest, Epoch, HeadNumber, Height, MAX_ENVELOPE_BYTES, Shard, TargetId, UnixMillis};
 
     fn request(counter: u64, request: OperatorAction) -> OperatorRequest {
         let expires_at = UnixMillis::new(4_000_000_000_000);

@@ -8,10 +8,8 @@ use axum::{
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError, news};
-use crate::{
-    api::Plans,
-    types::{CycleNumber, TargetId},
-};
+use quorate_api::Plans;
+use quorate_types::{CycleNumber, TargetId};
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/plans", get(plans))
@@ -62,14 +60,12 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::{
-        knowledge::{
-            fixtures::{certified_plan, plan},
-            plan::Plan,
-        },
-        replica::api::testing::Replica,
-        types::CycleNumber,
+    use crate::api::testing::Replica;
+    use quorate_documents::{
+        fixtures::{certified_plan, plan},
+        plan::Plan,
     };
+    use quorate_types::CycleNumber;
 
     #[tokio::test]
     async fn logged_plans_are_served_oldest_first_above_a_number() {

@@ -7,11 +7,9 @@ use axum::{Json, Router, extract::State, routing::get};
 use std::sync::Arc;
 
 use super::AgentApi;
-use crate::{
-    api::{ServedPolicies, status::PoliciesStatus},
-    config::policy_text,
-    knowledge::genesis::Genesis,
-};
+use quorate_api::{ServedPolicies, status::PoliciesStatus};
+use quorate_config::policy_text;
+use quorate_documents::genesis::Genesis;
 
 /// A genesis with the policies in force, and its text, which is made once.
 #[derive(Clone, Debug)]
@@ -51,7 +49,9 @@ mod tests {
     use axum::http::StatusCode;
 
     use super::ServedPolicies;
-    use crate::{config::PolicyFile, knowledge::fixtures::finding_policy, replica::api::testing::Replica};
+    use crate::api::testing::Replica;
+    use quorate_config::PolicyFile;
+    use quorate_documents::fixtures::finding_policy;
 
     #[tokio::test]
     async fn what_is_served_reads_back_as_what_is_in_force() {

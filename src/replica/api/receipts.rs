@@ -15,13 +15,9 @@ use serde::Serialize;
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError, DocumentKind, Stage};
-use crate::{
-    knowledge::{
-        command::ControlCommand,
-        receipt::{ReceiptError, VerifiedReceipt, claimed_target},
-    },
-    types::{EnvelopeError, MAX_ENVELOPE_BYTES, TargetId},
-};
+use quorate_documents::receipt::{ReceiptError, VerifiedReceipt, claimed_target};
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{EnvelopeError, MAX_ENVELOPE_BYTES, TargetId};
 
 const LOG_TARGET: &str = "quorate::replica::api::receipts";
 
@@ -33,7 +29,7 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::Description) {
     document
         .post("/v1/receipts", "Post an agent's receipt")
-        .takes_json::<crate::types::Envelope>("The signed receipt")
+        .takes_json::<quorate_types::Envelope>("The signed receipt")
         .json::<Queued>(202, "It waits to be ordered here. Send it to f+1 replicas")
         .refuses(&[
             (400, "The receipt is malformed"),
@@ -134,16 +130,14 @@ mod tests {
     use axum::http::StatusCode;
     use serde_json::json;
 
-    use crate::{
-        consensus::Rejected,
-        knowledge::{
-            command::ControlCommand,
-            fixtures::{agent_key, receipt, replica_keys, seal},
-            receipt::{RECEIPT_TYPE, Receipt},
-        },
-        replica::api::testing::Replica,
-        types::{Digest, MAX_ENVELOPE_BYTES, TargetId},
+    use crate::api::testing::Replica;
+    use quorate_consensus::Rejected;
+    use quorate_documents::{
+        fixtures::{agent_key, receipt, replica_keys, seal},
+        receipt::{RECEIPT_TYPE, Receipt},
     };
+    use quorate_knowledge::log::command::ControlCommand;
+    use quorate_types::{Digest, MAX_ENVELOPE_BYTES, TargetId};
 
     fn sealed(receipt: &Receipt) -> Vec<u8> {
         seal(RECEIPT_TYPE, receipt.to_bytes(), &[agent_key()])

@@ -5,16 +5,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::{
-    api::{HeadMark, Outcome, RequestOutcome},
-    knowledge::{
-        change::Change,
-        fold::{Newest, Operations},
-        refusal::OperatorRefusal,
-        root::Operators,
-    },
-    types::{Digest, Height},
+use quorate_api::{HeadMark, Outcome, RequestOutcome};
+use quorate_documents::root::Operators;
+use quorate_knowledge::{
+    fold::{Newest, Operations},
+    log::{change::Change, refusal::OperatorRefusal},
 };
+use quorate_types::{Digest, Height};
 
 /// How many outcomes are kept, the newest ones: an operator asks within minutes, and all operators together send far
 /// fewer in an hour.
@@ -91,10 +88,8 @@ fn outcome_of(change: &Change, height: Height) -> Option<RequestOutcome> {
 #[cfg(test)]
 mod tests {
     use super::{OUTCOMES_KEPT, Outcome, RequestLog};
-    use crate::{
-        knowledge::{change::Change, refusal::OperatorRefusal},
-        types::{Digest, Height},
-    };
+    use quorate_knowledge::log::{change::Change, refusal::OperatorRefusal};
+    use quorate_types::{Digest, Height};
 
     fn refused(number: usize, why: OperatorRefusal) -> Change {
         let digest = Digest::of(&number.to_le_bytes());

@@ -18,19 +18,17 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{AgentApi, ApiError, DocumentKind, Stage};
-use crate::{
-    consensus::{CLOSED, task::ConsensusStatus},
-    cycle::Ending,
-    knowledge::{
-        command::ControlCommand,
-        conduct::Standby,
-        fold::{check_ordered, is_standby, judge_root},
-        refusal::RootRefusal,
-        root::VerifiedRoot,
-    },
-    process::clock,
-    types::{Committee, Digest, Envelope, Epoch, KeyId, MAX_ENVELOPE_BYTES},
+use quorate_consensus::CLOSED;
+use quorate_consensus_io::task::ConsensusStatus;
+use quorate_cycle::Ending;
+use quorate_documents::root::VerifiedRoot;
+use quorate_knowledge::{
+    conduct::Standby,
+    fold::{check_ordered, is_standby, judge_root},
+    log::{command::ControlCommand, refusal::RootRefusal},
 };
+use quorate_runtime::clock;
+use quorate_types::{Committee, Digest, Envelope, Epoch, KeyId, MAX_ENVELOPE_BYTES};
 
 const LOG_TARGET: &str = "quorate::replica::api::roots";
 
@@ -195,20 +193,19 @@ mod tests {
     use serde_json::{Value, json};
     use tokio::sync::watch;
 
-    use crate::{
-        consensus::{CLOSED, task::ConsensusStatus},
-        cycle::Ending,
-        execute::feed::Feed,
-        knowledge::{
-            command::ControlCommand,
-            fixtures::{next_root, owner_keys, replica_keys, roots, seal, target, verified_root},
-            genesis::Genesis,
-            root::{ROOT_TYPE, Recovery, Root, VerifiedRoot},
-            rules::Rules,
-        },
-        replica::api::{InForce, testing::Replica},
-        types::{Digest, Height, UnixMillis},
+    use crate::api::{InForce, testing::Replica};
+    use quorate_consensus::CLOSED;
+    use quorate_consensus_io::task::ConsensusStatus;
+    use quorate_cycle::Ending;
+    use quorate_documents::{
+        fixtures::{next_root, owner_keys, replica_keys, roots, seal, target, verified_root},
+        genesis::Genesis,
+        root::{ROOT_TYPE, Recovery, Root, VerifiedRoot},
+        rules::Rules,
     };
+    use quorate_execute::feed::Feed;
+    use quorate_knowledge::log::command::ControlCommand;
+    use quorate_types::{Digest, Height, UnixMillis};
 
     #[tokio::test]
     async fn a_root_is_served_by_its_epoch() {

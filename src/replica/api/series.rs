@@ -21,16 +21,14 @@ use std::{
 };
 
 use super::AgentApi;
-use crate::{
-    api::ServedSeries,
-    knowledge::{
-        change::ClosedWindow,
-        observation::{AttributeValue, SeriesKey},
-        policy::Statistic,
-    },
-    monitor::{MetricKind, UnselectedSeries},
-    types::{Millis, WindowIndex},
+use quorate_api::ServedSeries;
+use quorate_documents::{
+    observation::{AttributeValue, SeriesKey},
+    policy::Statistic,
 };
+use quorate_knowledge::log::change::ClosedWindow;
+use quorate_monitor::{MetricKind, UnselectedSeries};
+use quorate_types::{Millis, WindowIndex};
 
 /// How many unselected series are written at once: a request holds no more of them in memory.
 const SERIES_A_PIECE: usize = 512;
@@ -126,7 +124,7 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     let operation = document.get("/v1/series", "Series that were posted lately");
-    operation.json::<crate::api::SeriesList>(200, "The series, as a policy can name them");
+    operation.json::<quorate_api::SeriesList>(200, "The series, as a policy can name them");
 }
 
 async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
@@ -139,7 +137,7 @@ async fn answer(State(api): State<AgentApi>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], Body::new(pieces))
 }
 
-/// A [`SeriesList`](crate::api::SeriesList) that is serialized while it is sent. A fleet's complete list would take more memory
+/// A [`SeriesList`](quorate_api::SeriesList) that is serialized while it is sent. A fleet's complete list would take more memory
 /// than the rest of the replica.
 struct Pieces {
     known: Arc<KnownSeries>,
@@ -196,19 +194,18 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::{Arc, Body, Known, KnownSeries, Millis, Pieces, SERIES_A_PIECE, Statistic, served_series};
-    use crate::{
-        api::SeriesList,
-        knowledge::{
-            change::ClosedWindow,
-            genesis::Parameters,
-            observation::{AttributeValue, SeriesKey},
-            rules::Rules,
-            selection::SeriesSelection,
-            snapshot::Finality,
-        },
-        monitor::{Batch, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos},
-        types::{CycleNumber, Quantity, SourceId, UnixMillis, WindowIndex},
+    use quorate_api::SeriesList;
+    use quorate_documents::{
+        genesis::Parameters,
+        observation::{AttributeValue, SeriesKey},
+        rules::Rules,
     };
+    use quorate_knowledge::{
+        log::change::ClosedWindow,
+        windows::{selection::SeriesSelection, snapshot::Finality},
+    };
+    use quorate_monitor::{Batch, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos};
+    use quorate_types::{CycleNumber, Quantity, SourceId, UnixMillis, WindowIndex};
 
     fn key(name: &str) -> SeriesKey {
         let source = SourceId::new("engine").expect("a valid name");

@@ -10,11 +10,9 @@ use super::{
     ApiError, DocumentKind, RefusedDocuments, Stage,
     waiting::{Admission, Waiting},
 };
-use crate::{
-    consensus::{self, Rejected, Share},
-    knowledge::command::ControlCommand,
-    types::{KeyId, MAX_ENVELOPE_BYTES, TargetId},
-};
+use quorate_consensus::{Rejected, Share};
+use quorate_knowledge::log::command::ControlCommand;
+use quorate_types::{KeyId, MAX_ENVELOPE_BYTES, TargetId};
 
 /// How many documents of a kind wait for the control task before their senders are asked to come later: the task takes
 /// them in milliseconds, unless it is reading the journal back.
@@ -27,7 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 #[derive(Debug)]
 pub struct Submission {
     /// The command.
-    pub command: consensus::Command,
+    pub command: quorate_consensus::Command,
     /// To which share of the room it counts.
     pub share: Share,
     /// Where to say whether it waits now.
@@ -118,7 +116,7 @@ impl Submitter {
         let is_large = matches!(&command, ControlCommand::OperatorRequest { envelope } if envelope.len() > MAX_ENVELOPE_BYTES);
         let share = if is_large { Share::Ordinary } else { share };
         let encoded = command.encode();
-        let command = consensus::Command::new(encoded.head, encoded.body)
+        let command = quorate_consensus::Command::new(encoded.head, encoded.body)
             .map_err(|error| refused("malformed", ApiError::TooLarge(error.to_string())))?;
         let digest = command.digest();
         let is_new = match self.waiting.enter((kind, signer), target, digest) {
@@ -166,12 +164,10 @@ mod tests {
     use tokio::task::JoinSet;
 
     use super::{Submission, Submissions, Submitter, queues};
-    use crate::{
-        consensus::{Rejected, Share},
-        knowledge::command::ControlCommand,
-        replica::api::{ApiError, DocumentKind, RefusedDocuments, waiting::MOST_OF_ONE_SIGNER},
-        types::{Digest, KeyId},
-    };
+    use crate::api::{ApiError, DocumentKind, RefusedDocuments, waiting::MOST_OF_ONE_SIGNER};
+    use quorate_consensus::{Rejected, Share};
+    use quorate_knowledge::log::command::ControlCommand;
+    use quorate_types::{Digest, KeyId};
 
     fn receipt(number: usize) -> ControlCommand {
         ControlCommand::Receipt { envelope: number.to_le_bytes().to_vec() }

@@ -15,21 +15,23 @@ use super::{
     AgentApi, ClosedEpoch, HeardAgents, InForce, Members, RefusedDocuments, RequestLog, Submission,
     Submissions, queues, router,
 };
-use crate::{
-    consensus::Rejected,
-    execute::feed::Feed,
-    http::openapi_check::described,
-    knowledge::{
+use quorate_consensus::Rejected;
+use quorate_documents::{
+    fixtures::{agent_key, committee, finding_policy, replica_keys, target, verified_root},
+    genesis::{Genesis, Parameters},
+    policy::{Mode, Target, TargetKind},
+    rules::Rules,
+};
+use quorate_execute::feed::Feed;
+use quorate_knowledge::{
+    fold::{Operations, State},
+    log::{
         change::Change,
         command::{ControlCommand, SharedBody},
-        fixtures::{agent_key, committee, finding_policy, replica_keys, target, verified_root},
-        fold::{Operations, State},
-        genesis::{Genesis, Parameters},
-        policy::{Mode, Target, TargetKind},
-        rules::Rules,
     },
-    types::{Evidence, Height, Millis},
 };
+use quorate_runtime::http::openapi_check::described;
+use quorate_types::{Evidence, Height, Millis};
 
 pub(super) struct Replica {
     pub(super) api: AgentApi,
@@ -69,7 +71,7 @@ fn genesis() -> Genesis {
 }
 
 /// An interface before the first block.
-pub(crate) fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
+pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
     let operators = verified_root().operators().clone();
     let state = State::new(genesis(), committee(), operators.clone()).expect("the genesis is sound");
     let refused = RefusedDocuments::default();

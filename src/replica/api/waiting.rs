@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::DocumentKind;
-use crate::types::{Digest, KeyId, TargetId};
+use quorate_types::{Digest, KeyId, TargetId};
 
 /// How many documents of a kind may wait of one signer. An agent sends its receipts one after the other and an operator's
 /// command sends one request, so this is some seconds of either; and sixteen keys together do not fill a queue of 256.

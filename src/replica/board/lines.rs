@@ -5,20 +5,20 @@
 use std::{collections::BTreeMap, mem::take};
 
 use super::update;
-use crate::{
-    knowledge::{
-        change::Change,
-        fold::{Consent, State},
-        head::Mode,
-        policy::{Approvals, OwnersApproval},
-        snapshot::TrackRecord,
-    },
-    replica::{
-        outside::Outside,
-        status::{AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus},
-    },
-    types::{KeyId, Millis, PublicKey, TargetId, UnixMillis},
+use crate::outside::Outside;
+use quorate_api::status::{
+    AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
 };
+use quorate_documents::{
+    head::Mode,
+    policy::{Approvals, OwnersApproval},
+};
+use quorate_knowledge::{
+    fold::{Consent, State},
+    log::change::Change,
+    windows::snapshot::TrackRecord,
+};
+use quorate_types::{KeyId, Millis, PublicKey, TargetId, UnixMillis};
 
 /// How long after its issue agents may take to tell what became of a plan: an actuator may wait for what its engine notes late.
 const RECEIPT_WITHIN: Millis = Millis::from_secs(60);

@@ -5,14 +5,12 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{
-    certify::Endorsement,
-    consensus::{Command, EpochEnd, task::ConsensusRequest},
-    cycle::{Cycle, Seal},
-    knowledge::command::EncodedCommand,
-    replica::api::Submission,
-    types::{Height, ReplicaIndex},
-};
+use crate::api::Submission;
+use quorate_consensus::{Command, EpochEnd, certify::Endorsement};
+use quorate_consensus_io::task::ConsensusRequest;
+use quorate_cycle::{Cycle, Seal};
+use quorate_knowledge::log::command::EncodedCommand;
+use quorate_types::{Height, ReplicaIndex};
 
 const LOG_TARGET: &str = "quorate::replica::control::endorsements";
 

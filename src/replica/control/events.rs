@@ -6,21 +6,18 @@
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-use crate::{
-    cycle::{Alarm, Decided},
-    knowledge::{
-        certified::Certified,
+use crate::event::{ReplicaEvent, describe};
+use quorate_cycle::{Alarm, Decided};
+use quorate_documents::{certified::Certified, finding::Finding, genesis::policies_digest, plan::Plan};
+use quorate_knowledge::{
+    evidence::VerifiedEvidence,
+    log::{
         change::{Change, ClosedWindow},
-        evidence::VerifiedEvidence,
-        finding::Finding,
-        genesis::policies_digest,
-        plan::Plan,
         refusal::OperatorRefusal,
-        snapshot::Finality,
     },
-    replica::event::{ReplicaEvent, describe},
-    types::{Committee, CycleNumber, Digest, Height, KeyId, Millis, ReplicaIndex},
+    windows::snapshot::Finality,
 };
+use quorate_types::{Committee, CycleNumber, Digest, Height, KeyId, Millis, ReplicaIndex};
 
 const LOG_TARGET: &str = "quorate::replica::control::events";
 

@@ -5,10 +5,9 @@
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use crate::{
-    execute::feed::{Feed, Recalled},
-    knowledge::{advice::Advice, certified::Certified, change::Change, fold::State, head::Head},
-};
+use quorate_documents::{advice::Advice, certified::Certified, head::Head};
+use quorate_execute::feed::{Feed, Recalled};
+use quorate_knowledge::{fold::State, log::change::Change};
 
 pub(super) struct Served(watch::Sender<Arc<Feed>>);
 

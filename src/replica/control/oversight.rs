@@ -7,27 +7,24 @@ use tokio::sync::watch;
 
 use super::endorsements::Endorsements;
 use crate::{
-    api::status::{DrillReport, Vital},
-    consensus::{
-        Caution,
-        task::{ConsensusRequest, ConsensusStatus},
-        transport::LinksStatus,
-    },
-    cycle::{Cycle, Folded},
-    knowledge::{
-        change::Change,
-        conduct::{Fact, Trouble},
-        fold::{Conduct, State},
-        refusal::PlanRefusal,
-    },
-    process::clock::Stopwatch,
-    replica::{
-        drill::LocalDrill,
-        pace::PaceLog,
-        vitals::{Measured, Vitals},
-    },
-    types::{CycleNumber, Millis, ReplicaIndex, UnixMillis},
+    drill::LocalDrill,
+    pace::PaceLog,
+    vitals::{Measured, Vitals},
 };
+use quorate_api::status::{DrillReport, Vital};
+use quorate_consensus::Caution;
+use quorate_consensus_io::{
+    task::{ConsensusRequest, ConsensusStatus},
+    transport::LinksStatus,
+};
+use quorate_cycle::{Cycle, Folded};
+use quorate_knowledge::{
+    conduct::{Fact, Trouble},
+    fold::{Conduct, State},
+    log::{change::Change, refusal::PlanRefusal},
+};
+use quorate_runtime::clock::Stopwatch;
+use quorate_types::{CycleNumber, Millis, ReplicaIndex, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::replica::control::oversight";
 

@@ -2,12 +2,10 @@
 //!
 //! It waits for nothing. Invariant: each folded block goes there once, in order.
 
-use crate::{
-    cycle::Folded,
-    knowledge::{certified::Certified, head::Head},
-    replica::storing::{StoreEnds, StoreProgress},
-    types::Height,
-};
+use crate::storing::{StoreEnds, StoreProgress};
+use quorate_cycle::Folded;
+use quorate_documents::{certified::Certified, head::Head};
+use quorate_types::Height;
 
 pub(super) struct Store(pub(super) Option<StoreEnds>);
 

@@ -10,46 +10,45 @@ use super::{
     windows::Windows,
 };
 use crate::{
-    consensus::{
-        task::{ConsensusRequest, ConsensusStatus, Event},
-        transport::LinkSender,
-    },
-    cycle::Cycle,
-    execute::feed::Feed,
-    knowledge::conduct::Trouble,
-    monitor::task::MonitorHandle,
-    process::{clock, telemetry::CycleTracer},
-    replica::{
-        api::Submissions, board::Board, event::ReplicaEvent, gate::Gate, metrics::Metrics, outside::Outside,
-        published::Published, status::StatusSnapshot, storing::StoreEnds, tracing_cycle::CycleTimes,
-    },
-    types::{Committee, Height, KeyId, PublicKey, ReplicaIndex},
+    api::Submissions, board::Board, event::ReplicaEvent, gate::Gate, metrics::Metrics, outside::Outside,
+    published::Published, storing::StoreEnds, tracing_cycle::CycleTimes,
 };
+use quorate_api::status::StatusSnapshot;
+use quorate_consensus_io::{
+    task::{ConsensusRequest, ConsensusStatus, Event},
+    transport::LinkSender,
+};
+use quorate_cycle::Cycle;
+use quorate_execute::feed::Feed;
+use quorate_ingest::task::MonitorHandle;
+use quorate_knowledge::conduct::Trouble;
+use quorate_runtime::{clock, telemetry::CycleTracer};
+use quorate_types::{Committee, Height, KeyId, PublicKey, ReplicaIndex};
 
 /// All that the task is given.
-pub(in crate::replica) struct Surroundings {
-    pub(in crate::replica) committee: Arc<Committee>,
-    pub(in crate::replica) me: ReplicaIndex,
-    pub(in crate::replica) requests: mpsc::Sender<ConsensusRequest>,
-    pub(in crate::replica) events: mpsc::Receiver<Event>,
-    pub(in crate::replica) consensus: watch::Receiver<ConsensusStatus>,
-    pub(in crate::replica) links: LinkSender,
-    pub(in crate::replica) monitor: MonitorHandle,
-    pub(in crate::replica) submissions: Submissions,
-    pub(in crate::replica) store: Option<StoreEnds>,
+pub(crate) struct Surroundings {
+    pub(crate) committee: Arc<Committee>,
+    pub(crate) me: ReplicaIndex,
+    pub(crate) requests: mpsc::Sender<ConsensusRequest>,
+    pub(crate) events: mpsc::Receiver<Event>,
+    pub(crate) consensus: watch::Receiver<ConsensusStatus>,
+    pub(crate) links: LinkSender,
+    pub(crate) monitor: MonitorHandle,
+    pub(crate) submissions: Submissions,
+    pub(crate) store: Option<StoreEnds>,
     /// How many blocks the database may lag before plans are withheld.
-    pub(in crate::replica) store_lag_max: u64,
-    pub(in crate::replica) feed: watch::Sender<Arc<Feed>>,
-    pub(in crate::replica) published: Published,
-    pub(in crate::replica) status: watch::Sender<StatusSnapshot>,
-    pub(in crate::replica) metrics: Arc<Metrics>,
-    pub(in crate::replica) tracer: CycleTracer,
-    pub(in crate::replica) outside: Outside,
-    pub(in crate::replica) trouble: watch::Sender<Option<Trouble>>,
+    pub(crate) store_lag_max: u64,
+    pub(crate) feed: watch::Sender<Arc<Feed>>,
+    pub(crate) published: Published,
+    pub(crate) status: watch::Sender<StatusSnapshot>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) tracer: CycleTracer,
+    pub(crate) outside: Outside,
+    pub(crate) trouble: watch::Sender<Option<Trouble>>,
     /// Where the journal lies.
-    pub(in crate::replica) folder: PathBuf,
-    pub(in crate::replica) told: mpsc::Sender<ReplicaEvent>,
-    pub(in crate::replica) stop: watch::Receiver<bool>,
+    pub(crate) folder: PathBuf,
+    pub(crate) told: mpsc::Sender<ReplicaEvent>,
+    pub(crate) stop: watch::Receiver<bool>,
 }
 
 /// What the task listens to.

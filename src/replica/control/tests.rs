@@ -10,38 +10,43 @@ use tokio::{
 
 use super::{Control, Ended, Remembered, Surroundings, windows::Windows};
 use crate::{
+    api::{AgentApi, ClosedEpoch},
+    event::ReplicaEvent,
+    metrics::Metrics,
+    outside::Outside,
+    published::Published,
+    running::start_monitor,
+};
+use quorate_api::status::{AlarmKind, NotReadyReason, StatusSnapshot};
+use quorate_consensus::{
+    Block, Checkpoint, CheckpointCertificate, Command, CommittedBlock, Payload, QuorumCertificate, Snapshot,
+    StableCheckpoint,
     certify::{Endorsement, SubjectKind},
-    consensus::{
-        Block, Checkpoint, CheckpointCertificate, Command, CommittedBlock, Payload, QuorumCertificate,
-        Snapshot, StableCheckpoint,
-        task::{ConsensusRequest, ConsensusStatus, Event},
-        transport::{Inbox, Links, LinksConfig, Past},
-    },
-    cycle::{Cycle, CycleConfig, Output},
-    execute::feed::Feed,
-    knowledge::{
-        command::ControlCommand,
-        fixtures::{agent_key, operator_keys, replica_keys, target, verified_root},
-        fold::State,
-        genesis::{Genesis, Parameters},
-        head::Mode,
-        observation::{SeriesKey, Tick},
-        operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
-        policy::{Target, TargetKind},
-        rules::Rules,
-    },
-    monitor::{Batch, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos, task},
-    process::{clock, telemetry::CycleTracer},
-    replica::{
-        api::{AgentApi, ClosedEpoch},
-        event::ReplicaEvent,
-        metrics::Metrics,
-        outside::Outside,
-        published::Published,
-        running::start_monitor,
-        status::{AlarmKind, NotReadyReason, StatusSnapshot},
-    },
-    types::{Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View},
+};
+use quorate_consensus_io::{
+    task::{ConsensusRequest, ConsensusStatus, Event},
+    transport::{Inbox, Links, LinksConfig, Past},
+};
+use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_documents::{
+    fixtures::{agent_key, operator_keys, replica_keys, target, verified_root},
+    genesis::{Genesis, Parameters},
+    head::Mode,
+    observation::{SeriesKey, Tick},
+    policy::{Target, TargetKind},
+    rules::Rules,
+};
+use quorate_execute::feed::Feed;
+use quorate_ingest::task;
+use quorate_knowledge::{
+    fold::State,
+    log::command::ControlCommand,
+    operator_request::{OperatorAction, OperatorRequest, Selection, StopMode},
+};
+use quorate_monitor::{Batch, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos};
+use quorate_runtime::{clock, telemetry::CycleTracer};
+use quorate_types::{
+    Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View,
 };
 
 /// A loaded machine is slow, and nothing here takes long.
@@ -62,7 +67,7 @@ fn genesis() -> Genesis {
         agent: agent_key().public(),
         seen: Vec::new(),
         labels: Default::default(),
-        mode: crate::knowledge::policy::Mode::Act,
+        mode: quorate_documents::policy::Mode::Act,
     };
     Genesis {
         rules: Rules::NEWEST,

@@ -4,15 +4,12 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use crate::{
-    cycle::Reporting,
-    knowledge::{fold::State, genesis::Parameters},
-    monitor::{
-        Closed, Tally, UnselectedSeries,
-        task::{Closing, MonitorHandle},
-    },
-    types::{UnixMillis, WindowIndex},
-};
+use quorate_cycle::Reporting;
+use quorate_documents::genesis::Parameters;
+use quorate_ingest::task::{Closing, MonitorHandle};
+use quorate_knowledge::fold::State;
+use quorate_monitor::{Closed, Tally, UnselectedSeries};
+use quorate_types::{UnixMillis, WindowIndex};
 
 pub(super) struct Windows {
     monitor: MonitorHandle,

@@ -9,10 +9,8 @@ use prometheus_client::{
 use std::fmt;
 use strum::VariantArray as _;
 
-use crate::{
-    api::status::{StatusSnapshot, Vital},
-    knowledge::conduct::{Overview, Response},
-};
+use quorate_api::status::{StatusSnapshot, Vital};
+use quorate_knowledge::conduct::{Overview, Response};
 
 /// A gauge's labels and its value.
 type Line = (Vec<(&'static str, String)>, i64);

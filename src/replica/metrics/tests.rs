@@ -10,24 +10,23 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::{By, Metrics, Of, Sources, router};
-use crate::{
-    api::{
-        status::{AlarmKind, HinderedPolicyStatus, Margin, RecordStatus, Vital, VitalKind},
-        testing::snapshot,
-    },
-    consensus::task::ConsensusStatus,
-    http::entrance::EntranceMetrics,
-    knowledge::conduct::{
-        NotedPattern, Overview, Pattern, Reach, ReplicaSummary, Response, Threat, ThreatLevel,
-    },
-    knowledge::{
+use crate::api::{DocumentKind, RefusedDocuments, Stage};
+use quorate_api::{
+    entrance::EntranceMetrics,
+    status::{AlarmKind, HinderedPolicyStatus, Margin, RecordStatus, Vital, VitalKind},
+    testing::snapshot,
+};
+use quorate_consensus_io::task::ConsensusStatus;
+use quorate_ingest::task::MonitorCounters;
+use quorate_knowledge::{
+    conduct::{NotedPattern, Overview, Pattern, Reach, ReplicaSummary, Response, Threat, ThreatLevel},
+    log::{
         change::Change,
         refusal::{PlanRefusal, ReportRefusal},
     },
-    monitor::{Reason, Tally, task::MonitorCounters},
-    replica::api::{DocumentKind, RefusedDocuments, Stage},
-    types::{Height, Millis, ReplicaIndex, UnixMillis},
 };
+use quorate_monitor::{Reason, Tally};
+use quorate_types::{Height, Millis, ReplicaIndex, UnixMillis};
 
 /// Conduct in which r0 shows a pattern, and does not hear r1.
 fn troubled() -> Overview {

@@ -5,12 +5,11 @@
 
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
-use crate::{
-    config::DatabaseUrl,
-    knowledge::store::{AppliedHeight, ConnectError, StoreIdentity, StoreTrouble, Writer},
-    process::clock::Stopwatch,
-    types::{Epoch, Height, Millis, View},
-};
+use quorate_config::DatabaseUrl;
+use quorate_knowledge::StoreTrouble;
+use quorate_runtime::clock::Stopwatch;
+use quorate_store::{AppliedHeight, ConnectError, StoreIdentity, Writer};
+use quorate_types::{Epoch, Height, Millis, View};
 
 /// How long a start waits for the database in all: one that hangs, or whose tables take long to be upgraded, is left
 /// to the store's task.
@@ -25,30 +24,30 @@ const IN_USE_POLL: Duration = Duration::from_millis(250);
 
 /// What the store's task needs.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct StoreConfig {
+pub(crate) struct StoreConfig {
     /// Where the database is.
-    pub(in crate::replica) url: DatabaseUrl,
+    pub(crate) url: DatabaseUrl,
     /// Whose database it is.
-    pub(in crate::replica) identity: StoreIdentity,
+    pub(crate) identity: StoreIdentity,
     /// The windows' length.
-    pub(in crate::replica) window: Millis,
+    pub(crate) window: Millis,
     /// How many days of windows are kept.
-    pub(in crate::replica) keep_days: NonZeroU32,
+    pub(crate) keep_days: NonZeroU32,
     /// The size that its operator allows.
-    pub(in crate::replica) max_gb: Option<NonZeroU32>,
+    pub(crate) max_gb: Option<NonZeroU32>,
     /// Where the journal lies, for messages.
-    pub(in crate::replica) journal: PathBuf,
+    pub(crate) journal: PathBuf,
     /// What the journal held at the start.
-    pub(in crate::replica) found: JournalFound,
+    pub(crate) found: JournalFound,
 }
 
 /// What the journal held at the start, before this process signed anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct JournalFound {
+pub(crate) struct JournalFound {
     /// The newest view in which it holds a signature.
-    pub(in crate::replica) signed: View,
+    pub(crate) signed: View,
     /// The height of its newest committed block.
-    pub(in crate::replica) height: Height,
+    pub(crate) height: Height,
 }
 
 /// Why a replica does not start with its database, or ends because of it.
@@ -127,9 +126,7 @@ impl JournalFound {
 ///
 /// # Errors
 /// [`StoreStartError`] when waiting would not help.
-pub(in crate::replica) async fn connect_first(
-    config: &StoreConfig,
-) -> Result<Option<Writer>, StoreStartError> {
+pub(crate) async fn connect_first(config: &StoreConfig) -> Result<Option<Writer>, StoreStartError> {
     tokio::time::timeout(START_WAIT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
 }
 
@@ -165,10 +162,8 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<Writer>, 
 #[cfg(test)]
 mod tests {
     use super::JournalFound;
-    use crate::{
-        knowledge::store::AppliedHeight,
-        types::{Digest, Epoch, Height, UnixMillis, View},
-    };
+    use quorate_store::AppliedHeight;
+    use quorate_types::{Digest, Epoch, Height, UnixMillis, View};
 
     #[test]
     fn a_journal_is_lost_when_a_signature_is_missing_or_nothing_is_there_at_all() {

@@ -8,12 +8,12 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
 use super::queue::{Run, Unstored};
-use crate::{
-    consensus::{ArchiveError, Base, Block, task::ConsensusRequest},
-    cycle::{Cycle, CycleConfig, Folded, Output, Withheld},
-    knowledge::{fold::RestoreError, store::StoreBase},
-    types::Height,
-};
+use quorate_consensus::{ArchiveError, Base, Block};
+use quorate_consensus_io::task::ConsensusRequest;
+use quorate_cycle::{Cycle, CycleConfig, Folded, Output, Withheld};
+use quorate_knowledge::fold::RestoreError;
+use quorate_store::StoreBase;
+use quorate_types::Height;
 
 /// Why there is no next block.
 #[derive(Debug, thiserror::Error)]

@@ -28,7 +28,7 @@ mod task;
 mod tests;
 
 pub use first::StoreStartError;
-pub(super) use first::{JournalFound, StoreConfig, connect_first};
-pub(super) use progress::StoreProgress;
-pub(super) use source::Former;
-pub(super) use task::{Follows, StoreEnds, StoreTask};
+pub(crate) use first::{JournalFound, StoreConfig, connect_first};
+pub(crate) use progress::StoreProgress;
+pub(crate) use source::Former;
+pub(crate) use task::{Follows, StoreEnds, StoreTask};

@@ -2,31 +2,29 @@
 //!
 //! It decides nothing. Invariant: there is a failure exactly while the state is a trouble.
 
-use crate::{
-    knowledge::store::LogGap,
-    replica::status::StoreState,
-    types::{Height, UnixMillis},
-};
+use quorate_api::status::StoreState;
+use quorate_store::LogGap;
+use quorate_types::{Height, UnixMillis};
 
 /// Where the store stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct StoreProgress {
+pub(crate) struct StoreProgress {
     /// The newest height in Postgres; until that is known, what the journal held at the start.
-    pub(in crate::replica) applied: Height,
+    pub(crate) applied: Height,
     /// Agreed time after it; zero while it is not known.
-    pub(in crate::replica) agreed_time: UnixMillis,
+    pub(crate) agreed_time: UnixMillis,
     /// The newest heights below that it lacks.
-    pub(in crate::replica) gap: Option<LogGap>,
+    pub(crate) gap: Option<LogGap>,
     /// What it does, or what is wrong.
-    pub(in crate::replica) state: StoreState,
+    pub(crate) state: StoreState,
     /// The particulars of what is wrong.
-    pub(in crate::replica) failure: Option<String>,
+    pub(crate) failure: Option<String>,
     /// How often something was tried again.
-    pub(in crate::replica) retries: u64,
+    pub(crate) retries: u64,
     /// How many days' tables were dropped for their age.
-    pub(in crate::replica) tables_dropped: u64,
+    pub(crate) tables_dropped: u64,
     /// How often old days could not be dropped.
-    pub(in crate::replica) sweeps_failed: u64,
+    pub(crate) sweeps_failed: u64,
 }
 
 impl StoreProgress {

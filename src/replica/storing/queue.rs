@@ -9,16 +9,12 @@ use std::{
 };
 use tokio::sync::watch;
 
-use crate::{
-    consensus::Command,
-    cycle::Folded,
-    knowledge::{
-        change::{Change, ClosedWindow},
-        head::HeadEntry,
-        store::{AppliedBlock, BlockHeader},
-    },
-    types::Height,
-};
+use quorate_consensus::Command;
+use quorate_cycle::Folded;
+use quorate_documents::head::HeadEntry;
+use quorate_knowledge::log::change::{Change, ClosedWindow};
+use quorate_store::{AppliedBlock, BlockHeader};
+use quorate_types::Height;
 
 /// How many bytes of blocks the queue holds, the newest block aside: hours of ordinary ones, or two windows of 10,000 series.
 pub(super) const QUEUE_BYTES: usize = 64 * 1024 * 1024;
@@ -161,7 +157,7 @@ impl Run {
 
 /// The control loop's end of the queue.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct Queue(watch::Sender<Run>);
+pub(crate) struct Queue(watch::Sender<Run>);
 
 impl Queue {
     pub(super) fn new() -> (Self, Queued) {
@@ -170,7 +166,7 @@ impl Queue {
     }
 
     /// STORE-1: takes the next folded block, with what it changed.
-    pub(in crate::replica) fn push(&self, folded: Folded) {
+    pub(crate) fn push(&self, folded: Folded) {
         let block = Unstored::from(folded);
         self.0.send_modify(|run| {
             run.push(block);
@@ -179,7 +175,7 @@ impl Queue {
     }
 
     /// The loop goes on from a state that it did not fold: the next block is the one above this height.
-    pub(in crate::replica) fn begin_above(&self, height: Height) {
+    pub(crate) fn begin_above(&self, height: Height) {
         self.0.send_replace(Run::above(height));
     }
 }

@@ -10,9 +10,10 @@ use super::{
     follower::{FollowError, Follower, Journal},
     queue::{Queued, Unstored},
 };
-use crate::{
-    consensus::task::ConsensusRequest, cycle::CycleConfig, knowledge::store::StoreBase, types::Height,
-};
+use quorate_consensus_io::task::ConsensusRequest;
+use quorate_cycle::CycleConfig;
+use quorate_store::StoreBase;
+use quorate_types::Height;
 
 const LOG_TARGET: &str = "quorate::replica::storing::source";
 
@@ -27,13 +28,13 @@ pub(super) enum Next {
 
 /// The epoch before, as far as this replica's journal has it.
 #[derive(Debug)]
-pub(in crate::replica) struct Former {
+pub(crate) struct Former {
     /// This replica's part in it.
-    pub(in crate::replica) config: CycleConfig,
+    pub(crate) config: CycleConfig,
     /// Its last height.
-    pub(in crate::replica) last: Height,
+    pub(crate) last: Height,
     /// Who reads its journal.
-    pub(in crate::replica) journal: mpsc::Sender<ConsensusRequest>,
+    pub(crate) journal: mpsc::Sender<ConsensusRequest>,
 }
 
 pub(super) struct Source {

@@ -17,24 +17,19 @@ use super::{
     queue::{Queue, Unstored},
     source::{Former, Next, Source},
 };
-use crate::{
-    consensus::task::{ConsensusRequest, ConsensusStatus},
-    cycle::CycleConfig,
-    knowledge::{
-        certified::Certified,
-        conduct::Trouble,
-        head::Head,
-        store::{ApplyError, Budget, ConnectError, LogGap, StoreBase, StoreTrouble, Swept, Writer},
-    },
-    process::{
-        causes::with_causes,
-        clock::Stopwatch,
-        edge::EdgeLimits,
-        edges::{SharedEdge, UnderWay},
-    },
-    replica::status::StoreState,
-    types::{Height, Millis, UnixMillis},
+use quorate_api::status::StoreState;
+use quorate_consensus_io::task::{ConsensusRequest, ConsensusStatus};
+use quorate_cycle::CycleConfig;
+use quorate_documents::{certified::Certified, head::Head};
+use quorate_knowledge::{StoreTrouble, conduct::Trouble};
+use quorate_runtime::{
+    causes::with_causes,
+    clock::Stopwatch,
+    edge::EdgeLimits,
+    edges::{SharedEdge, UnderWay},
 };
+use quorate_store::{ApplyError, Budget, ConnectError, LogGap, StoreBase, Swept, Writer};
+use quorate_types::{Height, Millis, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::replica::storing::task";
 
@@ -61,32 +56,32 @@ const SWEEP: Millis = Millis::from_secs(3600);
 
 /// The control task's ends.
 #[derive(Debug)]
-pub(in crate::replica) struct StoreEnds {
+pub(crate) struct StoreEnds {
     /// What it folded.
-    pub(in crate::replica) queue: Queue,
+    pub(crate) queue: Queue,
     /// Heads that a quorum certified.
-    pub(in crate::replica) heads: mpsc::Sender<Box<Certified<Head>>>,
+    pub(crate) heads: mpsc::Sender<Box<Certified<Head>>>,
     /// Where the store stands.
-    pub(in crate::replica) progress: watch::Receiver<StoreProgress>,
+    pub(crate) progress: watch::Receiver<StoreProgress>,
     /// Whether the database answers.
-    pub(in crate::replica) edge: SharedEdge,
+    pub(crate) edge: SharedEdge,
 }
 
 /// What the task follows.
 #[derive(Debug)]
-pub(in crate::replica) struct Follows {
+pub(crate) struct Follows {
     /// The journal's owner.
-    pub(in crate::replica) journal: mpsc::WeakSender<ConsensusRequest>,
+    pub(crate) journal: mpsc::WeakSender<ConsensusRequest>,
     /// Where consensus stands.
-    pub(in crate::replica) consensus: watch::Receiver<ConsensusStatus>,
+    pub(crate) consensus: watch::Receiver<ConsensusStatus>,
     /// What a drill does to this replica.
-    pub(in crate::replica) trouble: watch::Receiver<Option<Trouble>>,
+    pub(crate) trouble: watch::Receiver<Option<Trouble>>,
     /// Whether the replica ends.
-    pub(in crate::replica) stop: watch::Receiver<bool>,
+    pub(crate) stop: watch::Receiver<bool>,
 }
 
 /// The task's own state.
-pub(in crate::replica) struct StoreTask {
+pub(crate) struct StoreTask {
     config: StoreConfig,
     budget: Budget,
     edge: SharedEdge,
@@ -125,7 +120,7 @@ enum Ended {
 
 impl StoreTask {
     /// The task, and the ends by which the control task speaks with it. `height` is what the journal held.
-    pub(in crate::replica) fn new(
+    pub(crate) fn new(
         config: StoreConfig,
         cycle: CycleConfig,
         height: Height,
@@ -159,7 +154,7 @@ impl StoreTask {
     }
 
     /// Stores what is committed until the replica ends. `first` is a connection that is open already.
-    pub(in crate::replica) async fn run(mut self, mut first: Option<Writer>) -> Result<(), StoreStartError> {
+    pub(crate) async fn run(mut self, mut first: Option<Writer>) -> Result<(), StoreStartError> {
         let mut stop = self.stop.clone();
         self.is_checked = first.is_some();
         // Until the database tells what it holds, the journal keeps what it may need.

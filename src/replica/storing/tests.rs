@@ -8,20 +8,19 @@ use super::{
     queue::{QUEUE_BYTES, Queue, Run, TRANSACTION_BYTES},
     source::{Former, Next, Source},
 };
-use crate::{
-    consensus::{
-        ArchiveError, Base, Block, Checkpoint, CheckpointCertificate, Command, Payload, QuorumCertificate,
-        Snapshot, StableCheckpoint, task::ConsensusRequest,
-    },
-    cycle::{Cycle, CycleConfig, Folded, Output},
-    knowledge::{
-        fixtures::verified_root,
-        genesis::{Genesis, Parameters},
-        rules::Rules,
-        store::AppliedBlock,
-    },
-    types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, SecretKey, View},
+use quorate_consensus::{
+    ArchiveError, Base, Block, Checkpoint, CheckpointCertificate, Command, Payload, QuorumCertificate,
+    Snapshot, StableCheckpoint,
 };
+use quorate_consensus_io::task::ConsensusRequest;
+use quorate_cycle::{Cycle, CycleConfig, Folded, Output};
+use quorate_documents::{
+    fixtures::verified_root,
+    genesis::{Genesis, Parameters},
+    rules::Rules,
+};
+use quorate_store::AppliedBlock;
+use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, SecretKey, View};
 
 /// How many blocks the journal's owner gives at once.
 const PIECE: usize = 3;

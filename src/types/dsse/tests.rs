@@ -3,7 +3,7 @@
 use base64::Engine as _;
 
 use super::{Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, pae};
-use crate::types::{PublicKey, SecretKey, Signature};
+use crate::{PublicKey, SecretKey, Signature};
 
 const TYPE: &str = "application/vnd.quorate.plan.v1+json";
 

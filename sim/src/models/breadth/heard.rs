@@ -4,13 +4,6 @@
 //! It moves nobody. Invariant: every certificate here verifies, and none needs a signature that an honest replica
 //! did not give, but that with merged replicas one quorum's certificate stands for any.
 
-use quorate::{
-    consensus::{
-        Block, BlockId, Certificates, Command, Message, Payload, Proposal, QuorumCertificate,
-        SignedTimeoutView, TimeoutCertificate,
-    },
-    types::{Protocol, ReplicaIndex, Signature, View},
-};
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use super::{Heard, Search, Whole};
@@ -18,6 +11,11 @@ use crate::{
     models::{QUORUM, REPLICAS, automaton::Statement, leader, place, replica},
     statements,
 };
+use quorate_consensus::{
+    Block, BlockId, Certificates, Command, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView,
+    TimeoutCertificate,
+};
+use quorate_types::{Protocol, ReplicaIndex, Signature, View};
 
 impl Search {
     /// What can be heard, given what everybody has said.

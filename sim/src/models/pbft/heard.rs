@@ -4,13 +4,6 @@
 //! propose every prepared block and two new ones on each parent. Invariant: a replica hears as many votes as its peers gave or may
 //! give, and a certificate only where a quorum did; the model picks the signers.
 
-use quorate::{
-    consensus::{
-        Block, BlockId, Command, Message, NewView, Payload, PbftMessage, PrePrepare, Prepared,
-        QuorumCertificate, Status, ViewChange, Vote,
-    },
-    types::{Committee, Height, View},
-};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -28,6 +21,11 @@ use crate::{
     },
     statements,
 };
+use quorate_consensus::{
+    Block, BlockId, Command, Message, NewView, Payload, PbftMessage, PrePrepare, Prepared, QuorumCertificate,
+    Status, ViewChange, Vote,
+};
+use quorate_types::{Committee, Height, View};
 
 /// What happens to a replica in one go.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,13 +2,11 @@
 //!
 //! Invariant: messages that differ only in who signed their certificates are one statement.
 
-use quorate::{
-    consensus::{BlockId, Message, PbftMessage, PrePrepare, QuorumCertificate, ViewChange, Vote},
-    types::{Height, View},
-};
 use std::{collections::BTreeSet, mem::discriminant, rc::Rc};
 
 use crate::models::place;
+use quorate_consensus::{BlockId, Message, PbftMessage, PrePrepare, QuorumCertificate, ViewChange, Vote};
+use quorate_types::{Height, View};
 
 /// All that one replica has said.
 pub(super) type Said = Rc<BTreeSet<Statement>>;

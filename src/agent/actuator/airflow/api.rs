@@ -16,7 +16,7 @@ use super::{
     super::{ActuatorError, advice, said, secret::Secret},
     AirflowLogin,
 };
-use crate::http::client::{Bounds, HttpAnswer, HttpClient};
+use quorate_runtime::http::client::{Bounds, HttpAnswer, HttpClient};
 
 /// A task instance takes some 1.5 KB in a list, and at most a few hundred are asked for.
 const ANSWER_BYTES: usize = 1024 * 1024;

@@ -34,17 +34,17 @@ use serde_json::{Value, json};
 
 use self::api::Api;
 use super::{Actuator, ActuatorError, SecretSource, http::percent_encoded, kind};
-use crate::{
-    execute::agent::{Aim, Attempt},
-    http::client::{HttpClient, HttpError, is_confidential},
-    knowledge::{
-        certified::Certified,
-        genesis::MOST_RETRIES,
-        plan::{DesiredState, Limits, Plan},
-    },
-    process::clock,
-    types::{Millis, UnixMillis, Utc},
+use quorate_documents::{
+    certified::Certified,
+    genesis::MOST_RETRIES,
+    plan::{DesiredState, Limits, Plan},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_runtime::{
+    clock,
+    http::client::{HttpClient, HttpError, is_confidential},
+};
+use quorate_types::{Millis, UnixMillis, Utc};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::airflow";
 

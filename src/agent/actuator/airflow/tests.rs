@@ -12,15 +12,13 @@ use super::{
     },
     Airflow, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
 };
-use crate::{
-    execute::agent::{Aim, Attempt},
-    http::client::HttpClient,
-    knowledge::{
-        fixtures::{certified_plan, plan},
-        plan::{DesiredState, Limits, Plan, Preconditions},
-    },
-    types::{Millis, UnixMillis},
+use quorate_documents::{
+    fixtures::{certified_plan, plan},
+    plan::{DesiredState, Limits, Plan, Preconditions},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_runtime::http::client::HttpClient;
+use quorate_types::{Millis, UnixMillis};
 
 /// The plan of the fixtures: from 3 slots to 6.
 fn slots_plan() -> Plan {

@@ -18,10 +18,10 @@ use super::{
     super::secret::{Secret, SecretSource},
     template::{Form, Known, Template, Values, Word},
 };
-use crate::{
-    config::{ConfigError, Source, SpanText},
+use quorate_runtime::{
+    causes::with_causes,
+    config_file::{ConfigError, Source, SpanText},
     http::client::{HttpClient, is_confidential},
-    process::causes::with_causes,
 };
 
 /// What every request may name.

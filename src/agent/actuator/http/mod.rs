@@ -8,7 +8,7 @@ mod file;
 mod template;
 
 pub use file::HttpFile;
-pub(crate) use template::percent_encoded;
+pub use template::percent_encoded;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,15 +23,13 @@ use self::{
     template::{Form, Values, Word},
 };
 use super::{Actuator, ActuatorError, Secret, advice, kind, said, shown};
-use crate::{
-    execute::agent::{Aim, Attempt},
-    http::client::{Bounds, HttpAnswer, HttpClient, HttpError, is_confidential},
-    knowledge::{
-        certified::Certified,
-        plan::{DesiredState, Plan},
-    },
-    types::{Digest, ShortName, Utc},
+use quorate_documents::{
+    certified::Certified,
+    plan::{DesiredState, Plan},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_runtime::http::client::{Bounds, HttpAnswer, HttpClient, HttpError, is_confidential};
+use quorate_types::{Digest, ShortName, Utc};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::http";
 

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
 use super::super::secret::{HIDDEN, Secret};
-use crate::config::nearest;
+use quorate_runtime::config_file::nearest;
 
 /// What a placeholder stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -246,7 +246,7 @@ fn push_value(text: &mut String, value: &str, form: Form) {
 }
 
 /// The value for one segment of a path or one value of a query.
-pub(crate) fn percent_encoded(value: &str) -> String {
+pub fn percent_encoded(value: &str) -> String {
     /// Everything but the unreserved characters of RFC 3986.
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(value, ENCODED).to_string()

@@ -13,16 +13,13 @@ use super::{
     super::{Actuator as _, ActuatorError, recorded::RecordedAirflow},
     Found, Http, HttpFile, Secret,
 };
-use crate::{
-    execute::agent::{Aim, Attempt},
-    http::client::HttpClient,
-    knowledge::{
-        fixtures::{certified_plan, plan},
-        plan::{DesiredState, Limits, Plan, Preconditions},
-    },
-    process::causes::with_causes,
-    types::{ShortName, UnixMillis},
+use quorate_documents::{
+    fixtures::{certified_plan, plan},
+    plan::{DesiredState, Limits, Plan, Preconditions},
 };
+use quorate_execute::agent::{Aim, Attempt};
+use quorate_runtime::{causes::with_causes, http::client::HttpClient};
+use quorate_types::{ShortName, UnixMillis};
 
 /// A pool of Airflow, as somebody would describe it who has no actuator for it.
 const POOL: &str = r#"

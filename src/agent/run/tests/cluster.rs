@@ -1,7 +1,7 @@
 //! Replicas that serve signed documents, a target in memory, and a running agent between them.
 
 use super::*;
-use crate::knowledge::command::SharedBody;
+use quorate_knowledge::log::command::SharedBody;
 
 pub(super) fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }

@@ -10,12 +10,10 @@ use axum::{
 };
 
 use super::*;
-use crate::{
-    agent::{Engine, FleetAgent, FleetSettings, StateFolder, TargetEvent, Targets},
-    execute::feed::HEADS_HEADER,
-    knowledge::head::HeadEntry,
-    types::TargetId,
-};
+use crate::{Engine, FleetAgent, FleetSettings, StateFolder, TargetEvent, Targets};
+use quorate_documents::head::HeadEntry;
+use quorate_execute::feed::HEADS_HEADER;
+use quorate_types::TargetId;
 
 const AT_ONCE: u16 = 4;
 

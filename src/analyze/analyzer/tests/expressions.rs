@@ -1,10 +1,8 @@
 //! The rules ANA-X1 to ANA-X6: what an expression over three series and another policy's finding gives in each window.
 
 use super::*;
-use crate::knowledge::{
-    expression::{Comparison, Expression, Step},
-    merge::ByReport,
-};
+use quorate_documents::policy::expression::{Comparison, Expression, Step};
+use quorate_knowledge::windows::merge::ByReport;
 
 /// `backlog > 20 && done / started < 1 && !found('p1')` for 20 s, and p1, which finds silence and stands behind it.
 fn starved() -> Genesis {

@@ -1,11 +1,11 @@
 //! The rules ANA-F1 and ANA-F2: which silence makes a policy blind.
 
 use super::*;
-use crate::knowledge::{
+use quorate_documents::{
     plan::OnStale,
     policy::{Action, Change, Controls, Detection, Fallback, Risk},
 };
-use crate::types::TargetId;
+use quorate_types::TargetId;
 
 /// A policy that falls back when it has been blind for 20 s.
 fn falling_back(condition: Condition, statistic: Statistic) -> Genesis {

@@ -6,7 +6,7 @@
 use std::{env, fs, path::Path};
 
 use super::{Clean, CleanSeries, Detector, Quantity, Sample, detector, number};
-use crate::tables::Table;
+use quorate_tables::Table;
 
 /// The series of Microsoft's Cloud Monitoring Dataset that are scored. Twelve others were used to choose constants.
 const HELD_OUT: [&str; 11] = [

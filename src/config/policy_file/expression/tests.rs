@@ -1,7 +1,7 @@
 //! Texts of expressions: what they become, what is refused, and at which byte.
 
 use super::{Fault, Lowered, lower, place_in_string};
-use crate::knowledge::expression::Expression;
+use quorate_documents::policy::expression::Expression;
 
 const KNOWN: &[&str] = &["backlog", "done", "started"];
 

@@ -1,7 +1,7 @@
 //! Expressions, fallbacks and the blast radius as policy files write them: what they become, and where what is wrong lies.
 
 use super::*;
-use crate::knowledge::policy::Fallback;
+use quorate_documents::policy::Fallback;
 
 const STARVED: &str = r#"[cycle]
 changing_at_once = 0.25

@@ -1,19 +1,18 @@
 //! Templates, tables with `each` and limits as rules: what they give, and what is said of wrong ones.
 
-use crate::{
-    config::{Completion, PolicyDiff, PolicyFile, coverage::Coverage, policy_text},
-    knowledge::{
-        fixtures::{operator_keys, operators},
-        genesis::{Genesis, MAX_INSTANCES},
-        operator_request::{OperatorAction, OperatorRequest, VerifiedOperatorRequest},
-        policy::{Indicator, Policy, Target, TargetKind},
-        policy_list::PolicyList,
-        rules::Rules,
-        snapshot::Reading,
-        target_list::TargetChange,
-    },
-    types::{Digest, Epoch, UnixMillis},
+use crate::{Completion, PolicyDiff, PolicyFile, coverage::Coverage, policy_text};
+use quorate_documents::{
+    fixtures::{operator_keys, operators},
+    genesis::{Genesis, MAX_INSTANCES},
+    policy::{Indicator, Policy, Target, TargetKind},
+    reading::Reading,
+    rules::Rules,
 };
+use quorate_knowledge::operator_request::{
+    OperatorAction, OperatorRequest, VerifiedOperatorRequest, policy_list::PolicyList,
+    target_list::TargetChange,
+};
+use quorate_types::{Digest, Epoch, UnixMillis};
 
 const EXAMPLE: &str = include_str!("../../../../examples/policies/fleet.toml");
 

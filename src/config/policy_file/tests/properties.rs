@@ -159,7 +159,7 @@ fn any_detection() -> impl Strategy<Value = Condition> {
 
 /// It asks for a policy of the name `other`.
 fn any_expression() -> impl Strategy<Value = Condition> {
-    let expression = crate::knowledge::expression::testing::any_expression();
+    let expression = quorate_documents::policy::expression::testing::any_expression();
     (expression, any_span(1 << 40), ["\\PC{1,40}", "\\PC{1,40}"]).prop_map(|(expression, hold, names)| {
         let other = |name| Indicator {
             selector: Selector { source: None, name, attributes: Default::default() },

@@ -1,16 +1,15 @@
 //! Rules CONS-K1 and CONS-K2: what is signed at a checkpoint, when it is stable, and when a replica has diverged.
 
 use super::{Cluster, command, committee, key};
-use crate::consensus::{
+use crate::{
     Checkpoint, CheckpointVote, Input, Message, Output, Record, Rejected, Snapshot, SnapshotId, Verified,
-    checkpoint::checkpoint_statement,
-    checkpoints::Checkpoints,
+    checkpoints::{checkpoint::checkpoint_statement, tracker::Checkpoints},
     limits::{
         CHECKPOINT_RESEND_INTERVAL, LEAST_CHECKPOINT_INTERVAL, MAX_CHECKPOINT_RESENDS, MAX_FETCHED_BLOCKS,
         MAX_WAITING_BLOCKS,
     },
 };
-use crate::types::{Digest, Height, Millis, ReplicaIndex, View};
+use quorate_types::{Digest, Height, Millis, ReplicaIndex, View};
 
 /// The interval of the tests' replicas.
 const HEIGHT: Height = Height::new(2);
@@ -179,9 +178,9 @@ fn an_own_statement_that_the_journal_does_not_hold_silences_the_replica() {
 
 #[test]
 fn statements_and_certificates_that_wait_are_bounded() {
-    use crate::consensus::{
+    use crate::{
         Verified,
-        checkpoints::Checkpoints,
+        checkpoints::tracker::Checkpoints,
         limits::{KEPT_CHECKPOINT_VOTES, MAX_OPEN_CHECKPOINTS},
     };
     let mut checkpoints = Checkpoints::new(committee(4).size(), 2);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{Cluster, command, committee, config, key};
-use crate::consensus::{
+use crate::{
     CLOSED, CertificateError, Config, Core, EpochEnd, Heirs, Input, Message, QuorumCertificate, Record,
     Recovery, Rejected, Snapshot, StableCheckpoint, ViewTimes,
 };
-use crate::types::{Committee, Digest, Epoch, Height, Origin, ReplicaIndex};
+use quorate_types::{Committee, Digest, Epoch, Height, Origin, ReplicaIndex};
 
 fn core_of(committee: &Arc<Committee>, place: u16) -> Core {
     let (committee, me) = (Arc::clone(committee), ReplicaIndex::new(place));
@@ -77,8 +77,7 @@ fn nothing_of_one_epoch_means_anything_in_another() {
     let mut core = core_of(&committee, 0);
     let from = ReplicaIndex::new(1);
     let certificates = old.cores[1].high_qc().get().clone();
-    let message =
-        Message::Certificates(crate::consensus::Certificates { high_qc: certificates, high_tc: None });
+    let message = Message::Certificates(crate::Certificates { high_qc: certificates, high_tc: None });
     let refused = core.handle(old.now, Input::Message { from, message });
     assert!(matches!(refused, Err(Rejected::Certificate(CertificateError::BadSignature(_)))), "{refused:?}");
 
@@ -98,7 +97,7 @@ fn a_replica_begins_with_no_other_state_than_the_certified_one() {
     let (_, origin) = ended(&state);
     let mut core = core_of(&next_committee(4, origin), 0);
     let other = Snapshot::of(b"other").expect("small");
-    core.handle(crate::types::Millis::ZERO, Input::Begin(other)).expect("it is ignored");
+    core.handle(quorate_types::Millis::ZERO, Input::Begin(other)).expect("it is ignored");
     assert_eq!(core.installed(), Height::ZERO);
     assert!(core.transfer().is_some(), "it asks the others for theirs");
 }
@@ -143,7 +142,7 @@ fn a_replica_that_has_closed_an_epoch_says_how_far_it_came_and_nothing_more() {
     // Whoever has lost its journal does not know what it has signed.
     let mut lost = core_of(&committee, 1);
     let high_qc = cluster.cores[0].high_qc().get().clone();
-    let message = Message::Certificates(crate::consensus::Certificates { high_qc, high_tc: None });
+    let message = Message::Certificates(crate::Certificates { high_qc, high_tc: None });
     lost.handle(cluster.now, Input::Message { from: ReplicaIndex::new(0), message })
         .expect("it is certified");
     assert_eq!(lost.close(state), None);

@@ -4,14 +4,14 @@ use super::{
     Cluster, Input, Rejected, certificate, certificates_bytes, command, committee, key, proposal_bytes,
 };
 use crate::{
-    consensus::{
-        Block, Certificates, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout,
-        TimeoutCertificate, Vote,
-        certificate::{proposal_statement, timeout_statement, vote_statement},
-    },
-    knowledge::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence, false_signature, is_entitled},
-    types::{Committee, Digest, Evidence, Height, ReplicaIndex, Signature, SignedStatement, View},
+    Block, Certificates, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout,
+    TimeoutCertificate, Vote,
+    voting::certificate::{proposal_statement, timeout_statement, vote_statement},
 };
+use quorate_knowledge::evidence::{
+    EvidenceError, EvidenceKind, VerifiedEvidence, false_signature, is_entitled,
+};
+use quorate_types::{Committee, Digest, Evidence, Height, ReplicaIndex, Signature, SignedStatement, View};
 use std::sync::Arc;
 
 fn vote(voter: u16, view: u64, height: u64, block: &[u8]) -> Vote {
@@ -145,7 +145,7 @@ fn one_replicas_offences_are_told_a_few_times() {
         let justify = certificate(4, &block);
         block = Arc::new(Block::new(View::new(view + 1), ReplicaIndex::new(1), justify, Payload::default()));
     }
-    assert_eq!(cluster.evidence.len(), crate::consensus::misbehaviour::MAX_TOLD);
+    assert_eq!(cluster.evidence.len(), crate::conduct::misbehaviour::MAX_TOLD);
     assert!(cluster.cores[0].buffered().statements <= 10 * 3 * 4);
 }
 

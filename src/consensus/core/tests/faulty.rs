@@ -19,7 +19,7 @@ fn ended(view: u64) -> TimeoutCertificate {
 fn proposal_in(view: u64) -> Proposal {
     let committee = committee(4);
     let (justify, leader) = (QuorumCertificate::genesis(&committee), ReplicaIndex::new(1));
-    let block = Arc::new(Block::new(View::new(view), leader, justify, crate::consensus::Payload::default()));
+    let block = Arc::new(Block::new(View::new(view), leader, justify, crate::Payload::default()));
     let entry = (view > 1).then(|| ended(view - 1));
     let certificates = Digest::of(&certificates_bytes(block.justify(), entry.as_ref()));
     let statement = proposal_statement(&committee, block.view(), block.id(), certificates);

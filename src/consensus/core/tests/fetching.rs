@@ -90,7 +90,7 @@ fn certified_chain(views: u64) -> Vec<(Arc<Block>, QuorumCertificate)> {
     let mut chain = Vec::new();
     let mut justify = QuorumCertificate::genesis(&committee(4));
     for view in 1..=views {
-        let payload = crate::consensus::Payload::new(vec![command(&view.to_string())]);
+        let payload = crate::Payload::new(vec![command(&view.to_string())]);
         let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("below four"));
         let block = Arc::new(Block::new(View::new(view), leader, justify, payload));
         justify = certificate(4, &block);

@@ -1,9 +1,7 @@
 //! What only PBFT does: its pipeline, its view changes, and what it refuses.
 
 use super::*;
-use crate::consensus::{
-    PbftMessage, PbftRecord, PrePrepare, Prepared, Status, ViewChange, limits::PBFT_WINDOW,
-};
+use crate::{PbftMessage, PbftRecord, PrePrepare, Prepared, Status, ViewChange, limits::PBFT_WINDOW};
 
 const PRIMARY: u16 = 1;
 
@@ -85,7 +83,7 @@ fn a_second_proposal_for_a_slot_is_refused_and_proven() {
     cluster.give(PRIMARY, Input::Submit(command("one"))).expect("room");
     let first = proposals(&cluster).remove(0);
     cluster.wires.clear();
-    let payload = crate::consensus::Payload::new(vec![command("other")]);
+    let payload = crate::Payload::new(vec![command("other")]);
     let link = first.block.justify().clone();
     let block = Arc::new(Block::new(first.block.view(), ReplicaIndex::new(PRIMARY), link, payload));
     let said = statement(
@@ -155,7 +153,7 @@ fn view_change(sender: u16, view: u64, prepared: Option<Prepared>) -> PbftMessag
 #[test]
 fn a_view_begins_without_a_view_change_that_names_a_block_which_nobody_gives() {
     let committee = committee_by(Protocol::Pbft, 4);
-    let payload = crate::consensus::Payload::new(vec![command("nobody has it")]);
+    let payload = crate::Payload::new(vec![command("nobody has it")]);
     let link = QuorumCertificate::genesis(&committee);
     let block = Block::new(View::new(1), ReplicaIndex::new(PRIMARY), link, payload);
     let (view, height, id) = (View::new(1), block.height(), block.id());

@@ -1,7 +1,7 @@
 //! A replica that starts again, or whose key is elsewhere.
 
 use super::*;
-use crate::consensus::{RestatedSafety, machine::Agreement as _};
+use crate::{RestatedSafety, machine::Agreement as _};
 
 #[test]
 fn a_replica_that_sees_its_own_vote_and_has_no_record_of_it_signs_nothing_any_more() {
@@ -38,8 +38,7 @@ fn a_replica_that_sees_its_own_vote_and_has_no_record_of_it_signs_nothing_any_mo
 fn any_certificate_or_vote_with_an_own_signature_that_no_record_knows_shows_that_the_journal_is_lost() {
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
-    let block =
-        Block::new(View::new(1), ReplicaIndex::new(1), genesis.clone(), crate::consensus::Payload::default());
+    let block = Block::new(View::new(1), ReplicaIndex::new(1), genesis.clone(), crate::Payload::default());
     let timeouts = [0, 1, 3].map(|sender| SignedTimeoutView {
         signer: ReplicaIndex::new(sender),
         high_qc_view: View::ZERO,
@@ -82,7 +81,7 @@ fn the_lock_is_as_high_after_a_restart_as_it_was_when_the_replica_last_signed() 
     let mut cluster = Cluster::new(4);
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
-    let payload = crate::consensus::Payload::new(vec![command("one")]);
+    let payload = crate::Payload::new(vec![command("one")]);
     let block = Block::new(View::new(1), ReplicaIndex::new(1), genesis, payload);
     cluster.give(3, Input::Submit(command("two"))).expect("room");
     let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };

@@ -1,11 +1,11 @@
 //! Rule CONS-K4: a replica that is too far behind for blocks, or whose state is wrong, begins at a certified checkpoint.
 
 use super::{Cluster, command};
-use crate::consensus::{
+use crate::{
     Asked, BlockRequest, ChunkRequest, Gone, Input, Message, Output, Record, Rejected, Snapshot,
     StableCheckpoint, limits::COMMITTED_BLOCKS_IN_MEMORY,
 };
-use crate::types::{Height, Millis, ReplicaIndex};
+use quorate_types::{Height, Millis, ReplicaIndex};
 
 const LATE: u16 = 3;
 
@@ -240,14 +240,14 @@ fn a_replica_whose_state_went_wrong_gets_the_certified_one_and_its_tree_stays() 
 
 #[test]
 fn after_a_reload_the_application_may_name_the_later_states_again() {
-    use crate::consensus::{CommittedBlock, QuorumCertificate, checkpoints::Checkpoints};
+    use crate::{CommittedBlock, QuorumCertificate, checkpoints::tracker::Checkpoints};
     use std::sync::Arc;
     let committee = super::committee(4);
     let mut checkpoints = Checkpoints::new(committee.size(), 1);
     let justify = QuorumCertificate::genesis(&committee);
-    let payload = crate::consensus::Payload::default();
-    let view = crate::types::View::new(1);
-    let block = Arc::new(crate::consensus::Block::new(view, ReplicaIndex::new(1), justify, payload));
+    let payload = crate::Payload::default();
+    let view = quorate_types::View::new(1);
+    let block = Arc::new(crate::Block::new(view, ReplicaIndex::new(1), justify, payload));
     let certificate = super::certificate(4, &block);
     checkpoints.committed(&CommittedBlock { block, certificate });
     let named = |checkpoints: &mut Checkpoints| {

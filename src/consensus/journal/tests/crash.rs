@@ -1,17 +1,15 @@
 //! The journal on a disk that crashes, rots and fills up.
 
-use super::{
-    Entries, config, entry,
-    memory::{MemoryDisk, Unsynced},
-    open,
+use super::{Entries, config, entry, open};
+use crate::journal::{
+    BEGUN_FILE, Damage, Identity, Journal, JournalConfig, JournalError, MAX_ENTRY_BYTES, OpenError,
+    SEGMENT_BYTES,
 };
-use crate::{
-    consensus::journal::{
-        BEGUN_FILE, Damage, DiskError, Identity, Journal, JournalConfig, JournalError, MAX_ENTRY_BYTES,
-        OpenError, SEGMENT_BYTES, Salt,
-    },
-    types::Digest,
+use quorate_disk::{
+    DiskError, Salt,
+    testing::{MemoryDisk, Unsynced},
 };
+use quorate_types::Digest;
 
 const FIRST: &str = "0000000000000001.journal";
 const SECOND: &str = "0000000000000002.journal";

@@ -3,7 +3,8 @@
 use std::fs;
 
 use super::{config, entry, open};
-use crate::consensus::journal::{Disk as _, FileDisk, FileDiskError, OpenError, SEGMENT_BYTES};
+use crate::journal::{OpenError, SEGMENT_BYTES};
+use quorate_disk::{Disk as _, FileDisk, FileDiskError};
 
 #[test]
 fn a_journal_in_files_is_there_after_its_owner_was_killed() {

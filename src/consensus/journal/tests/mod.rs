@@ -1,16 +1,15 @@
 //! Tests of the journal: on a disk in memory that crashes as the rules of the trait allow, and on files.
 
 mod crash;
-#[cfg(feature = "service")]
 mod files;
-pub(crate) mod memory;
 
-use super::{Disk, Entry, Identity, Journal, JournalConfig, OpenError, Recovery, Salt};
-use crate::types::Digest;
+use super::{Entry, Identity, Journal, JournalConfig, OpenError, Recovery};
+use quorate_disk::{Disk, Salt};
+use quorate_types::Digest;
 
 pub(super) type Entries = Vec<(u8, Vec<u8>)>;
 
-pub(in crate::consensus) fn config(segment_bytes: u64) -> JournalConfig {
+pub(crate) fn config(segment_bytes: u64) -> JournalConfig {
     let identity = Identity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
     JournalConfig { identity, salt: Salt::new([7; 16]), segment_bytes }
 }

@@ -3,23 +3,21 @@
 use super::{
     DocumentRefusal, Freshness, HeadRefusal, Idle, Situation, Step, Trust, admit_head, judge, newest_head,
 };
-use crate::{
-    execute::agent::state::{Account, AgentState, Aim, Equivocation, HeadMark, Progress},
-    knowledge::{
-        certified::{CertificateError, Certified},
-        fixtures::{
-            agent_key, certified_head, certified_plan, head, head_of, next_root, owner_keys, plan,
-            replica_keys, roots, seal, target,
-        },
-        head::{HEAD_TYPE, Head, Mode},
-        plan::{DesiredState, Limits, OnStale, PLAN_TYPE, Plan, Preconditions},
-        receipt::{Outcome, Refusal},
-        root::{ROOT_TYPE, Recovery, Root},
+use crate::agent::state::{Account, AgentState, Aim, Equivocation, HeadMark, Progress};
+use quorate_documents::{
+    certified::{CertificateError, Certified},
+    fixtures::{
+        agent_key, certified_head, certified_plan, head, head_of, next_root, owner_keys, plan, replica_keys,
+        roots, seal, target,
     },
-    types::{
-        CycleNumber, Digest, EnvelopeError, Epoch, HeadNumber, Height, Millis, Shard, ShortName, TargetId,
-        UnixMillis,
-    },
+    head::{HEAD_TYPE, Head, Mode},
+    plan::{DesiredState, Limits, OnStale, PLAN_TYPE, Plan, Preconditions},
+    receipt::{Outcome, Refusal},
+    root::{ROOT_TYPE, Recovery, Root},
+};
+use quorate_types::{
+    CycleNumber, Digest, EnvelopeError, Epoch, HeadNumber, Height, Millis, Shard, ShortName, TargetId,
+    UnixMillis,
 };
 
 const DAY: u64 = 86_400_000;

@@ -97,20 +97,18 @@ use self::{
     threat::ThreatGauge,
 };
 use crate::{
-    knowledge::{
-        conduct::{
-            ConductSettings, ConductStatement, DrillEnd, DrillRecord, Fact, Motion, Response, Standby,
-            ThreatLevel,
-        },
-        evidence::{EvidenceClaim, VerifiedEvidence},
-        fold::{next_root::judge_root, operations::Operations, parties::Parties},
-        operator_request::VerifiedOperatorRequest,
-        refusal::{EvidenceRefusal, OperatorRefusal, ReportRefusal, RootRefusal},
-        root::Operator,
+    conduct::{
+        ConductSettings, ConductStatement, DrillEnd, DrillRecord, Fact, Motion, Response, Standby,
+        ThreatLevel,
     },
-    types::{
-        Committee, CommitteeSize, Digest, Evidence, Millis, PublicKey, ReplicaIndex, UnixMillis, WindowIndex,
-    },
+    evidence::{EvidenceClaim, VerifiedEvidence},
+    fold::{next_root::judge_root, operations::Operations, parties::Parties},
+    log::refusal::{EvidenceRefusal, OperatorRefusal, ReportRefusal, RootRefusal},
+    operator_request::VerifiedOperatorRequest,
+};
+use quorate_documents::root::Operator;
+use quorate_types::{
+    Committee, CommitteeSize, Digest, Evidence, Millis, PublicKey, ReplicaIndex, UnixMillis, WindowIndex,
 };
 
 pub use standby::is_standby;

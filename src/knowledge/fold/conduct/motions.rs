@@ -6,13 +6,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    knowledge::{
-        conduct::{Motion, OpenMotion},
-        operator_request::VerifiedOperatorRequest,
-        root::Operators,
-    },
-    types::{KeyId, UnixMillis},
+    conduct::{Motion, OpenMotion},
+    operator_request::VerifiedOperatorRequest,
 };
+use quorate_documents::root::Operators;
+use quorate_types::{KeyId, UnixMillis};
 
 /// Each operator's motion, and until when its signature counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -7,14 +7,12 @@ use strum::VariantArray as _;
 
 use super::Conduct;
 use crate::{
-    knowledge::{
-        conduct::{Case, Overview, Reach, ReplicaSummary},
-        evidence::VerifiedEvidence,
-        fold::offences::{EvidenceLog, Proven},
-        root::Operators,
-    },
-    types::{Committee, ConductCounter, ReplicaIndex},
+    conduct::{Case, Overview, Reach, ReplicaSummary},
+    evidence::VerifiedEvidence,
+    fold::offences::{EvidenceLog, Proven},
 };
+use quorate_documents::root::Operators;
+use quorate_types::{Committee, ConductCounter, ReplicaIndex};
 
 impl Conduct {
     /// All replicas at a glance.
@@ -79,7 +77,7 @@ impl Conduct {
     }
 
     /// COND-G6: whether the offender's case still lists this evidence.
-    pub(in crate::knowledge::fold) fn retains(&self, proven: &Proven<'_>) -> bool {
+    pub(in crate::fold) fn retains(&self, proven: &Proven<'_>) -> bool {
         self.records.get(proven.offender.as_usize()).is_some_and(|record| record.lists(proven.proof.digest))
     }
 

@@ -6,10 +6,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use super::testimony::{ONE, Testimony, faded};
-use crate::{
-    knowledge::conduct::{ConductSettings, NotedPattern, Pattern},
-    types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, UnixMillis},
-};
+use crate::conduct::{ConductSettings, NotedPattern, Pattern};
+use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, UnixMillis};
 
 /// Flooding is so many times the median peer's messages: a leader that stays, or a replica that catches up, sends up to twice as many.
 const FLOOD_FACTOR: u64 = 4;

@@ -10,13 +10,11 @@ use super::{
     testimony::ONE,
 };
 use crate::{
-    knowledge::{
-        conduct::{ConductSettings, Fact, Offence, Pattern, ReplicaSummary, Response},
-        evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, VerifiedEvidence},
-        refusal::EvidenceRefusal,
-    },
-    types::{Digest, Millis, ReplicaIndex, UnixMillis},
+    conduct::{ConductSettings, Fact, Offence, Pattern, ReplicaSummary, Response},
+    evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, VerifiedEvidence},
+    log::refusal::EvidenceRefusal,
 };
+use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
 /// One point of standing. A window of ten seconds returns less than a ten-thousandth of a loss, so the parts are small.
 const POINT: u64 = 1_000_000_000;
@@ -308,7 +306,7 @@ const fn less(span: Millis, by: Millis) -> Millis {
 #[cfg(test)]
 mod tests {
     use super::{ConductSettings, MAX_COUNTED_PROOFS, OFFENCE_COST, ReplicaRecord};
-    use crate::types::{Digest, Millis, UnixMillis};
+    use quorate_types::{Digest, Millis, UnixMillis};
 
     /// COND-R3.
     #[test]

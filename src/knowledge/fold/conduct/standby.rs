@@ -4,15 +4,9 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::{
-    knowledge::{
-        conduct::Standby,
-        fold::parties::Parties,
-        refusal::RootRefusal,
-        root::{Root, RootError, VerifiedRoot},
-    },
-    types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis},
-};
+use crate::{conduct::Standby, fold::parties::Parties, log::refusal::RootRefusal};
+use quorate_documents::root::{Root, RootError, VerifiedRoot};
+use quorate_types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis};
 
 /// How many roots may wait: four times there and back.
 const MAX_STANDBY_ROOTS: usize = 8;

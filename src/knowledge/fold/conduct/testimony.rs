@@ -5,10 +5,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    knowledge::conduct::{Fact, SignedConduct},
-    types::{CommitteeSize, ConductCounter, ConductCounts, ReplicaIndex},
-};
+use crate::conduct::{Fact, SignedConduct};
+use quorate_types::{CommitteeSize, ConductCounter, ConductCounts, ReplicaIndex};
 
 /// One occasion among the recent ones, which are fractions.
 pub(super) const ONE: u64 = 256;

@@ -4,10 +4,8 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::{
-    knowledge::conduct::{Fact, Threat, ThreatChange, ThreatLevel},
-    types::{Epoch, Protocol, UnixMillis},
-};
+use crate::conduct::{Fact, Threat, ThreatChange, ThreatLevel};
+use quorate_types::{Epoch, Protocol, UnixMillis};
 
 /// After so many judgements in a row the level rises: a replica that restarts is back by then.
 const RISES_AFTER: usize = 3;

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::{IndicatorMemory, State, places_of};
 use crate::{
-    knowledge::{
-        change::{Change, PolicyChange},
-        fold::{permit::Permit, policies::Wanted},
-        genesis::Genesis,
-        policy::{Indicator, Target, TargetKind},
-    },
-    types::{Digest, KeyId, Millis, TargetId},
+    fold::{permit::Permit, policies::Wanted},
+    log::change::{Change, PolicyChange},
 };
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Indicator, Target, TargetKind},
+};
+use quorate_types::{Digest, KeyId, Millis, TargetId};
 
 impl State {
     /// FOLD-F5 and FOLD-F6: other targets than these are in force. Which are new or others, and which have other limits or another mode.

@@ -1,22 +1,19 @@
-//! Where conduct meets the rest of the state: statements, closed windows, standby roots. The rules stand in [`fold::conduct`](crate::knowledge::fold::conduct).
+//! Where conduct meets the rest of the state: statements, closed windows, standby roots. The rules stand in [`fold::conduct`](crate::fold::conduct).
 
 use std::collections::BTreeSet;
 
 use super::{Parties, State};
 use crate::{
-    knowledge::{
-        change::Change,
-        conduct::{ConductStatement, Response},
-        fold::{
-            conduct::{Attendance, Conduct, StatementRefusal},
-            next_root::judge_root,
-            windows::{Reports, counted},
-        },
-        merge::CountedReports,
-        refusal::ReportRefusal,
+    conduct::{ConductStatement, Response},
+    fold::{
+        conduct::{Attendance, Conduct, StatementRefusal},
+        next_root::judge_root,
+        windows::{Reports, counted},
     },
-    types::{ReplicaIndex, UnixMillis, WindowIndex},
+    log::{change::Change, refusal::ReportRefusal},
+    windows::merge::CountedReports,
 };
+use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
 
 impl State {
     /// What the committee holds of its members; `None` under rules 1.

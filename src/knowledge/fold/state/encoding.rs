@@ -10,10 +10,9 @@ use super::{
     AgreedTime, Conduct, EvidenceLog, IndicatorMemory, OpenWindows, Operations, Selections, Spans, State,
     Targets, places_of,
 };
-use crate::{
-    knowledge::{fold::restore_error::RestoreError, genesis::Genesis, rules::Rules},
-    types::{Committee, CycleNumber, Digest, Epoch, PublicKey},
-};
+use crate::fold::restore_error::RestoreError;
+use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_types::{Committee, CycleNumber, Digest, Epoch, PublicKey};
 
 /// The rules by which a state is written.
 pub(super) fn rules_of(bytes: &[u8]) -> Option<Rules> {

@@ -2,15 +2,12 @@
 
 use super::State;
 use crate::{
-    knowledge::{
-        change::Change,
-        evidence::{
-            EvidenceClaim, EvidenceError, Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
-        },
-        refusal::EvidenceRefusal,
+    evidence::{
+        EvidenceClaim, EvidenceError, Slot, VerifiedEvidence, false_signature, is_entitled, is_known_to,
     },
-    types::Evidence,
+    log::{change::Change, refusal::EvidenceRefusal},
 };
+use quorate_types::Evidence;
 
 impl State {
     pub(super) fn take_evidence(&mut self, evidence: Evidence, place: u16, changes: &mut Vec<Change>) {

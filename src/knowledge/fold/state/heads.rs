@@ -3,10 +3,8 @@
 //! Invariant: no head is owed between two blocks, so a state's bytes need not say which are.
 
 use super::State;
-use crate::{
-    knowledge::change::Change,
-    types::{HeadNumber, Shard},
-};
+use crate::log::change::Change;
+use quorate_types::{HeadNumber, Shard};
 
 impl State {
     /// FOLD-H2: the shard gets a new head, of this number. Without agreed time there is none.

@@ -2,18 +2,15 @@
 
 use super::{EvidenceLog, Parties, State, encoding::rules_of};
 use crate::{
-    knowledge::{
-        change::Change,
-        fold::{
-            conduct::is_standby,
-            next_root::{check_ordered, judge_root},
-            restore_error::RestoreError,
-        },
-        refusal::RootRefusal,
-        root::{Before, EpochParameters, Operators, VerifiedRoot},
+    fold::{
+        conduct::is_standby,
+        next_root::{check_ordered, judge_root},
+        restore_error::RestoreError,
     },
-    types::{Committee, CycleNumber, Digest, WindowIndex},
+    log::{change::Change, refusal::RootRefusal},
 };
+use quorate_documents::root::{Before, EpochParameters, Operators, VerifiedRoot};
+use quorate_types::{Committee, CycleNumber, Digest, WindowIndex};
 
 impl State {
     /// FOLD-N6.

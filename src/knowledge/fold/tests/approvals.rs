@@ -5,12 +5,14 @@ use super::{
     operators::{ANA, BEA, BOB, plan_refusal, refused, resume, stop},
     *,
 };
-use crate::knowledge::{
-    change::Effect,
+use crate::{
+    log::{
+        change::Effect,
+        refusal::{NotAwaited, OperatorRefusal},
+    },
     operator_request::OperatorAction,
-    policy::{Approvals, OwnersApproval},
-    refusal::{NotAwaited, OperatorRefusal},
 };
+use quorate_documents::policy::{Approvals, OwnersApproval};
 
 /// How long operators have, in seconds.
 const TIME: u64 = 300;
@@ -137,8 +139,8 @@ fn a_word_that_is_late_or_about_another_plan_changes_nothing_and_says_why() {
     assert_eq!(replicas.modes()[1], Mode::Waiting);
 }
 
-fn operator_key(operator: usize) -> crate::types::KeyId {
-    crate::knowledge::fixtures::operator_keys()[operator].public().id()
+fn operator_key(operator: usize) -> quorate_types::KeyId {
+    quorate_documents::fixtures::operator_keys()[operator].public().id()
 }
 
 /// FOLD-G4.

@@ -1,7 +1,10 @@
 //! The rules FOLD-D1 to FOLD-D4 and FOLD-E6: what a pool's series say of its agent's claim.
 
-use super::{operators::resume, operators::stop, *};
-use crate::knowledge::{
+use super::{
+    operators::{resume, stop},
+    *,
+};
+use quorate_documents::{
     finding::{Claim, Finding, Symptom},
     observation::MissedSources,
 };

@@ -9,27 +9,26 @@ use std::collections::BTreeSet;
 
 use super::{Applied, Replicas, operators::refused, place, summary};
 use crate::{
-    knowledge::{
+    conduct::{ConductSettings, ConductStatement, Fact, Motion, Overview, Pattern, ReplicaSummary, Response},
+    evidence::EvidenceKind,
+    log::{
         change::{Change, ClosedWindow},
         command::ControlCommand,
-        conduct::{
-            ConductSettings, ConductStatement, Fact, Motion, Overview, Pattern, ReplicaSummary, Response,
-        },
-        evidence::EvidenceKind,
-        genesis::Genesis,
-        observation::{Missed, ReportHeader},
-        operator_request::OperatorAction,
         refusal::{OperatorRefusal, ReportRefusal},
-        rules::Rules,
     },
-    types::{
-        ConductCounter, ConductCounts, Digest, Evidence, Sensitivity, SignedStatement, UnixMillis,
-        WindowIndex,
-    },
+    operator_request::OperatorAction,
 };
 use ConductCounter::{
     Messages, OtherEndorsements, ProposalsAwaited, ProposalsLate, ProposalsWithheld, RefusedMalformed,
     VotesAwaited, VotesLate, VotesWithheld,
+};
+use quorate_documents::{
+    genesis::Genesis,
+    observation::{Missed, ReportHeader},
+    rules::Rules,
+};
+use quorate_types::{
+    ConductCounter, ConductCounts, Digest, Evidence, Sensitivity, SignedStatement, UnixMillis, WindowIndex,
 };
 
 /// What is counted of one peer in one window.

@@ -1,13 +1,18 @@
 //! The rules FOLD-A5 and FOLD-E1 to FOLD-E10: how a logged plan is judged and an advice scored, what the target
 //! remembers of it, and what operators make forgotten.
 
-use super::{operators::resume, operators::stop, *};
-use crate::knowledge::fold::effect::judge;
-use crate::knowledge::{
+use super::{
+    operators::{resume, stop},
+    *,
+};
+use crate::{
+    fold::effect::judge,
+    log::change::{Effect, Regret},
+    windows::snapshot::{FailedPlan, TargetState, TrackRecord},
+};
+use quorate_documents::{
     advice::Advice,
-    change::{Effect, Regret},
     policy::{Approvals, OwnersApproval},
-    snapshot::{FailedPlan, TargetState, TrackRecord},
 };
 
 fn slots(slots: u32) -> DesiredState {
@@ -366,7 +371,7 @@ fn a_resume_makes_failures_forgotten_and_a_stop_does_not() {
 /// FOLD-E3.
 #[test]
 fn an_expression_has_helped_when_its_series_show_that_it_holds_no_longer() {
-    use crate::knowledge::expression::{Comparison, Expression, Step};
+    use quorate_documents::policy::expression::{Comparison, Expression, Step};
     // `queue > 20 && !found('silence')`
     let steps = vec![
         Step::Input(0),

@@ -5,13 +5,15 @@ use super::{
     policies::change,
     *,
 };
-use crate::knowledge::{
-    fixtures::{next_root, operator_keys, owner_keys, replica_keys, root, seal},
+use crate::{
+    log::refusal::RootRefusal,
     operator_request::{OperatorAction, Selection},
-    refusal::RootRefusal,
+};
+use quorate_documents::{
+    fixtures::{next_root, operator_keys, owner_keys, replica_keys, root, seal},
     root::{EpochParameters, Operators, ROOT_TYPE, Recovery, Root, RootReplica, VerifiedRoot},
 };
-use crate::types::{Height, KeyId};
+use quorate_types::{Height, KeyId};
 
 impl Replicas {
     /// The next epoch, with the members of these numbers.

@@ -1,12 +1,9 @@
 //! Reports that name the sources of which they may have missed samples (MERGE-9), and rules 1, which know no such report.
 
 use super::*;
-use crate::knowledge::{
-    evidence::EvidenceError,
-    observation::{MissedSources, Unheard},
-    refusal::EvidenceRefusal,
-};
-use crate::types::{Evidence, SignedStatement};
+use crate::{evidence::EvidenceError, log::refusal::EvidenceRefusal};
+use quorate_documents::observation::{MissedSources, Unheard};
+use quorate_types::{Evidence, SignedStatement};
 
 fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")

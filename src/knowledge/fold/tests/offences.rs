@@ -2,12 +2,10 @@
 
 use super::*;
 use crate::{
-    knowledge::{
-        evidence::{EvidenceKind, false_signature},
-        refusal::EvidenceRefusal,
-    },
-    types::{Evidence, Signature, SignedStatement, StatementKind, statement_bytes},
+    evidence::{EvidenceKind, false_signature},
+    log::refusal::EvidenceRefusal,
 };
+use quorate_types::{Evidence, Signature, SignedStatement, StatementKind, statement_bytes};
 
 /// The numbers of the kinds of subjects in an endorsement's statement.
 const PLAN: u8 = 0;

@@ -3,14 +3,12 @@
 
 use super::*;
 use crate::{
-    knowledge::{
-        fixtures::{operator_keys, owner_keys},
-        fold::MAX_COUNTER_JUMP,
-        operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode},
-        refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal},
-    },
-    types::{KeyId, PublicKey, Shard, UnixMillis},
+    fold::MAX_COUNTER_JUMP,
+    log::refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal},
+    operator_request::{All, OperatorAction, OperatorRequest, Selection, StopMode},
 };
+use quorate_documents::fixtures::{operator_keys, owner_keys};
+use quorate_types::{KeyId, PublicKey, Shard, UnixMillis};
 
 pub(super) const ANA: usize = 0;
 pub(super) const BEA: usize = 1;
@@ -563,7 +561,7 @@ fn bindings_of_a_target_are_bounded_at_a_time_and_ever() {
 
 #[test]
 fn what_is_judged_is_what_is_taken() {
-    use crate::knowledge::{fold::Parties, operator_request::VerifiedOperatorRequest};
+    use crate::{fold::Parties, operator_request::VerifiedOperatorRequest};
     let mut replicas = Replicas::begun(4);
     let requests = [
         (BEA, 1, stop(&["pool"])),

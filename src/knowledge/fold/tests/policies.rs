@@ -5,19 +5,20 @@ use super::{
     *,
 };
 use crate::{
-    knowledge::{
+    fold::owners_needed,
+    log::{
         change::{Effect, PolicyChange},
-        fixtures::operator_keys,
-        fold::owners_needed,
-        genesis::policies_digest,
-        operator_request::{OperatorAction, OperatorRequest},
-        policy::{Approvals, OwnersApproval},
-        policy_list::PolicyList,
         refusal::{OperatorRefusal, PlanRefusal},
-        snapshot::TrackRecord,
     },
-    types::KeyId,
+    operator_request::{OperatorAction, OperatorRequest, policy_list::PolicyList},
+    windows::snapshot::TrackRecord,
 };
+use quorate_documents::{
+    fixtures::operator_keys,
+    genesis::policies_digest,
+    policy::{Approvals, OwnersApproval},
+};
+use quorate_types::KeyId;
 
 const ANA: usize = 0;
 const BEA: usize = 1;

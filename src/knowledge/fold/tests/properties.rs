@@ -4,7 +4,7 @@ use super::{
     operators::{agent_number, bind, resume, revoke, stop, unbind},
     *,
 };
-use crate::knowledge::fold::Permit;
+use crate::fold::Permit;
 
 /// A report in a generated log.
 #[derive(Clone, Debug)]

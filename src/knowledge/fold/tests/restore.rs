@@ -10,10 +10,8 @@ use super::{
     policies::change,
     *,
 };
-use crate::{
-    knowledge::{fold::RestoreError, operator_request::OperatorAction},
-    types::{Evidence, SignedStatement},
-};
+use crate::{fold::RestoreError, operator_request::OperatorAction};
+use quorate_types::{Evidence, SignedStatement};
 
 /// One step of a generated history.
 #[derive(Clone, Debug)]

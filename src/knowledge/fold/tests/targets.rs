@@ -5,15 +5,16 @@ use super::{
     policies::change,
     *,
 };
-use crate::knowledge::{
+use crate::{
     fold::Permit,
-    operator_request::OperatorAction,
+    log::refusal::OperatorRefusal,
+    operator_request::{
+        OperatorAction, source_owners::SourceChange, target_list::TargetChange, times_change::TimesChange,
+    },
+};
+use quorate_documents::{
     policy::BoundSource,
-    refusal::OperatorRefusal,
     root::{Operator, Operators},
-    source_owners::SourceChange,
-    target_list::TargetChange,
-    times_change::TimesChange,
 };
 
 const ANA: usize = 0;

@@ -1,7 +1,8 @@
 //! PLAN-22 and I25: how many targets may be changing at once.
 
 use super::*;
-use crate::{knowledge::policy::ForEach, plan::Violation};
+use crate::Violation;
+use quorate_documents::policy::ForEach;
 
 /// Four pools with a policy each; the policies allow these shares, in thousandths, and the cluster that one.
 fn pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {

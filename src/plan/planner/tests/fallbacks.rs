@@ -1,7 +1,7 @@
 //! PLAN-23 and I26: where a blind policy takes its target.
 
 use super::*;
-use crate::plan::Violation;
+use crate::Violation;
 
 fn with_fallback(kind: TargetKind, change: Change, fallback: Change) -> Genesis {
     let mut genesis = genesis(vec![target("pool", kind)], vec![policy("backlog", "pool", change)]);

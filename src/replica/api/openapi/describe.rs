@@ -8,7 +8,7 @@ use schemars::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::http::tokens::scopes_for;
+use quorate_api::tokens::scopes_for;
 
 /// What the guard answers at every path that needs a token.
 pub(super) const GUARDED: [(u16, &str); 2] =

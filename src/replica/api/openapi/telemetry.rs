@@ -3,14 +3,12 @@
 use serde_json::{Value, json};
 
 use super::describe::{Description, GUARDED, Operation};
-use crate::{
-    monitor::{
-        lineage::LINEAGE_PATHS,
-        otlp::{DROPPED_PATHS, METRICS_PATHS},
-        relays::{HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
-    },
-    types::SourceId,
+use quorate_ingest::{
+    otlp::{DROPPED_PATHS, METRICS_PATHS},
+    relays::{HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
 };
+use quorate_runtime::http::server::LINEAGE_PATHS;
+use quorate_types::SourceId;
 
 /// Refusals at each of the paths.
 const REFUSALS: [(u16, &str); 1] = [(415, "The media type or the encoding is not supported")];

@@ -13,19 +13,16 @@ use tower::ServiceExt as _;
 
 use super::{describe::Description, telemetry};
 use crate::{
-    api::testing::snapshot,
-    execute::feed::Feed,
-    http::entrance::EntranceMetrics,
-    knowledge::fixtures::verified_root,
-    monitor::otlp::{DROPPED_PATHS, METRICS_PATHS},
-    replica::{
-        api::{self, testing::api_over},
-        health,
-        metrics::{self, Metrics, Sources},
-        running::{routes, start_monitor},
-        status,
-    },
+    api::{self, testing::api_over},
+    health,
+    metrics::{self, Metrics, Sources},
+    running::{routes, start_monitor},
+    status,
 };
+use quorate_api::{entrance::EntranceMetrics, testing::snapshot};
+use quorate_documents::fixtures::verified_root;
+use quorate_execute::feed::Feed;
+use quorate_ingest::otlp::{DROPPED_PATHS, METRICS_PATHS};
 
 /// `just references` writes it anew.
 const FILE: &str = "docs/openapi.json";
@@ -58,7 +55,7 @@ fn described() -> Value {
 #[test]
 fn the_document_is_what_the_routes_and_their_types_say() {
     let described = described();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(FILE);
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         let text = serde_json::to_string_pretty(&described).expect("a value has a text");
         fs::write(&path, text + "\n").expect("the folder is writable");

@@ -9,12 +9,11 @@ use http_body_util::BodyExt as _;
 use tower::ServiceExt as _;
 
 use super::scraped;
-use crate::{
-    agent::insight::testing as agent,
-    http::{client::HttpClient, entrance::EntranceMetrics},
-    relay::{Relay, RelayConfig, Replica},
-    types::Millis,
-};
+use quorate_agent::insight::testing as agent;
+use quorate_api::entrance::EntranceMetrics;
+use quorate_relay::{Relay, RelayConfig, Replica};
+use quorate_runtime::http::client::HttpClient;
+use quorate_types::Millis;
 
 /// `just references` writes it anew.
 const FILE: &str = "docs/metrics.md";
@@ -92,7 +91,7 @@ async fn the_page_has_every_metric_and_nobody_names_another() {
         )
         .expect("writing to memory does not fail");
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         fs::write(root.join(FILE), &page).expect("the folder is writable");
     }

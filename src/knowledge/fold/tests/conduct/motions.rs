@@ -1,10 +1,8 @@
 //! Motions and drills: whose signatures count, and when a drill may begin and must end.
 
 use super::{GOOD, NO_VOTES, NOTHING, Watched, place};
-use crate::{
-    knowledge::conduct::{ConductSettings, Drill, DrillEnd, Motion, Response, ThreatLevel, Trouble},
-    types::Millis,
-};
+use crate::conduct::{ConductSettings, Drill, DrillEnd, Motion, Response, ThreatLevel, Trouble};
+use quorate_types::Millis;
 
 fn drill(replicas: &[usize], seconds: u64) -> Motion {
     let (replicas, lasts_ms) = (replicas.iter().copied().map(place).collect(), Millis::from_secs(seconds));

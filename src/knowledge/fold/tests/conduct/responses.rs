@@ -2,19 +2,14 @@
 
 use super::{NO_VOTES, Watched, place};
 use crate::{
-    knowledge::{
-        change::Change,
-        command::ControlCommand,
-        conduct::{CaseError, Fact, Response, VerifiedCase},
-        fixtures::operators,
-        refusal::EvidenceRefusal,
-        snapshot::Reading,
-    },
-    types::{
-        ConductCounter, Evidence, Millis, Quantity, SignedStatement, StatementKind, View, statement_bytes,
-    },
+    conduct::{CaseError, Fact, Response, VerifiedCase},
+    log::{change::Change, command::ControlCommand, refusal::EvidenceRefusal},
 };
 use Response::{LessInfluence, Noted, Quarantine, QuarantineProposed, RemovalProposed};
+use quorate_documents::{fixtures::operators, reading::Reading};
+use quorate_types::{
+    ConductCounter, Evidence, Millis, Quantity, SignedStatement, StatementKind, View, statement_bytes,
+};
 
 impl Watched {
     /// The merged interval of the queue in the newest window.

@@ -2,15 +2,15 @@
 
 use super::{GOOD, LATE_PROPOSALS, NO_VOTES, Replicas, Watched};
 use crate::{
-    knowledge::{
-        conduct::ThreatLevel::{Critical, High, Low, Medium},
-        fixtures::{owner_keys, seal},
-        fold::tests::epochs::founded,
-        refusal::RootRefusal,
-        root::{ROOT_TYPE, Root, VerifiedRoot},
-    },
-    types::{Digest, Protocol},
+    conduct::ThreatLevel::{Critical, High, Low, Medium},
+    fold::tests::epochs::founded,
+    log::refusal::RootRefusal,
 };
+use quorate_documents::{
+    fixtures::{owner_keys, seal},
+    root::{ROOT_TYPE, Root, VerifiedRoot},
+};
+use quorate_types::{Digest, Protocol};
 
 /// COND-T1, COND-T2.
 #[test]

@@ -1,0 +1,66 @@
+//! `quorate cluster close`: a replica's last word in an epoch that has lost its quorum.
+//!
+//! It works on the replica's folder and asks nobody. Invariant: the word leaves only once the replica can say nothing else.
+
+use std::{fmt, path::Path};
+
+use serde::Serialize;
+
+use super::draft::{failure, new_draft};
+use crate::{ExitCode, Failure, output::Output, services::run};
+use quorate_config::{ReplicaFlags, draft::Draft};
+use quorate_replica::Membership;
+use quorate_types::{Epoch, Height};
+
+pub(crate) const EXAMPLES: &str = "\
+Examples:
+  quorate cluster close next.toml --epoch 2 --config replica.toml
+      on the machine of each replica that is left, while it is stopped
+
+Only for a cluster in which so many replicas are lost for good that the others are no quorum. This one then decides nothing \
+more in that epoch, which cannot be taken back, and adds the newest state that it has to the draft. With the draft the owners \
+sign the next root as usual: its epoch begins at the highest of these states. docs/recovery.md says what can be lost.
+
+Exit codes: 0 closed, 1 the disk fails, 4 the replica runs, or cannot close the epoch.";
+
+/// Closes the epoch and adds that to the draft.
+///
+/// # Errors
+/// [`Failure`] when the replica is not in that epoch, still runs, or has no last word.
+pub(crate) fn close(
+    file: &Path,
+    epoch: Epoch,
+    replica: ReplicaFlags,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let config = run::resolved(replica)?;
+    let mut member = Membership::read(&config).map_err(run::failure)?;
+    let draft = Draft::read(file).map_err(Failure::configuration)?;
+    let closing = member.close(epoch).map_err(run::failure)?;
+    let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config)));
+    draft.close(&closing, &member.root);
+    draft.write(file).map_err(failure)?;
+    let (replica, height) = (closing.vote.voter.to_string(), closing.vote.checkpoint.height);
+    output.event(&Closed { epoch, replica, height, file: file.display().to_string() })?;
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "epoch_closed")]
+struct Closed {
+    epoch: Epoch,
+    replica: String,
+    height: Height,
+    file: String,
+}
+
+impl fmt::Display for Closed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { epoch, replica, height, file } = self;
+        write!(
+            f,
+            "{replica} has closed epoch {epoch} at height {height}\n  next: start it again, and pass {file} on to the other replicas \
+             that are left; then `quorate cluster propose {file}`"
+        )
+    }
+}

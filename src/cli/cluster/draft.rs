@@ -1,0 +1,188 @@
+//! `quorate cluster draft`: each party adds its public keys and addresses to one file, on the machines where its secrets are.
+//!
+//! It signs no root. Invariant: no secret leaves its file.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use crate::{ExitCode, Failure, output::Output};
+use quorate_config::{
+    Completion, IncompleteTarget, PolicyFile,
+    draft::{Draft, DraftError, Role},
+    founding::check_parameters,
+    key_file::{read_public_key, read_secret_key},
+};
+use quorate_documents::{policy::matches, root::VerifiedRoot, rules::Rules};
+use quorate_runtime::{clock::wall_clock, config_file::did_you_mean};
+use quorate_types::{Millis, PublicKey, TargetId};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate cluster draft draft.toml --party acme --replica 10.0.0.1:7100=replica.key
+      on the replica's machine
+  quorate cluster draft draft.toml --party acme --owner owner.key --operator ada=ada.key
+      on the owner's
+  quorate cluster draft draft.toml --policy policy.toml --agent airflow/pool=agent.key.pub
+      what the cluster starts with; policies can change later
+  quorate root show draft.toml
+      what the owners will sign, in words
+
+Pass the file on until every party is in it. It holds no secret, and each key in it is signed by who holds it. Then \
+`quorate root` makes the root of it, and `quorate join` a replica's folder.
+
+Exit codes: 0 written, 2 usage, 4 a key is refused, 78 the draft or the policy file is wrong.";
+
+/// How long a root is trusted that nobody gives a date.
+pub(crate) const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
+
+/// Add keys, addresses and policies to the draft that all parties pass round
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// The draft; it is made when it is not there
+    file: PathBuf,
+    /// The party that the keys belong to, by the name that targets' `owner` has
+    #[arg(long, value_name = "NAME")]
+    party: Option<String>,
+    /// The secret key with which the party signs roots
+    #[arg(long, value_name = "KEY", requires = "party")]
+    owner: Option<PathBuf>,
+    /// A replica: where the others reach it, and its secret key; once for each
+    #[arg(long, value_name = "HOST:PORT=KEY", requires = "party", value_parser = named)]
+    replica: Vec<(String, PathBuf)>,
+    /// An operator and its secret key; once for each
+    #[arg(long, value_name = "NAME=KEY", requires = "party", value_parser = named)]
+    operator: Vec<(String, PathBuf)>,
+    /// Times, targets and first policies; `quorate config example` prints such a file
+    #[arg(long, value_name = "FILE")]
+    policy: Option<PathBuf>,
+    /// The public key of a target's agent, where the policy file has none; once for each, or with `*` for many
+    #[arg(long, value_name = "TARGET=KEY.pub", requires = "policy", value_parser = named)]
+    agent: Vec<(String, PathBuf)>,
+}
+
+fn named(text: &str) -> Result<(String, PathBuf), String> {
+    let (name, file) = text.split_once('=').ok_or("expected NAME=FILE")?;
+    Ok((name.to_owned(), PathBuf::from(file)))
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when a key cannot be used, or a file is wrong.
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
+    let mut draft = Draft::read(&arguments.file).map_err(Failure::configuration)?.unwrap_or_else(new);
+    let party = arguments.party.as_deref().unwrap_or_default();
+    let owner = arguments.owner.iter().map(|key| (Role::Owner, "", key));
+    let replicas = arguments.replica.iter().map(|(address, key)| (Role::Replica, address.as_str(), key));
+    let operators = arguments.operator.iter().map(|(name, key)| (Role::Operator, name.as_str(), key));
+    for (role, name, key) in owner.chain(replicas).chain(operators) {
+        let key = read_secret_key(key).map_err(Failure::refused)?;
+        draft.add(party, role, name, &key).map_err(failure)?;
+    }
+    if let Some(file) = &arguments.policy {
+        let policies = PolicyFile::read(file).map_err(Failure::configuration)?;
+        check_parameters(policies.parameters()).map_err(Failure::configuration)?;
+        let agents = agents(&arguments.agent, &policies)?;
+        let completion = Completion { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
+        draft.set_policies(&policies, &completion).map_err(failure)?;
+    }
+    draft.write(&arguments.file).map_err(failure)?;
+    output.event(&Drafted::of(&arguments.file, &draft))?;
+    Ok(ExitCode::Done)
+}
+
+fn agents(
+    given: &[(String, PathBuf)],
+    policies: &PolicyFile,
+) -> Result<BTreeMap<TargetId, PublicKey>, Failure> {
+    let lacking: Vec<&TargetId> = policies.targets_without_agent().collect();
+    let mut agents = BTreeMap::new();
+    for (name, file) in given {
+        let meant: Vec<&TargetId> = lacking.iter().copied().filter(|target| matches(name, target)).collect();
+        if meant.is_empty() {
+            let near = did_you_mean(name, lacking.iter().map(|target| target.as_str()));
+            let error =
+                anyhow::anyhow!("--agent {name}: the policy file has no such target without an agent{near}");
+            return Err(Failure::usage(error));
+        }
+        let key = read_public_key(file).map_err(Failure::refused)?;
+        agents.extend(meant.into_iter().map(|target| (target.clone(), key)));
+    }
+    Ok(agents)
+}
+
+/// The draft of a root that changes nothing of this one but how long it is trusted.
+pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String]) -> Draft {
+    Draft::of(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME))
+}
+
+/// How a draft's trouble ends a command.
+pub(crate) fn failure(error: DraftError) -> Failure {
+    match &error {
+        DraftError::Io { .. } => Failure::failed(error),
+        DraftError::Name(_) | DraftError::Address(_) => Failure::usage(error),
+        DraftError::Incomplete(IncompleteTarget::Agent(target)) => {
+            let next =
+                format!("give --agent {target}=KEY.pub: `quorate key new` makes one where the agent runs");
+            Failure::configuration(error).next(next)
+        }
+        DraftError::Incomplete(IncompleteTarget::Owner(_)) => Failure::configuration(error)
+            .next("give --party NAME, whose targets those without an owner then are"),
+        DraftError::File(_)
+        | DraftError::Quotes
+        | DraftError::Interval(_)
+        | DraftError::Missing(_)
+        | DraftError::Rules(_)
+        | DraftError::Size(_) => Failure::configuration(error),
+        DraftError::Key { .. }
+        | DraftError::Unproven { .. }
+        | DraftError::NotClosed { .. }
+        | DraftError::NoRecovery(_)
+        | DraftError::Root(_) => Failure::refused(error),
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "drafted")]
+struct Drafted {
+    file: String,
+    replicas: usize,
+    /// Whether the cluster runs already.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_next: bool,
+    /// What a root still needs; absent when the owners can sign.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing: Option<String>,
+}
+
+impl Drafted {
+    fn of(file: &Path, draft: &Draft) -> Self {
+        let is_next = draft.is_next();
+        let missing = draft.root().err().filter(|_| !is_next).map(|error| error.to_string());
+        Self { file: file.display().to_string(), replicas: draft.addresses().count(), is_next, missing }
+    }
+}
+
+impl fmt::Display for Drafted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { file, replicas, is_next, missing } = self;
+        write!(f, "{file}: replicas: {replicas}; ")?;
+        if *is_next {
+            return write!(f, "written\n  next: `quorate cluster propose {file}` says what would change");
+        }
+        match missing {
+            Some(missing) => write!(f, "not ready to be signed: {missing}"),
+            None => write!(
+                f,
+                "ready to be signed\n  next: `quorate root show {file}`, and compare the fingerprint with all parties"
+            ),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Flags, text and steps that several commands share.
+
+pub(super) mod cluster;
+pub(super) mod motion;
+pub(super) mod operator;
+pub(super) mod protocol;
+pub(super) mod reach;
+pub(super) mod runtime;
+pub(super) mod table_file;
+pub(super) mod words;

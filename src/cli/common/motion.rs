@@ -1,0 +1,96 @@
+//! What became of an operator's signature for a motion. Invariant: "carried" is said only when no signature is missing.
+
+use serde::Serialize;
+use std::fmt;
+
+use crate::Failure;
+use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, listed};
+use quorate_types::Digest;
+
+/// The motion just signed, while it lacks signatures; `None` when it is carried.
+///
+/// # Errors
+/// [`Failure`] with code 4 for a lift that waits no more, though the replica's record is not clean (rule COND-M2).
+pub(crate) fn still_open(
+    motion: &Motion,
+    open: Vec<OpenMotion>,
+    replicas: &[ReplicaSummary],
+) -> Result<Option<OpenMotion>, Failure> {
+    let open = open.into_iter().find(|open| open.motion == *motion);
+    if let (None, Motion::Lift { replica }) = (&open, motion)
+        && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
+    {
+        return Err(Failure::refused(anyhow::anyhow!("new evidence against {replica} has voided the lift"))
+            .next(format!("look at it: `quorate replica show {replica}`")));
+    }
+    Ok(open)
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "motion")]
+pub(crate) struct Seconded {
+    motion: Motion,
+    request: Digest,
+    /// For which owners it is signed, while it waits.
+    signed_for: Vec<String>,
+    /// How many more owners' operators must sign; 0 when it is carried.
+    missing: usize,
+}
+
+impl Seconded {
+    pub(crate) fn of(motion: Motion, request: Digest, open: Option<OpenMotion>) -> Self {
+        let (signed_for, missing) =
+            open.map(|open| (Vec::from_iter(open.signed_for), open.missing)).unwrap_or_default();
+        Self { motion, request, signed_for, missing }
+    }
+}
+
+impl fmt::Display for Seconded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { motion, signed_for, missing, .. } = self;
+        match missing {
+            0 => write!(f, "carried: {motion}"),
+            1 => write!(
+                f,
+                "signed for {}: {motion}\n  next: an operator of 1 more owner runs the same command",
+                listed(signed_for)
+            ),
+            _ => write!(
+                f,
+                "signed for {}: {motion}\n  next: operators of {missing} more owners run the same command",
+                listed(signed_for)
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::still_open;
+    use crate::ExitCode;
+    use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary};
+    use quorate_types::{Millis, ReplicaIndex};
+
+    #[test]
+    fn a_lift_that_evidence_has_voided_is_not_called_carried() {
+        let replica = ReplicaIndex::new(0);
+        let lift = Motion::Lift { replica };
+        let waiting = OpenMotion { motion: lift.clone(), signed_for: ["acme".into()].into(), missing: 2 };
+        let after = |open, quarantines| {
+            let summary = ReplicaSummary {
+                replica,
+                owner: "acme".into(),
+                standing: 40,
+                patterns: vec![],
+                offences: vec![],
+                responses: [].into(),
+                quarantines,
+                quarantine_left_ms: Millis::ZERO,
+            };
+            still_open(&lift, open, &[summary]).map_err(|failure| failure.code())
+        };
+        assert_eq!(after(vec![waiting.clone()], 1), Ok(Some(waiting)));
+        assert_eq!(after(vec![], 0), Ok(None));
+        assert_eq!(after(vec![], 1), Err(ExitCode::Refused));
+    }
+}

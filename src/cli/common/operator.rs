@@ -1,0 +1,505 @@
+//! What operators' commands have in common: the key, the replicas, the root, the signing, and the waiting for the certified
+//! end.
+//!
+//! It wires flags to the client and shows what it got. Invariant: success is said only of what is committed,
+//! and a mode only as a quorum's signed head shows it.
+
+use serde::Serialize;
+use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
+
+use super::{
+    cluster::{DEV_REPLICAS, read_root, target},
+    motion::still_open,
+    words::word,
+};
+use crate::{ClientFlags, ExitCode, Failure, output::Output};
+use quorate_api::{
+    Outcome, ServedPolicies,
+    client::{AwaitingPlan, Committed, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot},
+    status::{StatusSnapshot, StopStatus},
+};
+use quorate_config::key_file::read_secret_key;
+use quorate_documents::{
+    certified::Certified,
+    head::{Head, Mode},
+    plan::Plan,
+    root::{Operator, Roots, VerifiedRoot},
+};
+use quorate_knowledge::{
+    conduct::{Motion, OpenMotion, Overview},
+    operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest, Selection},
+};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, HeadNumber, Height, Millis, SecretKey, Shard, TargetId, UnixMillis, Utc};
+
+/// Which replicas are asked, and how long.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReplicaArguments {
+    /// A replica's address, such as https://HOST:PORT; once for each [default: the four of `quorate dev`]
+    #[arg(
+        long = "replica",
+        env = "QUORATE_REPLICAS",
+        hide_env_values = true,
+        value_delimiter = ',',
+        value_name = "URL",
+        hide_default_value = true,
+        default_values = DEV_REPLICAS
+    )]
+    replicas: Vec<String>,
+    /// The pinned root, against which heads are verified [default: the one that more than half of these replicas serve]
+    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
+    root: Option<PathBuf>,
+    /// How long to wait for the end, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
+    timeout: u64,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Who asks, and whom.
+#[derive(Debug, clap::Args)]
+pub(crate) struct OperatorArguments {
+    /// The operator's secret key, which signs the request
+    #[arg(long, value_name = "FILE")]
+    operator_key: PathBuf,
+    /// The request's counter, above that of every earlier request of this key and at most 2^44 above [default: milliseconds since 1970, or one above the newest]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    counter: Option<u64>,
+    #[command(flatten)]
+    replicas: ReplicaArguments,
+}
+
+/// The targets of a stop or a resume.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false, id = "which")]
+pub(crate) struct TargetArguments {
+    /// A target's name; once for each
+    #[arg(long = "target", value_name = "NAME", value_parser = target)]
+    targets: Vec<TargetId>,
+    /// Every target; for a resume, every one that this operator may resume
+    #[arg(long)]
+    all: bool,
+}
+
+impl TargetArguments {
+    /// The selection that the flags name.
+    pub(crate) fn selection(self) -> Selection {
+        if self.all {
+            Selection::All(quorate_knowledge::operator_request::All::All)
+        } else {
+            Selection::These(self.targets.into_iter().collect())
+        }
+    }
+}
+
+/// How long a request may still be ordered: long enough for clocks that differ and a cluster that is slow, short enough
+/// that nobody gains by holding it back.
+const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
+
+/// How long a signature for other policies or a motion counts: operators of other owners have a working day to look at them.
+const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
+
+/// Replicas, and the root by which they are believed.
+pub(crate) struct Replicas {
+    pub(crate) client: OperatorClient,
+    /// The root in force.
+    pub(crate) root: VerifiedRoot,
+    /// Those that led to it, too.
+    pub(crate) roots: Roots,
+    /// How many replicas serve the root, when it was not pinned.
+    served_by: Option<usize>,
+    output: Output,
+}
+
+impl Replicas {
+    /// Reads the root, or what the replicas serve as one.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 1 when there is no root.
+    pub(crate) async fn open(arguments: ReplicaArguments, output: Output) -> Result<Self, Failure> {
+        let ReplicaArguments { replicas, root, timeout, reach } = arguments;
+        let client = OperatorClient::new(reach.client(&replicas)?, &replicas, Duration::from_secs(timeout));
+        let (root, served_by) = match root {
+            Some(path) => (read_root(&path)?, None),
+            None => {
+                let ServedRoot { root, served_by } = client.root(progress(output)).await.map_err(failure)?;
+                (root, Some(served_by))
+            }
+        };
+        let roots = client.roots_after(root).await;
+        let root = VerifiedRoot::clone(roots.newest());
+        Ok(Self { client, root, roots, served_by, output })
+    }
+
+    /// What the committee holds of its members, once enough replicas say what is waited for; and what each says of itself.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 1 when the replicas do not agree in time, and 4 under rules 1.
+    pub(crate) async fn conduct(
+        &self,
+        is_awaited: impl Fn(&Overview) -> bool,
+    ) -> Result<(Overview, Vec<StatusSnapshot>), Failure> {
+        let (overview, said) =
+            self.client.conduct(&self.root, is_awaited, progress(self.output)).await.map_err(failure)?;
+        let too_old = || {
+            Failure::refused(anyhow::anyhow!("this cluster goes by rules 1, which know no conduct"))
+                .next("begin an epoch with rules 2: `quorate cluster propose --help`")
+        };
+        Ok((overview.ok_or_else(too_old)?, said))
+    }
+
+    /// The policies in force and the signatures for others, once enough replicas say what is waited for.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 1 when the replicas do not agree in time.
+    pub(crate) async fn policies(
+        &self,
+        is_awaited: impl Fn(&ServedPolicies) -> bool,
+    ) -> Result<ServedPolicies, Failure> {
+        self.client.policies(&self.root, is_awaited, progress(self.output)).await.map_err(failure)
+    }
+}
+
+/// How far this machine's clock may be from the cluster's before a request is dated by the latter: agreed time moves once a window,
+/// and stands still while there is no telemetry.
+const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
+
+/// The time by which a request expires: this machine's, unless that is far from the replicas'.
+fn now_by(agreed: UnixMillis, wall: UnixMillis, output: Output) -> Result<UnixMillis, Failure> {
+    let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
+    if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
+        return Ok(wall);
+    }
+    let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
+    let seconds = by.as_millis() / 1000;
+    output.say(format_args!(
+        "this machine's clock is {seconds} s {way} the cluster's agreed time, which dates the request"
+    ))?;
+    Ok(agreed)
+}
+
+/// An operator before its replicas: with a key that the root names.
+pub(crate) struct Session {
+    pub(crate) replicas: Replicas,
+    key: SecretKey,
+    counter: Option<u64>,
+    output: Output,
+}
+
+impl Session {
+    /// Reads the key, and the root or what the replicas serve as one.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 4 when the key is not an operator's, and 1 when there is no root.
+    pub(crate) async fn open(arguments: OperatorArguments, output: Output) -> Result<Self, Failure> {
+        let OperatorArguments { operator_key, counter, replicas } = arguments;
+        let key = read_secret_key(&operator_key).map_err(Failure::refused)?;
+        let replicas = Replicas::open(replicas, output).await?;
+        if replicas.root.operators().by_key(key.public().id()).is_none() {
+            let error =
+                anyhow::anyhow!("{}: the root names no operator with this key", operator_key.display());
+            return Err(
+                Failure::refused(error).next(
+                    "check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators",
+                )
+            );
+        }
+        Ok(Self { replicas, key, counter, output })
+    }
+
+    /// Where a counter was given, the next request gets the one after it.
+    pub(crate) fn advance_counter(&mut self) {
+        self.counter = self.counter.map(|counter| counter.saturating_add(1));
+    }
+
+    /// The operator whose key signs.
+    pub(crate) fn operator(&self) -> Option<&Operator> {
+        self.replicas.root.operators().by_key(self.key.public().id())
+    }
+
+    /// Whose stops of these targets hold, as f+1 replicas say; shown to whoever is about to sign a resume.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 4 when none does, and 1 when the replicas do not agree in time.
+    pub(crate) async fn in_force(&self, targets: &Selection) -> Result<InForce, Failure> {
+        let Replicas { client, root, .. } = &self.replicas;
+        let in_force = client.in_force(targets, root, progress(self.output)).await.map_err(failure)?;
+        let (asked, said_by) = (client.given(), in_force.said_by);
+        if in_force.stops.values().all(Vec::is_empty) {
+            let error = anyhow::anyhow!("nothing is stopped, as {said_by} of {asked} replicas agree");
+            return Err(Failure::refused(error));
+        }
+        self.output.event(&Shown { asked, said_by, stops: &in_force.stops })?;
+        Ok(in_force)
+    }
+
+    /// Signs the request, hands it to all replicas and waits until it is committed.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 4 when it is refused, and 1 when nobody took it or it was not committed in time.
+    pub(crate) async fn commit(
+        &self,
+        request: OperatorAction,
+    ) -> Result<(OperatorRequest, Committed), Failure> {
+        let Replicas { client, root, .. } = &self.replicas;
+        let committee = root.committee();
+        let (newest, agreed) = client
+            .counter_and_time(self.key.public().id(), root, progress(self.output))
+            .await
+            .map_err(failure)?;
+        let now = now_by(agreed, wall_clock(), self.output)?;
+        let lifetime = match &request {
+            OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
+                REQUEST_LIFETIME
+            }
+            OperatorAction::ChangePolicies { .. } | OperatorAction::Conduct { .. } => POLICIES_LIFETIME,
+            OperatorAction::Stop { .. }
+            | OperatorAction::Resume { .. }
+            | OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. }
+            | OperatorAction::Approve { .. }
+            | OperatorAction::Reject { .. }
+            | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
+        };
+        let signed = OperatorRequest {
+            v: 1,
+            cluster: committee.cluster(),
+            epoch: committee.epoch(),
+            // An earlier request may have been signed where the clock was ahead.
+            counter: self.counter.unwrap_or_else(|| now.as_millis().max(newest.saturating_add(1))),
+            expires_at: now.plus(lifetime),
+            request,
+        };
+        let digest = Digest::of(&signed.to_bytes());
+        let envelope = signed.sign(&self.key);
+        let bytes = envelope.to_json().len();
+        if bytes > MAX_TARGET_CHANGE_BYTES {
+            let error = anyhow::anyhow!(
+                "the request has {bytes} bytes; replicas take at most {MAX_TARGET_CHANGE_BYTES}"
+            );
+            return Err(Failure::refused(error).next("change some of the targets first, and then the rest"));
+        }
+        let delivered = client.deliver(&envelope, digest, root, progress(self.output)).await;
+        Ok((signed, delivered.map_err(failure)?))
+    }
+
+    /// Signs a motion and waits until that is committed. Gives the request's digest, and the motion if it still lacks signatures.
+    ///
+    /// # Errors
+    /// As [`Self::commit`], and code 4 for a lift that new evidence has overtaken.
+    pub(crate) async fn second(&self, motion: Motion) -> Result<(Digest, Option<OpenMotion>), Failure> {
+        let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
+        let Replicas { client, root, .. } = &self.replicas;
+        let overview = client
+            .conduct_after(root, (self.key.public().id(), signed.counter), progress(self.output))
+            .await
+            .map_err(failure)?;
+        Ok((committed.outcome.digest, still_open(&motion, overview.motions, &overview.replicas)?))
+    }
+
+    /// The plans that wait for approvals, as f+1 replicas say.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 1 when the replicas do not agree in time.
+    pub(crate) async fn awaiting(&self) -> Result<Vec<AwaitingPlan>, Failure> {
+        self.replicas.client.awaiting(&self.replicas.root, progress(self.output)).await.map_err(failure)
+    }
+
+    /// One of them, certified.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 1 when no replica serves it.
+    pub(crate) async fn plan(&self, awaiting: &AwaitingPlan) -> Result<Certified<Plan>, Failure> {
+        self.replicas.client.plan(awaiting, &self.replicas.roots).await.map_err(failure)
+    }
+
+    /// Signs the request, hands it to all replicas and waits for its end.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 4 when it is refused, and 1 when nobody took it or its end did not come in time.
+    pub(crate) async fn order(&self, request: OperatorAction) -> Result<ExitCode, Failure> {
+        let (signed, committed) = self.commit(request).await?;
+        let Self { replicas: Replicas { client, root, served_by, .. }, output, .. } = self;
+        let targets = match &signed.request {
+            // No head is known that came just after it, so none is shown for one that did.
+            _ if matches!(committed.outcome.outcome, Outcome::OrderedBefore { .. }) => Vec::new(),
+            OperatorAction::Stop { targets, .. } | OperatorAction::Resume { targets, .. } => {
+                let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
+                lines(&heads, targets)
+            }
+            OperatorAction::Approve { target, .. } | OperatorAction::Reject { target, .. } => {
+                let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
+                lines(&heads, &Selection::These([target.clone()].into()))
+            }
+            OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. }
+            | OperatorAction::ChangePolicies { .. }
+            | OperatorAction::Conduct { .. }
+            | OperatorAction::WithdrawPolicies {} => Vec::new(),
+        };
+        let is_stop = matches!(signed.request, OperatorAction::Stop { .. });
+        let undone = is_stop && targets.iter().any(|line| line.mode == Mode::Act);
+        output.event(&Ordered {
+            request: signed.request,
+            digest: committed.outcome.digest,
+            operator: committed.outcome.operator,
+            height: committed.outcome.height,
+            said_by: committed.said_by,
+            asked: client.given(),
+            root_pinned: served_by.is_none(),
+            root_served_by: *served_by,
+            targets,
+        })?;
+        Ok(if undone { ExitCode::Degraded } else { ExitCode::Done })
+    }
+}
+
+/// What a replica says on the way, for people; nothing is decided by it.
+pub(crate) fn progress(output: Output) -> impl FnMut(&str, &Handed) {
+    let mut told = None;
+    move |replica, said| {
+        // A closed output is told of by the line that counts.
+        let _ = match said {
+            Handed::Taken => output.say(format_args!("{replica} accepted it")),
+            Handed::Refused(why) if told.as_ref() == Some(why) => {
+                output.say(format_args!("{replica} refuses it too"))
+            }
+            Handed::Refused(why) => {
+                told = Some(why.clone());
+                output.say(format_args!("{replica} refuses it: {why}"))
+            }
+            Handed::Unanswered(why) => output.say(format_args!("{why}; asking again")),
+        };
+    }
+}
+
+pub(crate) fn failure(error: OperatorClientError) -> Failure {
+    match &error {
+        OperatorClientError::Root(_) => Failure::failed(error),
+        OperatorClientError::Unanswered(_)
+        | OperatorClientError::NoAgreement { .. }
+        | OperatorClientError::NoPlan(_) => {
+            Failure::failed(error).next("see which replicas answer with `quorate status --replica URL`")
+        }
+        OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => Failure::refused(error),
+        OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => Failure::failed(error).next(
+            "without a quorum a cluster commits nothing, and its agents hold once their heads are stale; see \
+             `quorate status`, then send the request again, which is safe",
+        ),
+    }
+}
+
+fn lines(heads: &[Certified<Head>], targets: &Selection) -> Vec<TargetLine> {
+    let mut lines = Vec::new();
+    for head in heads {
+        let Head { shard, number, time, targets: entries, .. } = head.document();
+        let wanted = entries.iter().filter(|entry| match targets {
+            Selection::All(_) => true,
+            Selection::These(names) => names.contains(&entry.target),
+        });
+        lines.extend(wanted.map(|entry| TargetLine {
+            target: entry.target.clone(),
+            mode: entry.mode,
+            shard: *shard,
+            head: *number,
+            time_ms: *time,
+            signers: head.signers().len(),
+        }));
+    }
+    lines
+}
+
+/// What is in force before a request is signed.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "in_force")]
+struct Shown<'a> {
+    asked: usize,
+    said_by: usize,
+    stops: &'a BTreeMap<TargetId, Vec<StopStatus>>,
+}
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { asked, said_by, stops } = self;
+        write!(f, "in force, as {said_by} of {asked} replicas agree, which suffices:")?;
+        for (target, stops) in *stops {
+            if stops.is_empty() {
+                write!(f, "\n  {target}: not stopped")?;
+            }
+            for stop in stops {
+                let since = stop.since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
+                write!(f, "\n  {target}: {} by {}{since}", word(stop.mode), stop.operator)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "ordered")]
+struct Ordered {
+    request: OperatorAction,
+    digest: Digest,
+    operator: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    height: Option<Height>,
+    said_by: usize,
+    asked: usize,
+    root_pinned: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    root_served_by: Option<usize>,
+    targets: Vec<TargetLine>,
+}
+
+#[derive(Debug, Serialize)]
+struct TargetLine {
+    target: TargetId,
+    mode: Mode,
+    shard: Shard,
+    head: HeadNumber,
+    time_ms: UnixMillis,
+    signers: usize,
+}
+
+impl fmt::Display for Ordered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { request, operator, height, said_by, asked, root_served_by, targets, .. } = self;
+        let when = match height {
+            Some(height) => format!("committed at height {height}"),
+            None => "already in effect (`quorate status` shows what is in force)".to_owned(),
+        };
+        write!(
+            f,
+            "operator {operator}: {request}: {when}, as {said_by} of {asked} replicas agree, which suffices"
+        )?;
+        for TargetLine { target, mode, head, time_ms, signers, .. } in targets {
+            let mode = match (mode, request) {
+                (Mode::Act, _) => word(*mode),
+                (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting until the others have approved",
+                (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
+                (Mode::Hold, OperatorAction::Resume { .. }) => {
+                    "hold until its next plan, or until every stop is lifted"
+                }
+                (Mode::Revoked, OperatorAction::Resume { .. }) => {
+                    "revoked until its next plan, or until every stop is lifted"
+                }
+                (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => word(*mode),
+            };
+            write!(
+                f,
+                "\n  {target}: {mode} (head {head} of {}, signed by {signers} replicas)",
+                Utc(*time_ms)
+            )?;
+        }
+        if let Some(served_by) = root_served_by {
+            write!(
+                f,
+                "\n  not pinned: the heads verify against the root that {served_by} of {asked} replicas serve; \
+                 --root pins one"
+            )?;
+        }
+        Ok(())
+    }
+}

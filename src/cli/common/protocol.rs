@@ -1,0 +1,10 @@
+//! `--protocol`: a protocol by its name, with all names in the help.
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+
+use quorate_types::Protocol;
+
+pub(crate) fn by_name() -> impl TypedValueParser<Value = Protocol> {
+    PossibleValuesParser::new(Protocol::ALL.map(Protocol::name))
+        .try_map(|name| Protocol::named(&name).ok_or("it is none of the possible values"))
+}

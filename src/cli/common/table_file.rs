@@ -1,0 +1,49 @@
+//! Files with tables as commands are given them: by name or as standard input, packed by gzip or not. What stands in them is
+//! not its business.
+//!
+//! Invariant: a file is read whole, or refused as too large.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read},
+    path::Path,
+};
+
+use anyhow::Context as _;
+use flate2::bufread::MultiGzDecoder;
+
+use crate::output::STREAM;
+
+/// The largest file, unpacked: some ten million samples.
+const MAX_BYTES: u64 = 512 * 1024 * 1024;
+
+/// How every gzip stream begins.
+const GZIP: &[u8] = &[0x1f, 0x8b];
+
+/// The file's bytes, unpacked.
+pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let name =
+        if path == Path::new(STREAM) { "standard input".to_owned() } else { path.display().to_string() };
+    let file: io::Result<Box<dyn Read>> = if path == Path::new(STREAM) {
+        Ok(Box::new(io::stdin().lock()))
+    } else {
+        File::open(path).map(|file| Box::new(file) as Box<dyn Read>)
+    };
+    let bytes = file.and_then(unpacked).with_context(|| format!("cannot read {name}"))?;
+    if bytes.len() as u64 > MAX_BYTES {
+        anyhow::bail!("{name} has more than the {MAX_BYTES} bytes that are allowed; split it");
+    }
+    Ok(bytes)
+}
+
+/// One byte more than is allowed tells that it is too large.
+fn unpacked(file: impl Read) -> io::Result<Vec<u8>> {
+    let mut file = BufReader::new(file);
+    let mut bytes = Vec::new();
+    if file.fill_buf()?.starts_with(GZIP) {
+        MultiGzDecoder::new(file).take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    } else {
+        file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}

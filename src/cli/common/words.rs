@@ -1,0 +1,76 @@
+//! How several commands say the same things: a mode, a plan's reason, the approvals that a plan waits for.
+//!
+//! It asks nobody. Invariant: no program reads these words; those are in the records.
+
+use std::fmt;
+
+use quorate_api::status::AwaitedApprovals;
+use quorate_documents::{head::Mode, plan::Reason};
+use quorate_types::{Millis, Utc};
+
+/// A mode in a word.
+pub(crate) const fn word(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Act => "act",
+        Mode::Waiting => "waiting",
+        Mode::Hold => "hold",
+        Mode::Revoked => "revoked",
+    }
+}
+
+/// What a plan is there for, in words.
+pub(crate) const fn because(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Threshold => "a threshold",
+        Reason::Absence => "an absence",
+        Reason::Capacity => "a load",
+        Reason::Detector => "a detector",
+        Reason::Expression => "an expression",
+        Reason::Fallback => "input that was disputed or missing for long",
+        Reason::Rollback => "a plan that made things worse",
+    }
+}
+
+/// How many approvals there are, and until when more may come.
+pub(crate) struct Awaited<'a>(pub(crate) &'a AwaitedApprovals);
+
+impl fmt::Display for Awaited<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AwaitedApprovals { needed, of_owner, until_ms, approved_by } = self.0;
+        write!(f, "{} of {needed}", approved_by.len())?;
+        if *of_owner {
+            f.write_str(", the target's owner among them")?;
+        }
+        write!(f, ", until {}", Utc(*until_ms))?;
+        let by: Vec<String> =
+            approved_by.iter().map(|given| format!("{} ({})", given.operator, given.owner)).collect();
+        if by.is_empty() { Ok(()) } else { write!(f, "; approved by {}", by.join(", ")) }
+    }
+}
+
+/// A span of seconds to years, as an argument.
+pub(crate) fn long_span(text: &str) -> Result<Millis, String> {
+    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
+        let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
+        // A hundred years bound what the sum with the clock can be.
+        number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
+    });
+    seconds.map(Millis::from_secs).ok_or_else(|| "a span looks like 30m, 12h or 90d".to_owned())
+}
+
+/// Rows under a heading, each column as wide as its widest cell.
+pub(crate) fn write_table(
+    f: &mut fmt::Formatter<'_>,
+    heading: &[&str],
+    rows: impl Iterator<Item = Vec<String>>,
+) -> fmt::Result {
+    let rows: Vec<Vec<String>> =
+        [heading.iter().map(|cell| (*cell).to_owned()).collect()].into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<usize> = (0..heading.len()).map(width).collect();
+    rows.iter().try_for_each(|row| {
+        let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        writeln!(f, "{}", cells.join("  ").trim_end())
+    })
+}

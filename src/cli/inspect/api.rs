@@ -1,0 +1,18 @@
+//! `quorate api`: prints what a replica serves, as an OpenAPI document. It asks no replica. Invariant: replicas of the same version serve the
+//! same document.
+
+use crate::{ExitCode, Failure, output::Output};
+use quorate_replica::api::OPENAPI;
+
+/// Print the HTTP API of a replica as an OpenAPI document
+#[derive(Debug, clap::Args)]
+pub struct Arguments {}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when standard output cannot be written.
+pub fn run(_: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    output.document(OPENAPI)?;
+    Ok(ExitCode::Done)
+}

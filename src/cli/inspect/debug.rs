@@ -1,0 +1,187 @@
+//! `quorate debug`: what somebody needs who looks into a fault from elsewhere, without secrets.
+//!
+//! It asks and copies, and changes nothing. Invariant: passwords in addresses never reach the folder.
+
+use std::{
+    fs::{self, File},
+    io::{Read as _, Seek as _, SeekFrom},
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use crate::{
+    ClientFlags, ExitCode, Failure,
+    common::{cluster::DEV_REPLICAS, runtime::wait_for},
+    output::Output,
+};
+use quorate_api::client::ReplicaClient;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate debug bundle --out fault-4711 --config replica.toml --log /var/log/quorate.log
+  tar czf fault-4711.tar.gz fault-4711
+
+It holds names of series, policies and targets: look through it before you hand it on.";
+
+/// What every replica is asked for, and the file that keeps the answer.
+const QUESTIONS: [(&str, &str); 5] = [
+    ("/v1/status", "status.json"),
+    ("/readyz", "ready.json"),
+    ("/metrics", "metrics.txt"),
+    ("/v1/policies", "policies.json"),
+    ("/v1/series", "series.json"),
+];
+
+/// The end of a log that is copied.
+const LOG_BYTES: u64 = 10 * 1024 * 1024;
+
+/// A list of 10,000 series takes a few.
+const ANSWER_BYTES: usize = 64 * 1024 * 1024;
+
+/// Collect what is needed to look into a fault
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum What {
+    Bundle(BundleArguments),
+}
+
+/// Write status, metrics, policies, configuration and logs into a folder, without secrets
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+struct BundleArguments {
+    /// The folder; it must not exist yet
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// A replica file to add
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// A log to add, of which the last 10 MiB count; once for each
+    #[arg(long = "log", value_name = "FILE")]
+    logs: Vec<PathBuf>,
+    /// A replica's address, such as https://HOST:PORT; once for each [default: the four of `quorate dev`]
+    #[arg(
+        long = "replica",
+        env = "QUORATE_REPLICAS",
+        hide_env_values = true,
+        value_delimiter = ',',
+        value_name = "URL",
+        hide_default_value = true,
+        default_values = DEV_REPLICAS
+    )]
+    replicas: Vec<String>,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when the folder or a file cannot be used.
+pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let What::Bundle(arguments) = arguments.what;
+    wait_for(bundle(arguments, output))
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "bundle_written")]
+struct Written {
+    folder: PathBuf,
+    files: usize,
+    /// What could not be had.
+    missing: Vec<String>,
+}
+
+impl std::fmt::Display for Written {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} files are in {}", self.files, self.folder.display())?;
+        self.missing.iter().try_for_each(|missing| write!(f, "\n  missing: {missing}"))
+    }
+}
+
+async fn bundle(arguments: BundleArguments, output: Output) -> Result<ExitCode, Failure> {
+    let BundleArguments { out: folder, config, logs, replicas, reach } = arguments;
+    let client = reach.client(&replicas)?;
+    let unusable = |path: &Path, error: std::io::Error| {
+        Failure::failed(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
+    };
+    fs::create_dir(&folder).map_err(|error| unusable(&folder, error))?;
+    let mut written = Written { folder: folder.clone(), files: 0, missing: Vec::new() };
+    let mut put = |name: String, bytes: &[u8]| {
+        let path = folder.join(name);
+        written.files += 1;
+        fs::write(&path, bytes).map_err(|error| unusable(&path, error))
+    };
+    put("version.txt".to_owned(), format!("quorate {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
+    for path in config.iter().chain(&logs) {
+        let text = end_of(path).map_err(|error| unusable(path, error))?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        put(name, without_passwords(&text).as_bytes())?;
+    }
+    let mut missing = Vec::new();
+    for (place, replica) in replicas.iter().enumerate() {
+        let replica = ReplicaClient::new(client.clone(), replica);
+        for (path, file) in QUESTIONS {
+            match replica.get(path, ANSWER_BYTES).await {
+                Ok(answer) => put(format!("replica-{place}-{file}"), &answer)?,
+                Err(error) => missing.push(format!("{}{path}: {error}", replica.url())),
+            }
+        }
+    }
+    written.missing = missing;
+    output.event(&written)?;
+    Ok(if written.missing.is_empty() { ExitCode::Done } else { ExitCode::Degraded })
+}
+
+fn end_of(path: &Path) -> std::io::Result<String> {
+    let mut file = File::open(path)?;
+    let length = file.metadata()?.len();
+    file.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES)))?;
+    let mut bytes = Vec::new();
+    file.take(LOG_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The text, with everything behind an address' scheme hidden where a user or parameters stand in it.
+fn without_passwords(text: &str) -> String {
+    let mut kept = String::new();
+    let mut rest = text;
+    while let Some(found) = rest.find("://") {
+        let (before, after) = rest.split_at(found + 3);
+        let end = after.find(|character: char| character.is_whitespace() || "\"'".contains(character));
+        let (address, next) = after.split_at(end.unwrap_or(after.len()));
+        kept.push_str(before);
+        kept.push_str(if address.contains(['@', '?']) { "(secret)" } else { address });
+        rest = next;
+    }
+    kept + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_passwords;
+
+    #[test]
+    fn addresses_with_a_user_or_parameters_are_hidden() {
+        let rows = [
+            (
+                "database_url = \"postgres://me:hunter2@db/q\"\nlog = \"json\"",
+                "database_url = \"postgres://(secret)\"\nlog = \"json\"",
+            ),
+            (
+                "postgres:///q?host=%2Frun&password=hunter2 then http://10.0.0.1:8100/",
+                "postgres://(secret) then http://10.0.0.1:8100/",
+            ),
+            ("nothing", "nothing"),
+            ("http://", "http://"),
+        ];
+        for (text, expected) in rows {
+            assert_eq!(without_passwords(text), expected);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Commands that show and verify what a cluster has done.
+
+pub mod api;
+pub mod debug;
+pub mod evidence;
+pub mod plan;
+pub mod plans;
+pub mod status;
+pub mod verify;

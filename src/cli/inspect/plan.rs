@@ -1,0 +1,114 @@
+//! `quorate plan`: why there is a plan, whether its bytes follow from what it was derived from, and operators' word on it.
+//!
+//! `explain` and `replay` run the planner itself over an evidence bundle, which a plan names by digest. From a file they ask
+//! nobody. Invariant: a bundle is never believed: what it gives is compared with a plan, or said to be compared with none.
+
+mod approve;
+mod explain;
+mod focus;
+mod replay;
+mod source;
+
+use std::path::PathBuf;
+
+use crate::{
+    ExitCode, Failure,
+    common::{operator::OperatorArguments, runtime::wait_for},
+    output::Output,
+};
+use approve::Word;
+use source::{PlanName, Source, fetch};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate plan explain 32 --replica http://10.0.0.1:8100
+      what the control cycle 32 saw, and what each policy made of it
+  quorate plan evidence de52591a --replica http://10.0.0.1:8100 --write evidence.bundle
+      keep what a plan was derived from
+  quorate plan replay --bundle evidence.bundle --plan plan.json
+      compute the plan again, in an empty folder without a network, and compare it to the byte
+  quorate plan approve de52591a --operator-key operator.key --root root.json
+      let agents apply a plan that waits for your approval; `quorate status` lists such plans
+
+A plan is named by the beginning of its digest, or by its control cycle's number, as `quorate plans` shows them. A \
+replay proves that these bytes follow from these inputs by the rules; `quorate verify` tells whether a quorum signed \
+them, and so whether a quorum had these inputs. Both together need no replica.
+
+Exit codes: 0 done, 1 the replica does not answer or a file cannot be read, 4 the plan does not follow from the \
+bundle, or the operator's word is refused.";
+
+/// Explain a plan, compute it again from what it was derived from, approve or reject it
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: PlanCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum PlanCommand {
+    /// What a cycle saw, which rules fired, which did not and why, and what the checker says
+    Explain {
+        #[command(flatten)]
+        plan: PlanArguments,
+        /// Of policies with `for_each`, show the instances for these targets, as in 'airflow/dag/etl_*' [default: the plan's
+        /// own, or for a cycle all that found something]
+        #[arg(long, value_name = "PATTERN")]
+        target: Option<String>,
+    },
+    /// Compute a cycle's plans again, and compare
+    Replay(PlanArguments),
+    /// Write the evidence bundle that a plan names
+    Evidence(EvidenceArguments),
+    /// Approve a plan that waits for approvals, after showing what it does
+    Approve(Box<WordArguments>),
+    /// Withdraw a plan that waits for approvals, after showing what it does
+    Reject(Box<WordArguments>),
+}
+
+#[derive(Debug, clap::Args)]
+struct WordArguments {
+    /// Which plan: the beginning of its digest, or its control cycle's number
+    #[arg(value_name = "PLAN")]
+    name: PlanName,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+#[derive(Debug, clap::Args)]
+struct PlanArguments {
+    #[command(flatten)]
+    source: Source,
+    /// The certified plan's envelope, to compare with
+    #[arg(long, value_name = "FILE", requires = "bundle")]
+    plan: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+struct EvidenceArguments {
+    #[command(flatten)]
+    source: Source,
+    /// Where to write the bundle
+    #[arg(long, value_name = "FILE")]
+    write: PathBuf,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] with code 4 when a plan does not follow from its bundle, and 1 when something cannot be had.
+pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    match arguments.command {
+        PlanCommand::Explain { plan: PlanArguments { source, plan }, target } => {
+            explain::run(&source.get(plan.as_deref())?, target.as_deref(), output)
+        }
+        PlanCommand::Replay(PlanArguments { source, plan }) => {
+            replay::run(&source.get(plan.as_deref())?, output)
+        }
+        PlanCommand::Evidence(EvidenceArguments { source, write }) => {
+            wait_for(async { fetch(&source).await?.write(&write, output) })
+        }
+        PlanCommand::Approve(word) => wait_for(approve::run(word.name, Word::Approve, word.operator, output)),
+        PlanCommand::Reject(word) => wait_for(approve::run(word.name, Word::Reject, word.operator, output)),
+    }
+}

@@ -1,0 +1,128 @@
+//! `quorate plan approve` and `quorate plan reject`: an operator's word on a plan that waits for approvals.
+//!
+//! Invariant: what is signed for is a plan whose certificate was verified, and it is shown before.
+
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt};
+
+use super::source::PlanName;
+use crate::{
+    ExitCode, Failure,
+    common::{
+        operator::{OperatorArguments, Session},
+        words::{Awaited, because},
+    },
+    output::Output,
+};
+use quorate_api::{client::AwaitingPlan, status::AwaitedApprovals};
+use quorate_documents::{
+    plan::Plan,
+    policy::Risk,
+    root::{Operator, Operators},
+};
+use quorate_knowledge::operator_request::OperatorAction;
+use quorate_types::{Digest, Utc};
+
+/// What an operator says of a plan.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Word {
+    /// It may be applied.
+    Approve,
+    /// It is withdrawn.
+    Reject,
+}
+
+/// Shows the plan, then orders the operator's word on it.
+///
+/// # Errors
+/// [`Failure`] with code 4 when no such plan waits or the request is refused, and 1 when its end is not known.
+pub(super) async fn run(
+    name: PlanName,
+    word: Word,
+    arguments: OperatorArguments,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let session = Session::open(arguments, output).await?;
+    let awaiting = session.awaiting().await?;
+    let (named, others): (Vec<AwaitingPlan>, Vec<AwaitingPlan>) =
+        awaiting.into_iter().partition(|awaiting| name.names(awaiting.seq, awaiting.plan));
+    let [awaiting] = named.as_slice() else { return Err(not_one(&name, &named, &others)) };
+    let plan = session.plan(awaiting).await?;
+    let operators = session.replicas.root.operators();
+    output.event(&Shown::of(plan.document(), awaiting, session.operator(), operators))?;
+    let (target, plan) = (awaiting.target.clone(), awaiting.plan);
+    session
+        .order(match word {
+            Word::Approve => OperatorAction::Approve { target, plan },
+            Word::Reject => OperatorAction::Reject { target, plan },
+        })
+        .await
+}
+
+fn not_one(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> Failure {
+    let list = |plans: &[AwaitingPlan]| {
+        let plans =
+            plans.iter().map(|AwaitingPlan { target, seq, plan, .. }| format!("{target} {seq} ({plan})"));
+        plans.collect::<Vec<_>>().join(", ")
+    };
+    if !named.is_empty() {
+        let error = anyhow::anyhow!("{} plans {name} wait for approvals: {}", named.len(), list(named));
+        return Failure::refused(error).next("name one by its digest");
+    }
+    let error = anyhow::anyhow!("no plan {name} waits for approvals");
+    Failure::refused(error).next(if others.is_empty() {
+        "none does; `quorate plans` lists the plans with their targets' modes".to_owned()
+    } else {
+        format!("these do: {}", list(others))
+    })
+}
+
+/// What an operator is about to sign for.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "awaiting")]
+struct Shown<'a> {
+    digest: Digest,
+    plan: &'a Plan,
+    awaits: &'a AwaitedApprovals,
+    /// The owners whose operators may approve it after this one.
+    others: BTreeSet<&'a str>,
+}
+
+impl<'a> Shown<'a> {
+    fn of(
+        plan: &'a Plan,
+        awaiting: &'a AwaitingPlan,
+        me: Option<&Operator>,
+        operators: &'a Operators,
+    ) -> Self {
+        let awaits = &awaiting.awaits;
+        let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
+        let is_mine = |owner: &str| me.is_some_and(|me| me.owner == owner);
+        let others = operators.iter().map(|(_, operator)| operator.owner.as_str());
+        let others = others.filter(|owner| !is_mine(owner) && !has_approved(owner)).collect();
+        Self { digest: awaiting.plan, plan, awaits, others }
+    }
+}
+
+impl fmt::Display for Shown<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { digest, plan, awaits, others } = self;
+        let risk = match plan.risk {
+            Risk::Low => "low",
+            Risk::Medium => "medium",
+            Risk::High => "high",
+        };
+        writeln!(f, "plan {} for {}, {risk} risk, certified", plan.seq, plan.target)?;
+        writeln!(f, "  digest     {digest}")?;
+        let why = because(plan.reason);
+        writeln!(f, "  changes    {} -> {}, because of {why}", plan.preconditions.state, plan.desired)?;
+        writeln!(f, "  way back   {}", plan.rollback)?;
+        writeln!(f, "  issued     {}, expires {}", Utc(plan.issued_at), Utc(plan.expires_at))?;
+        write!(f, "  approvals  {}", Awaited(awaits))?;
+        if awaits.missing() > 1 {
+            let others: Vec<&str> = others.iter().copied().collect();
+            write!(f, "; after yours, operators of these owners may: {}", others.join(", "))?;
+        }
+        Ok(())
+    }
+}

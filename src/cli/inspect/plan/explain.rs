@@ -1,0 +1,587 @@
+//! `quorate plan explain`: what a cycle saw and what each policy made of it, in words.
+//!
+//! Everything it says is read from the bundle or computed from it. Invariant: each policy has its lines, whether it acted or
+//! not.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde::Serialize;
+
+use super::{
+    focus::left_out,
+    source::{Gathered, PlanName},
+};
+use crate::{ExitCode, Failure, output::Output};
+use quorate_documents::{
+    finding::Finding,
+    observation::Missed,
+    plan::{Limits, Plan},
+    policy::{
+        Combine, Condition, Detection, Indicator, Policy, Side, Statistic, Tunable,
+        expression::{Range, Step, Truth, Value},
+    },
+    reading::Reading,
+};
+use quorate_knowledge::windows::snapshot::{AdviceRecord, Finality, Snapshot, TargetState, TrackRecord};
+use quorate_plan::{Decision, Facts, Hold, PlanningReport, PolicyReport, check_with};
+use quorate_types::{
+    CycleNumber, Digest, Millis, ShortName, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json,
+};
+
+pub(super) fn run(gathered: &Gathered, targets: Option<&str>, output: Output) -> Result<ExitCode, Failure> {
+    let (snapshot, findings) = (gathered.bundle.snapshot(), gathered.bundle.findings());
+    let planned = gathered.bundle.replay();
+    output.event(&CycleAccount::of(&snapshot, findings, gathered.bundle.digest()))?;
+    let (policies, certified) = (&snapshot.genesis.policies, gathered.certified.as_deref());
+    let places: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
+    let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
+    let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
+    let meant = plans.clone().find(|(_, plan)| match &gathered.name {
+        Some(name @ PlanName::Digest(_)) => name.names(plan.seq, Digest::of(&plan.to_bytes())),
+        Some(PlanName::Cycle(_)) => false,
+        None => certified.is_some_and(|body| body == plan.to_bytes()),
+    });
+    let meant = meant.map(|(_, plan)| &policies[places[&plan.policy]]);
+    let (hidden, counted) = left_out(snapshot.genesis, &planned.report, targets, meant);
+    let mut found: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
+    findings
+        .iter()
+        .for_each(|finding| found.entry(finding.policy.as_deref()).or_default().push(finding.clone()));
+    for (place, policy) in policies.iter().enumerate().filter(|(place, _)| !hidden.contains(place)) {
+        let names: BTreeSet<&str> = policy.relies_on().chain([policy.name.as_str()]).collect();
+        let findings: Vec<Finding> =
+            names.into_iter().filter_map(|name| found.get(&Some(name))).flatten().cloned().collect();
+        let decision = &planned.report.policies[place].decision;
+        output.event(&PolicyAccount::of(place, policy, decision, &snapshot, &findings))?;
+    }
+    counted.iter().try_for_each(|instances| output.event(instances))?;
+    let (facts, mut passed_over) = (Facts::of(&snapshot, findings), passed_over(&planned.report));
+    for (event, plan) in plans.filter(|(_, plan)| !hidden.contains(&places[&plan.policy])) {
+        let over = passed_over.remove(&policies[places[&plan.policy]].name).unwrap_or_default();
+        output.event(&PlanAccount::of(event, plan, (&snapshot, &facts), over, certified))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+/// What the cycle is about.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "cycle")]
+struct CycleAccount {
+    cycle: CycleNumber,
+    window: WindowIndex,
+    closes_at: UnixMillis,
+    agreed_time: UnixMillis,
+    confirmed: bool,
+    /// Whose reports were logged.
+    reporters: Vec<String>,
+    /// Those of them that missed a part of the window: they did not count.
+    partial: Vec<String>,
+    /// Those that counted for all sources but these.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    missed: BTreeMap<String, Vec<String>>,
+    /// What was found and is not a policy's.
+    findings: Vec<String>,
+    evidence: Digest,
+}
+
+impl CycleAccount {
+    fn of(snapshot: &Snapshot<'_>, findings: &[Finding], evidence: Digest) -> Self {
+        let of_kind = |partial: bool| {
+            let is_partial = |missed: &Missed| *missed == Missed::Anything;
+            let of_kind = snapshot.reporters.iter().filter(move |(_, missed)| is_partial(missed) == partial);
+            of_kind.map(|(place, _)| place.to_string()).collect()
+        };
+        let missed = snapshot.reporters.iter().filter_map(|(place, missed)| match missed {
+            Missed::Of(sources) => Some((place.to_string(), sources.names())),
+            Missed::Nothing | Missed::Anything => None,
+        });
+        Self {
+            cycle: snapshot.cycle,
+            window: snapshot.window,
+            closes_at: snapshot.window.close(snapshot.genesis.parameters.window),
+            agreed_time: snapshot.now,
+            confirmed: snapshot.finality == Finality::Confirmed,
+            findings: findings
+                .iter()
+                .filter(|finding| finding.policy.is_none())
+                .map(|finding| found(finding, snapshot.window))
+                .collect(),
+            reporters: of_kind(false),
+            partial: of_kind(true),
+            missed: missed.collect(),
+            evidence,
+        }
+    }
+}
+
+impl fmt::Display for CycleAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let confirmed = if self.confirmed { "confirmed by a quorum" } else { "not confirmed by a quorum" };
+        writeln!(f, "cycle {}: window {}, {confirmed}", self.cycle, self.window)?;
+        writeln!(f, "  until      {}", Utc(self.closes_at))?;
+        writeln!(f, "  decided    {} of agreed time", Utc(self.agreed_time))?;
+        write!(f, "  reported   {}", self.reporters.join(" "))?;
+        if !self.partial.is_empty() {
+            write!(f, "; in part, and so not counted: {}", self.partial.join(" "))?;
+        }
+        for (replica, sources) in &self.missed {
+            write!(f, "; {replica} not counted for {}", sources.join(", "))?;
+        }
+        for finding in &self.findings {
+            write!(f, "\n  found      {finding}")?;
+        }
+        write!(f, "\n  evidence   {}", self.evidence)
+    }
+}
+
+/// What one policy read, found and did.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "policy")]
+struct PolicyAccount {
+    policy: String,
+    reads: String,
+    condition: String,
+    saw: String,
+    /// Of an expression, each comparison and each finding that it asks for, and whether it holds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    parts: Vec<String>,
+    findings: Vec<String>,
+    decision: Decision,
+    account: String,
+}
+
+impl PolicyAccount {
+    fn of(
+        place: usize,
+        policy: &Policy,
+        decision: &Decision,
+        snapshot: &Snapshot<'_>,
+        findings: &[Finding],
+    ) -> Self {
+        let own = findings.iter().filter(|finding| finding.policy.as_deref() == Some(policy.name.as_str()));
+        let readings = snapshot.genesis.readings_of(place, &snapshot.readings);
+        Self {
+            policy: policy.name.clone(),
+            reads: inputs(policy, |_, indicator| reads(indicator))
+                + &policy.over.map_or_else(String::new, |over| format!(", over the last {}", span(over))),
+            condition: condition(&policy.condition),
+            saw: inputs(policy, |input, _| readings.get(input).map_or_else(|| "nothing".to_owned(), saw)),
+            parts: parts(&policy.condition, &readings, snapshot.window, findings),
+            findings: own.map(|finding| found(finding, snapshot.window)).collect(),
+            decision: decision.clone(),
+            account: decision.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for PolicyAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "policy {}: {}", self.policy, self.account)?;
+        writeln!(f, "  reads      {}", self.reads)?;
+        writeln!(f, "  when       {}", self.condition)?;
+        write!(f, "  saw        {}", self.saw)?;
+        for part in &self.parts {
+            write!(f, "\n  part       {part}")?;
+        }
+        for finding in &self.findings {
+            write!(f, "\n  found      {finding}")?;
+        }
+        Ok(())
+    }
+}
+
+/// A plan of the cycle, or the one that an advice would have been, with what bounds it.
+#[derive(Debug, Serialize)]
+struct PlanAccount {
+    event: &'static str,
+    target: TargetId,
+    change: String,
+    /// Other policies that wanted to change the target in this cycle, and what they wanted.
+    over: Vec<String>,
+    digest: Digest,
+    /// `None` where there is no plan to compare with.
+    equals_the_certified: Option<bool>,
+    limits: String,
+    history: String,
+    checker: Vec<String>,
+}
+
+impl PlanAccount {
+    fn of(
+        event: &'static str,
+        plan: &Plan,
+        (snapshot, facts): (&Snapshot<'_>, &Facts<'_>),
+        over: Vec<String>,
+        certified: Option<&[u8]>,
+    ) -> Self {
+        let body = plan.to_bytes();
+        // Of the cycle's plans and advice, the named one is this policy's for this target.
+        let certified = certified.filter(|certified| {
+            let named = from_strict_json::<Plan>(certified);
+            named.is_ok_and(|named| (&named.target, named.policy) == (&plan.target, plan.policy))
+        });
+        let target = snapshot.genesis.target(&plan.target);
+        let rests = target.map_or(String::new(), |target| {
+            format!(", {} plans an hour, {} apart", target.plans_per_hour, span(target.cooldown))
+        });
+        Self {
+            event,
+            target: plan.target.clone(),
+            change: format!(
+                "{} -> {}, taken back to {}",
+                plan.preconditions.state, plan.desired, plan.rollback
+            ),
+            over,
+            digest: Digest::of(&body),
+            equals_the_certified: certified.map(|certified| certified == body),
+            limits: limits(&plan.limits) + &rests,
+            history: snapshot.targets.get(&plan.target).map_or(String::new(), history),
+            checker: match check_with(plan, facts) {
+                Ok(()) => Vec::new(),
+                Err(violations) => violations.iter().map(ToString::to_string).collect(),
+            },
+        }
+    }
+}
+
+impl fmt::Display for PlanAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} for {}: {}", self.event, self.target, self.change)?;
+        for other in &self.over {
+            writeln!(f, "  over       {other}")?;
+        }
+        writeln!(f, "  limits     {}", self.limits)?;
+        writeln!(f, "  before     {}", self.history)?;
+        let checker = self.checker.join(", ");
+        writeln!(f, "  checker    {}", if checker.is_empty() { "breaks no invariant" } else { &checker })?;
+        write!(f, "  digest     {}", self.digest)?;
+        match self.equals_the_certified {
+            Some(true) => write!(f, ", the {} that is served", self.event),
+            Some(false) => write!(f, ", which is NOT the {} that is served", self.event),
+            None => Ok(()),
+        }
+    }
+}
+
+/// What is said of each series that the policy reads, by its name where there are several.
+fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
+    let names: Vec<&str> = match &policy.condition {
+        Condition::Expression { expression, .. } if expression.names().is_empty() => {
+            return "what other policies find".to_owned();
+        }
+        Condition::Expression { expression, .. } => expression.names().iter().map(String::as_str).collect(),
+        Condition::Capacity(_) => vec!["arrivals", "work", "completions", "backlog"],
+        Condition::Detection { detection, .. } => match **detection {
+            Detection::BurnRate { .. } => vec!["errors", "of"],
+            Detection::Stall { .. } => vec!["completions", "backlog"],
+            Detection::Novelty
+            | Detection::Holt
+            | Detection::Range
+            | Detection::LevelShift
+            | Detection::Limit { .. }
+            | Detection::Outlier
+            | Detection::Frozen
+            | Detection::Tuned { .. } => return say(0, &policy.indicator),
+        },
+        Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Conservation { .. } => {
+            return say(0, &policy.indicator);
+        }
+    };
+    let further = policy.condition.further_indicators();
+    let indicators = std::iter::once(&policy.indicator).chain(further).enumerate();
+    let named = names.into_iter().zip(indicators);
+    let said: Vec<String> =
+        named.map(|(name, (input, indicator))| format!("{name} = {}", say(input, indicator))).collect();
+    said.join("; ")
+}
+
+/// Whether the parts of an expression hold: its comparisons, with their numbers, and the findings that it asks for.
+fn parts(
+    condition: &Condition,
+    readings: &[Reading],
+    window: WindowIndex,
+    findings: &[Finding],
+) -> Vec<String> {
+    let Condition::Expression { expression, .. } = condition else { return Vec::new() };
+    let ranges: Vec<Option<Range>> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
+    let found = |policy: &str| {
+        let is_its =
+            |finding: &&Finding| finding.window == window && finding.policy.as_deref() == Some(policy);
+        Truth::of_finding(findings.iter().find(is_its))
+    };
+    let names = expression.texts(|input| expression.names()[input].clone());
+    let numbers = expression.texts(|input| {
+        ranges.get(input).copied().flatten().map_or_else(|| "?".to_owned(), |range| range.to_string())
+    });
+    let values = expression.evaluate(&ranges, found);
+    let mut parts = Vec::new();
+    for (place, (step, value)) in expression.steps().iter().zip(values).enumerate() {
+        let holds = match value {
+            Value::Condition(Truth::Every) => "holds",
+            Value::Condition(Truth::Some) => "holds for some of the possible values",
+            Value::Condition(Truth::None) => "does not hold",
+            Value::Unknown(_) => "cannot be decided",
+            Value::Number(_) => continue,
+        };
+        if matches!(step, Step::Compare(_)) {
+            parts.push(format!("{} {holds}: {}", names[place], numbers[place]));
+        } else if matches!(step, Step::Found(_)) {
+            parts.push(format!("{} {holds}", names[place]));
+        }
+    }
+    parts
+}
+
+/// The policies that wanted a target that another had taken, by that one's name.
+fn passed_over(report: &PlanningReport) -> BTreeMap<&String, Vec<String>> {
+    let mut passed: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for PolicyReport { policy, decision } in &report.policies {
+        if let Decision::Held { why: Hold::TargetTaken { by, wanted, .. } } = decision {
+            passed.entry(by).or_default().push(format!("policy {policy}, which wanted {wanted}"));
+        }
+    }
+    passed
+}
+
+fn reads(indicator: &Indicator) -> String {
+    let statistic = match indicator.statistic {
+        Statistic::Last => "newest value",
+        Statistic::Min => "smallest value",
+        Statistic::Max => "largest value",
+        Statistic::Mean => "mean",
+        Statistic::Increase => "increase",
+        Statistic::P50 => "median",
+        Statistic::P90 => "90 % quantile",
+        Statistic::P99 => "99 % quantile",
+    };
+    let combine = match indicator.combine {
+        Combine::Sum => "together",
+        Combine::Min => "the smallest of them",
+        Combine::Max => "the largest of them",
+    };
+    let selector = &indicator.selector;
+    let source = selector.source.as_ref().map_or(String::new(), |source| format!(" of {source}"));
+    let attributes: Vec<String> =
+        selector.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let attributes =
+        if attributes.is_empty() { String::new() } else { format!("{{{}}}", attributes.join(",")) };
+    format!("{statistic} of {}{attributes}{source}, {combine}", selector.name)
+}
+
+fn condition(condition: &Condition) -> String {
+    match condition {
+        Condition::Threshold { side, enter, leave, hold } => {
+            let (from, back) = match side {
+                Side::Above => ("at least", "down to"),
+                Side::Below => ("at most", "up to"),
+            };
+            let hold = if *hold == Millis::ZERO { String::new() } else { format!(" for {}", span(*hold)) };
+            format!("{from} {enter}{hold}, until it is {back} {leave}")
+        }
+        Condition::Absence { after_milli_intervals } => {
+            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
+            format!("silent for {whole}.{thousandths:03} of the learned intervals")
+        }
+        Condition::Conservation { outflow, stock, tolerance, over } => format!(
+            "adds up with {} flowing out and {} there, within {tolerance}, over {}",
+            outflow.name,
+            stock.name,
+            span(*over)
+        ),
+        Condition::Capacity(capacity) => {
+            let (milli, drain) = (capacity.utilization_milli, span(capacity.drain));
+            let (whole, thousandths) = (milli / 1000, milli % 1000);
+            format!(
+                "as many slots as the load asks for at {whole}.{thousandths:03} of their time, and a backlog \
+                 gone within {drain}"
+            )
+        }
+        Condition::Detection { detection, hold } => {
+            let hold = if *hold == Millis::ZERO { String::new() } else { format!(", for {}", span(*hold)) };
+            detector(detection) + &hold
+        }
+        Condition::Expression { expression, hold, .. } if *hold == Millis::ZERO => expression.text(),
+        Condition::Expression { expression, hold, .. } => {
+            format!("{}, for {}", expression.text(), span(*hold))
+        }
+    }
+}
+
+fn detector(detection: &Detection) -> String {
+    match detection {
+        Detection::Novelty | Detection::Tuned { unusual: Tunable::Novelty, .. } => {
+            "unlike every earlier value, alone or beside the mean of the last 300".to_owned()
+        }
+        // Rules 1 and 2 expect it by different means.
+        Detection::Holt | Detection::Range => "far from what was expected".to_owned(),
+        Detection::Outlier | Detection::Tuned { unusual: Tunable::Outlier, .. } => {
+            "farther from its level than usual, also at this time of day".to_owned()
+        }
+        Detection::LevelShift => "a level that has moved".to_owned(),
+        Detection::Frozen => "a level that usually moves stands still".to_owned(),
+        Detection::BurnRate { objective, of } => {
+            format!("errors, of all of {}, that use up the budget of {objective} too fast", of.selector.name)
+        }
+        Detection::Limit { limit, within } => format!("reaches {limit} within {}", span(*within)),
+        Detection::Stall { backlog } => {
+            format!("nothing is completed while there is {}", backlog.selector.name)
+        }
+    }
+}
+
+fn saw(reading: &Reading) -> String {
+    match reading {
+        Reading::Fresh(value) => value.to_string(),
+        Reading::Held { value, since } => format!("{value}, which holds since {}", Utc(*since)),
+        Reading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
+        Reading::NoSamples { since: Some(since), learned_interval_ms } => {
+            let interval = span(Millis::new(*learned_interval_ms));
+            format!("no samples since {}, the learned interval is {interval}", Utc(*since))
+        }
+        Reading::Unknown => "too few valid reports".to_owned(),
+    }
+}
+
+fn found(finding: &Finding, window: WindowIndex) -> String {
+    let mut words = finding.to_string();
+    words += &format!(", since {}", Utc(finding.since));
+    if finding.window != window {
+        words += &format!(", remembered from window {}", finding.window);
+    }
+    words
+}
+
+fn limits(limits: &Limits) -> String {
+    match limits {
+        Limits::Slots { min, max, max_step } => format!("{min} to {max} slots, at most {max_step} a plan"),
+        Limits::Switch {} => "a switch has none".to_owned(),
+        Limits::Tasks { most, within } => {
+            format!("at most {most} tasks that failed within {}", span(*within))
+        }
+        Limits::Number { unit, min, max, max_step } => {
+            format!("{min} to {max} {unit}, at most {max_step} a plan")
+        }
+        Limits::Choice { values } => {
+            let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
+            format!("one of {}", values.join(", "))
+        }
+        Limits::Notice {} => "a notice has none".to_owned(),
+    }
+}
+
+fn history(state: &TargetState) -> String {
+    let policies: BTreeSet<&str> = state.recent_plans.iter().map(|plan| plan.policy.as_str()).collect();
+    let policies: Vec<&str> = policies.into_iter().collect();
+    let mut words = match state.recent_plans.last() {
+        None => "no plan in the last hour".to_owned(),
+        Some(newest) => format!(
+            "plans in the last hour: {}, the newest at {}, by {}",
+            state.recent_plans.len(),
+            Utc(newest.at),
+            policies.join(", ")
+        ),
+    };
+    for (policy, record) in &state.records {
+        let TrackRecord { better, worse, inconclusive, failures_in_a_row, told } = record;
+        words += &format!("; plans by {policy}: {better} better, {worse} worse, {inconclusive} inconclusive");
+        if *failures_in_a_row > 0 {
+            words += &format!(", the last {failures_in_a_row} judged made it worse");
+        }
+        if let Some(since) = told {
+            words += &format!(", the last told of what lasted since {}", Utc(*since));
+        }
+    }
+    for (policy, AdviceRecord { needless, regretted, unknown, .. }) in &state.advice {
+        words += &format!(
+            "; advice of {policy}, not followed: {regretted} regretted, {needless} needless, {unknown} unknown"
+        );
+    }
+    if let Some(failed) = &state.failed {
+        words += &format!("; its newest plan made it worse, and the way back leads to {}", failed.back);
+    }
+    words
+}
+
+fn span(span: Millis) -> String {
+    let millis = span.as_millis();
+    if millis.is_multiple_of(1000) { format!("{} s", millis / 1000) } else { format!("{millis} ms") }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::PolicyAccount;
+    use quorate_config::PolicyFile;
+    use quorate_documents::{finding::Interval, genesis::Genesis, reading::Reading, rules::Rules};
+    use quorate_knowledge::windows::snapshot::{Finality, Snapshot};
+    use quorate_plan::plan;
+    use quorate_types::{CycleNumber, Digest, Epoch, Quantity, UnixMillis, WindowIndex};
+
+    const STARVED: &str = r#"
+[[policy]]
+name = "starved"
+when = { expr = "backlog > 20 && done / started < 0.5 && !found('silent')", for = "30s" }
+[policy.inputs]
+backlog = { name = "waiting", statistic = "last" }
+done = { name = "finished", statistic = "increase" }
+started = { name = "begun", statistic = "increase" }
+
+[[policy]]
+name = "silent"
+series = { name = "heartbeat" }
+statistic = "increase"
+when = { absent = 1.5 }
+"#;
+
+    #[test]
+    fn an_expression_is_explained_with_its_inputs_and_part_by_part() {
+        let file = PolicyFile::parse("starved.toml", STARVED).expect("it is valid");
+        let genesis = Genesis {
+            rules: Rules::NEWEST,
+            parameters: *file.parameters(),
+            targets: Vec::new(),
+            sources: Vec::new(),
+            policies: file.policies().to_vec(),
+            instances: Default::default(),
+        };
+        let exactly = |value| {
+            let point = Quantity::from_i64(value);
+            Reading::Fresh(Interval { low: point, median: point, high: point })
+        };
+        let snapshot = Snapshot {
+            cluster: Digest::ZERO,
+            epoch: Epoch::new(1),
+            cycle: CycleNumber::new(1),
+            now: UnixMillis::ZERO,
+            window: WindowIndex::new(1),
+            finality: Finality::Confirmed,
+            reporters: Vec::new(),
+            readings: vec![exactly(37), exactly(1), exactly(12), exactly(15)],
+            targets: BTreeMap::new(),
+            stopped: BTreeMap::new(),
+            awaiting: BTreeMap::new(),
+            genesis: &genesis,
+        };
+        let explained = |snapshot: &Snapshot<'_>| {
+            let planned = plan(snapshot, &[]);
+            let decision = &planned.report.policies[0].decision;
+            PolicyAccount::of(0, &genesis.policies[0], decision, snapshot, &[]).to_string()
+        };
+        let expected = "policy starved: quiet: no symptom
+  reads      backlog = newest value of waiting, together; done = increase of finished, together; started = increase of begun, together
+  when       backlog > 20 && done / started < 0.5 && !found('silent'), for 30 s
+  saw        backlog = 37; done = 12; started = 15
+  part       backlog > 20 holds: 37 > 20
+  part       done / started < 0.5 does not hold: 12 / 15 < 0.5
+  part       found('silent') does not hold";
+        assert_eq!(explained(&snapshot), expected);
+        let missing = Reading::NoSamples { since: None, learned_interval_ms: 0 };
+        let account = explained(&Snapshot { readings: vec![exactly(37), exactly(1), missing], ..snapshot });
+        assert!(account.contains("quiet: it cannot be told, because this was never seen: done"), "{account}");
+        assert!(account.contains("done / started < 0.5 cannot be decided: ? / ? < 0.5"), "{account}");
+    }
+}

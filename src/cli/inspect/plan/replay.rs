@@ -1,0 +1,116 @@
+//! `quorate plan replay`: the plans that follow from a bundle, compared with a certified one to the byte.
+//!
+//! Invariant: exit code 0 with a plan to compare with means that its bytes are those that the planner gives.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::source::Gathered;
+use crate::{ExitCode, Failure, output::Output};
+use quorate_documents::{
+    advice::Advice,
+    plan::{DesiredState, Plan},
+};
+use quorate_types::{CycleNumber, Digest, TargetId, from_strict_json};
+
+pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failure> {
+    let planned = gathered.bundle.replay();
+    // An advice's body is the plan that it advises.
+    let advised = planned.advice.values().map(Advice::plan);
+    let plans = planned.plans.iter().chain(advised).map(|plan| (plan, plan.to_bytes()));
+    let chosen: Vec<(&Plan, Vec<u8>)> = match (&gathered.certified, &gathered.name) {
+        (Some(certified), _) => {
+            let certified = read(certified)?;
+            // A plan and the advice of policies in shadow may be about one target.
+            let is_same = |plan: &Plan| (&plan.target, plan.policy) == (&certified.target, certified.policy);
+            plans.filter(|(plan, _)| is_same(plan)).collect()
+        }
+        (None, Some(name)) => plans.filter(|(plan, body)| name.names(plan.seq, Digest::of(body))).collect(),
+        (None, None) => plans.collect(),
+    };
+    if chosen.is_empty() {
+        let evidence = gathered.bundle.digest();
+        return Err(Failure::refused(anyhow::anyhow!("no such plan follows from the evidence {evidence}")));
+    }
+    if let Some(certified) = &gathered.certified {
+        // A policy has one action, so it makes one plan a cycle.
+        for (_, body) in &chosen {
+            compare(body, certified)?;
+        }
+    }
+    let is_compared = gathered.certified.is_some();
+    for (plan, body) in &chosen {
+        output.event(&Replayed::of(plan, body, is_compared))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+fn read(body: &[u8]) -> Result<Plan, Failure> {
+    from_strict_json(body).map_err(|error| Failure::refused(anyhow::anyhow!("not a plan: {error}")))
+}
+
+/// Names the first field that differs.
+fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
+    if replayed == certified {
+        return Ok(());
+    }
+    let fields = |body: &[u8]| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body);
+    let (replayed, certified) =
+        (fields(replayed).map_err(Failure::refused)?, fields(certified).map_err(Failure::refused)?);
+    let differs = certified.iter().find(|(field, value)| replayed.get(*field) != Some(value));
+    let told = match differs {
+        Some((field, value)) => {
+            let other = replayed.get(field).cloned().unwrap_or_default();
+            format!("the plan has {field} {value}, but the bundle yields {other}")
+        }
+        None => "the plan's bytes are not the canonical encoding".to_owned(),
+    };
+    Err(Failure::refused(anyhow::anyhow!(told))
+        .next("look at `evidence` first: a plan follows from its own bundle alone"))
+}
+
+/// A plan that was computed again.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "replayed")]
+struct Replayed {
+    target: TargetId,
+    seq: CycleNumber,
+    before: DesiredState,
+    desired: DesiredState,
+    digest: Digest,
+    evidence: Digest,
+    /// Whether the bytes were compared with a plan's; they are equal then.
+    compared: bool,
+    /// The plan's exact bytes.
+    body: String,
+}
+
+impl Replayed {
+    fn of(plan: &Plan, body: &[u8], compared: bool) -> Self {
+        Self {
+            target: plan.target.clone(),
+            seq: plan.seq,
+            before: plan.preconditions.state,
+            desired: plan.desired,
+            digest: Digest::of(body),
+            evidence: plan.evidence,
+            compared,
+            body: String::from_utf8_lossy(body).into_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Replayed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { target, seq, before, desired, digest, evidence, compared, .. } = self;
+        writeln!(f, "replayed: plan {seq} for {target}, {before} -> {desired}")?;
+        writeln!(f, "  digest     {digest}")?;
+        writeln!(f, "  evidence   {evidence}")?;
+        f.write_str(if *compared {
+            "  the plan has exactly these bytes"
+        } else {
+            "  compared with no plan: give --plan FILE, or compare the digest"
+        })
+    }
+}

@@ -1,0 +1,354 @@
+//! `quorate plans`: the logged plans that a replica serves, and what agents may do with each target's newest one.
+//!
+//! It shows and decides nothing. Invariant: with `--root`, a plan or mode that the root's replicas did not certify
+//! is never shown.
+
+use std::{fmt, path::PathBuf};
+
+use serde::Serialize;
+
+use crate::{
+    ClientFlags, ExitCode, Failure,
+    common::{
+        cluster::{DEV_REPLICAS, one_replica, read_root, target},
+        words::{Awaited, because, word},
+    },
+    output::Output,
+};
+use quorate_api::{
+    client::ReplicaClient,
+    status::{AwaitedApprovals, StopStatus, TargetStatus},
+};
+use quorate_documents::{
+    certified::Certified,
+    head::{Head, Mode},
+    plan::{DesiredState, Plan},
+    root::VerifiedRoot,
+};
+use quorate_execute::feed::PLANS_KEPT_PER_TARGET;
+use quorate_types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMillis, Utc, from_strict_json};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate plans
+  quorate plans --replica http://10.0.0.1:8100 --target extract_pool --limit 5 --root root.json
+  quorate plans -o jsonl | jq 'select(.event == \"target\") | {target, mode}'
+  quorate plans -o jsonl | jq 'select(.event == \"plan\") | .desired'
+
+Each target's plans, oldest first, and before them its mode as the newest head shows it: act (agents may apply the \
+newest plan), hold (they apply nothing new) or revoked (the newest plan is withdrawn). Who stopped a target is the \
+replica's word; `quorate status` shows it for all replicas.
+
+Without --root nothing is verified: a replica could show what it likes. `quorate verify` checks one plan.
+
+Exit codes: 0 done, 1 the replica does not answer, 4 with --root: a plan or a head is not certified.";
+
+/// List the logged plans that a replica serves
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// The replica's address
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = one_replica, default_value = DEV_REPLICAS[0])]
+    replica: String,
+    /// Only this target's plans [default: every target's]
+    #[arg(long, value_name = "NAME", value_parser = target)]
+    target: Option<TargetId>,
+    /// At most so many plans a target, the newest
+    #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
+    limit: u16,
+    /// Verify every plan against this root
+    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
+    root: Option<PathBuf>,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Asks the replica and shows its plans, oldest first.
+///
+/// # Errors
+/// [`Failure`] with code 1 when the replica does not answer, and 4 when a plan does not verify.
+pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let root = arguments.root.as_deref().map(read_root).transpose()?;
+    let replica = arguments.reach.replica(&arguments.replica)?;
+    let url = replica.url();
+    let mut targets = replica.status().await?.targets;
+    if let Some(wanted) = &arguments.target {
+        targets.retain(|status| status.target == *wanted);
+        if targets.is_empty() {
+            return Err(Failure::failed(anyhow::anyhow!("{url} knows no target {wanted}")));
+        }
+    }
+    let heads = heads(&replica, root.as_ref()).await?;
+    let mut shown = 0;
+    for status in &targets {
+        let target = &status.target;
+        output.event(&TargetLine::of(status, &heads, root.is_some()))?;
+        // Most targets of a fleet have no plan, and each question takes a round trip.
+        if status.seq == CycleNumber::ZERO && targets.len() > 1 {
+            continue;
+        }
+        for envelope in replica.plans(target, arguments.limit.into()).await? {
+            let line = Line::of(envelope, root.as_ref())?;
+            if line.plan.target != *target {
+                return Err(Failure::refused(anyhow::anyhow!(
+                    "{url} serves a plan for {} as one for {target}",
+                    line.plan.target
+                )));
+            }
+            output.event(&line)?;
+            shown += 1;
+        }
+    }
+    if shown == 0 {
+        output.say("no plans yet")?;
+    }
+    Ok(ExitCode::Done)
+}
+
+/// The newest head of every shard.
+async fn heads(replica: &ReplicaClient, root: Option<&VerifiedRoot>) -> Result<Vec<Head>, Failure> {
+    let (url, heads) = (replica.url(), replica.heads().await?);
+    let head = |envelope: Envelope| match root {
+        Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee())
+            .map(|certified| certified.document().clone())
+            .map_err(Failure::refused),
+        None => from_strict_json(envelope.unverified_body())
+            .map_err(|error| Failure::failed(anyhow::anyhow!("{url}/v1/heads: not a head: {error}"))),
+    };
+    heads.into_iter().map(head).collect()
+}
+
+/// Every plan that a replica serves, as it serves them.
+pub(crate) async fn served(replica: &ReplicaClient) -> Result<Vec<Envelope>, Failure> {
+    let mut all = Vec::new();
+    for status in replica.status().await?.targets.iter().filter(|status| status.seq > CycleNumber::ZERO) {
+        all.extend(replica.plans(&status.target, PLANS_KEPT_PER_TARGET).await?);
+    }
+    Ok(all)
+}
+
+/// A target's mode, and who stopped it.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "target")]
+struct TargetLine<'a> {
+    target: &'a TargetId,
+    /// Absent while no head names the target.
+    mode: Option<Mode>,
+    head: Option<HeadNumber>,
+    time_ms: Option<UnixMillis>,
+    verified: bool,
+    stopped_by: &'a [StopStatus],
+    awaits: Option<&'a AwaitedApprovals>,
+}
+
+impl<'a> TargetLine<'a> {
+    fn of(status: &'a TargetStatus, heads: &[Head], verified: bool) -> Self {
+        let named = heads.iter().find_map(|head| {
+            let entry = head.targets.iter().find(|entry| entry.target == status.target)?;
+            Some((head, entry.mode))
+        });
+        Self {
+            target: &status.target,
+            mode: named.map(|(_, mode)| mode),
+            head: named.map(|(head, _)| head.number),
+            time_ms: named.map(|(head, _)| head.time),
+            verified: verified && named.is_some(),
+            stopped_by: &status.stopped_by,
+            awaits: status.awaits.as_ref(),
+        }
+    }
+}
+
+impl fmt::Display for TargetLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { target, mode, head, time_ms, verified, stopped_by, awaits } = self;
+        let (Some(mode), Some(head), Some(time)) = (mode, head, time_ms) else {
+            return write!(f, "{target}: no head yet, so agents apply nothing");
+        };
+        let verified = if *verified { "verified" } else { "not verified" };
+        write!(f, "{target}: {} (head {head} of {}, {verified})", word(*mode), Utc(*time))?;
+        let stops: Vec<&str> = stopped_by.iter().map(|stop| stop.operator.as_str()).collect();
+        if !stops.is_empty() {
+            write!(f, ", stopped by {}", stops.join(" and by "))?;
+        }
+        awaits
+            .map_or(Ok(()), |awaits| write!(f, ", its newest plan waits for approvals: {}", Awaited(awaits)))
+    }
+}
+
+/// A plan and who signed it.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "plan")]
+struct Line {
+    #[serde(flatten)]
+    plan: Plan,
+    digest: Digest,
+    /// Replicas' places when a root was given, otherwise key identifiers.
+    signers: Vec<String>,
+    verified: bool,
+    envelope: Envelope,
+}
+
+impl Line {
+    fn of(envelope: Envelope, root: Option<&VerifiedRoot>) -> Result<Self, Failure> {
+        if let Some(root) = root {
+            let committee = root.committee();
+            let certified =
+                Certified::<Plan>::verify_envelope(envelope, committee).map_err(Failure::refused)?;
+            let mut places: Vec<_> =
+                certified.signers().iter().filter_map(|key| committee.place_of_id(*key)).collect();
+            places.sort_unstable();
+            return Ok(Self {
+                plan: certified.document().clone(),
+                digest: certified.digest(),
+                signers: places.into_iter().map(|place| place.to_string()).collect(),
+                verified: true,
+                envelope: certified.envelope().clone(),
+            });
+        }
+        let plan = from_strict_json(envelope.unverified_body())
+            .map_err(|error| Failure::failed(anyhow::anyhow!("the replica serves no plan: {error}")))?;
+        Ok(Self {
+            plan,
+            digest: Digest::of(envelope.unverified_body()),
+            signers: envelope.signatures().iter().map(|(key, _)| key.to_string()).collect(),
+            verified: false,
+            envelope,
+        })
+    }
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plan = &self.plan;
+        let from: DesiredState = plan.preconditions.state;
+        let why = because(plan.reason);
+        let issued: UnixMillis = plan.issued_at;
+        write!(
+            f,
+            "  {} {}: {from} -> {}, issued {}, because of {why}, ",
+            plan.target,
+            plan.seq,
+            plan.desired,
+            Utc(issued)
+        )?;
+        // Without a root the keys are mere claims, and too long to read.
+        if self.verified {
+            write!(f, "signed by {}", self.signers.join(", "))
+        } else {
+            write!(f, "{} signatures, not verified", self.signers.len())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arguments, Line, TargetLine, run};
+    use crate::{ClientFlags, ExitCode, output::Output};
+    use axum::{Json, Router, extract::RawQuery, routing::get};
+    use quorate_api::{
+        status::{StatusSnapshot, StopStatus, TargetStatus},
+        testing::snapshot,
+    };
+    use quorate_documents::{
+        fixtures::{certified_head, certified_plan, head, plan, replica_keys, seal, target, verified_root},
+        head::{HEAD_TYPE, Mode},
+        plan::{PLAN_TYPE, Plan},
+    };
+    use quorate_types::{CycleNumber, Digest, Envelope};
+
+    #[test]
+    fn with_a_root_the_signing_replicas_are_named() {
+        let envelope = certified_plan(&plan()).envelope().clone();
+        let verified = Line::of(envelope.clone(), Some(&verified_root())).expect("it is certified");
+        let line = verified.to_string();
+        for part in ["extract_pool 37: 3 slots -> 6 slots", "signed by r0, r1, r2"] {
+            assert!(line.contains(part), "{part} is missing in {line}");
+        }
+        let unverified = Line::of(envelope, None).expect("it is a plan").to_string();
+        assert!(unverified.ends_with("3 signatures, not verified"), "{unverified}");
+    }
+
+    #[test]
+    fn with_a_root_a_plan_without_a_quorum_is_refused() {
+        let few = seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
+        let few = Envelope::from_json(&few).expect("it is an envelope");
+        let refused = Line::of(few, Some(&verified_root())).err().expect("two of four do not decide");
+        assert_eq!(refused.code(), ExitCode::Refused);
+    }
+
+    fn pool() -> TargetStatus {
+        let mut status = snapshot().targets.remove(0);
+        status.target = target();
+        status
+    }
+
+    #[test]
+    fn a_targets_mode_is_the_newest_heads_with_who_stopped_it() {
+        let mut status = pool();
+        for (mode, word) in [(Mode::Act, "act"), (Mode::Hold, "hold"), (Mode::Revoked, "revoked")] {
+            let line = TargetLine::of(&status, &[head(7, mode)], true).to_string();
+            assert_eq!(
+                line,
+                format!("extract_pool: {word} (head 7 of 1970-01-01 00:16:41.000 UTC, verified)")
+            );
+        }
+        status.stopped_by = vec![StopStatus {
+            operator: "bea".to_owned(),
+            mode: Mode::Hold,
+            keyid: Digest::ZERO,
+            counter: 1,
+            since_ms: None,
+        }];
+        let line = TargetLine::of(&status, &[head(7, Mode::Hold)], false).to_string();
+        assert!(line.ends_with("not verified), stopped by bea"), "{line}");
+        let line = TargetLine::of(&status, &[], true);
+        assert_eq!((line.mode, line.verified), (None, false));
+        assert!(line.to_string().contains("no head yet"), "{line}");
+    }
+
+    /// What such a replica serves besides plans.
+    fn serving(heads: Vec<serde_json::Value>) -> Router {
+        let status = StatusSnapshot { targets: vec![pool()], ..snapshot() };
+        Router::new()
+            .route("/v1/status", get(async move || Json(status)))
+            .route("/v1/heads", get(async move || Json(serde_json::json!({"heads": heads}))))
+    }
+
+    #[tokio::test]
+    async fn with_a_root_a_head_without_a_quorum_is_refused() {
+        let few = seal(HEAD_TYPE, head(7, Mode::Act).to_bytes(), &replica_keys()[..2]);
+        let root = tempfile::NamedTempFile::new().expect("a file for the test");
+        std::fs::write(root.path(), verified_root().envelope().to_json()).expect("it is writable");
+        let replica = serve(serving(vec![serde_json::from_slice(&few).expect("it is JSON")])).await;
+        let root = Some(root.path().to_owned());
+        let arguments = Arguments { replica, target: None, limit: 2, root, reach: ClientFlags::default() };
+        let refused = run(arguments, Output::default()).await.expect_err("two of four do not decide");
+        assert_eq!(refused.code(), ExitCode::Refused);
+    }
+
+    async fn serve(routes: Router) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let replica = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(listener, routes).into_future());
+        replica
+    }
+
+    /// A replica that serves one plan after any number, whatever was asked.
+    #[tokio::test]
+    async fn a_replica_that_never_ends_is_left() {
+        let serve_plans = |RawQuery(query): RawQuery| async move {
+            let after = query.unwrap_or_default().rsplit_once("after=").and_then(|(_, n)| n.parse().ok());
+            let next = Plan { seq: CycleNumber::new(after.unwrap_or(0) + 1), ..plan() };
+            Json(serde_json::json!({"plans": [certified_plan(&next).envelope()]}))
+        };
+        let newest =
+            serde_json::to_value(certified_head(&head(7, Mode::Act)).envelope()).expect("it is JSON");
+        let replica = serve(serving(vec![newest]).route("/v1/plans", get(serve_plans))).await;
+        let target = plan().target;
+        let arguments =
+            Arguments { replica, target: Some(target), limit: 2, root: None, reach: ClientFlags::default() };
+        let code = run(arguments, Output::default()).await.expect("it is shown");
+        assert_eq!(code, ExitCode::Done);
+    }
+}

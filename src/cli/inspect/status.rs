@@ -1,0 +1,349 @@
+//! `quorate status`: what every replica says of itself, side by side.
+//!
+//! It asks and shows; a replica's word is unsigned, so nothing is decided on it. Invariant: a replica that
+//! does not answer has a line of its own.
+
+mod answers;
+mod edges;
+mod table;
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use self::{
+    answers::{Line, Neighbour, ask_all, ask_neighbour, verdict},
+    edges::Edges,
+    table::Table,
+};
+use crate::{ClientFlags, ExitCode, Failure, common::cluster::DEV_REPLICAS, output::Output};
+use quorate_api::status::StatusSnapshot;
+use quorate_runtime::clock::Stopwatch;
+use quorate_types::Millis;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate status
+  quorate status --edges --beside http://127.0.0.1:4318
+  quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
+  quorate status -o jsonl | jq 'select(.ready | not)'
+
+The first line says how much works: full, degraded (without what), blind (no series come), holding (nothing new is \
+certified).
+
+Exit codes: 0 everything works, no replica raises an alarm and nothing is proven of any, 3 at least one answers but \
+not all is well, 1 none answers.";
+
+/// How soon replicas are asked again that are waited for.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// Show what every replica says of itself
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// A replica's address, such as https://HOST:PORT; once for each [default: the four of `quorate dev`]
+    #[arg(
+        long = "replica",
+        env = "QUORATE_REPLICAS",
+        hide_env_values = true,
+        value_delimiter = ',',
+        value_name = "URL",
+        hide_default_value = true,
+        default_values = DEV_REPLICAS
+    )]
+    replicas: Vec<String>,
+    /// Show what each replica depends on, and whether it answers
+    #[arg(long)]
+    edges: bool,
+    /// With --edges: a relay, or an agent that runs with --http, whose edges are shown too; once for each
+    #[arg(long, value_name = "URL", requires = "edges")]
+    beside: Vec<String>,
+    /// First wait until every replica is ready and has reported a whole window, at most so many seconds: for rolling restarts
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
+    wait_whole: Option<u64>,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Asks all replicas and shows what they say.
+///
+/// # Errors
+/// [`Failure`] when the output cannot be written.
+pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let asked: Vec<String> = arguments.replicas.iter().chain(&arguments.beside).cloned().collect();
+    let client = arguments.reach.client(&asked)?;
+    let mut lines = ask_all(&client, &arguments.replicas).await?;
+    if let Some(seconds) = arguments.wait_whole {
+        let watch = Stopwatch::start();
+        while !lines.iter().all(Line::is_whole) && watch.elapsed() < Millis::from_secs(seconds) {
+            tokio::time::sleep(LOOK_AGAIN).await;
+            lines = ask_all(&client, &arguments.replicas).await?;
+        }
+    }
+    for line in &lines {
+        output.record(&Record::of(line))?;
+    }
+    if arguments.edges {
+        let mut neighbours = Vec::new();
+        for url in arguments.beside {
+            let said = ask_neighbour(&client, &url).await;
+            output.record(&NeighbourRecord {
+                url: &url,
+                error: said.as_ref().err(),
+                status: said.as_ref().ok(),
+            })?;
+            neighbours.push((url, said));
+        }
+        output.say(Edges(&lines, &neighbours))?;
+    } else {
+        output.say(Table(&lines))?;
+    }
+    let verdict = verdict(&lines);
+    let is_late = |line: &&Line| arguments.wait_whole.is_some() && !line.is_whole();
+    if let Some(Line { url, .. }) = lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done) {
+        output.say(format_args!(
+            "{url} has not reported a whole window yet: wait before you restart another replica"
+        ))?;
+        return Ok(ExitCode::Degraded);
+    }
+    Ok(verdict)
+}
+
+/// A relay or an agent, for programs.
+#[derive(Serialize)]
+struct NeighbourRecord<'a> {
+    url: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a String>,
+    #[serde(flatten)]
+    status: Option<&'a Neighbour>,
+}
+
+/// One replica, for programs.
+#[derive(Serialize)]
+struct Record<'a> {
+    url: &'a str,
+    ready: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
+    #[serde(flatten)]
+    status: Option<&'a StatusSnapshot>,
+}
+
+impl<'a> Record<'a> {
+    fn of(line: &'a Line) -> Self {
+        let (status, error) = match &line.said {
+            Ok(status) => (Some(status), None),
+            Err(error) => (None, Some(error.as_str())),
+        };
+        Self { url: &line.url, ready: status.is_some_and(StatusSnapshot::is_ready), error, status }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Edges, Line, Record, Table, answers::works, verdict};
+    use crate::ExitCode;
+    use quorate_api::{
+        entrance::Expiry,
+        status::{
+            AdviceStatus, AlarmKind, CheckpointStatus, GapStatus, HinderedPolicyStatus, NotReady,
+            NotReadyReason, RecordStatus, StandingStatus, StatusSnapshot, Working,
+        },
+        testing::snapshot,
+    };
+    use quorate_documents::plan::DesiredState;
+    use quorate_plan::{Decision, PlanningReport, PolicyReport, Quiet};
+    use quorate_runtime::{edge::EdgeState, edges::EdgeStatus};
+    use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
+
+    fn line(said: Result<StatusSnapshot, String>) -> Line {
+        Line { url: "http://127.0.0.1:1".to_owned(), said }
+    }
+
+    fn unready() -> StatusSnapshot {
+        let mut said = snapshot();
+        said.not_ready.push(NotReady {
+            reason: NotReadyReason::NoQuorum,
+            detail: "2 of at least 3 replicas are linked".to_owned(),
+        });
+        said
+    }
+
+    fn alarmed() -> StatusSnapshot {
+        let mut said = snapshot();
+        said.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
+        said
+    }
+
+    #[test]
+    fn the_exit_code_tells_well_from_degraded_from_gone() {
+        let gone = || line(Err("it does not answer".to_owned()));
+        let cases = [
+            (vec![line(Ok(snapshot())), line(Ok(snapshot()))], ExitCode::Done),
+            (vec![line(Ok(snapshot())), line(Ok(unready()))], ExitCode::Degraded),
+            (
+                vec![line(Ok(StatusSnapshot {
+                    works: Working::Blind,
+                    without: vec!["series".to_owned()],
+                    ..snapshot()
+                }))],
+                ExitCode::Degraded,
+            ),
+            (vec![line(Ok(snapshot())), line(Ok(alarmed()))], ExitCode::Degraded),
+            (vec![line(Ok(snapshot())), gone()], ExitCode::Degraded),
+            (vec![gone(), gone()], ExitCode::Failed),
+        ];
+        for (lines, expected) in cases {
+            assert_eq!(verdict(&lines), expected);
+        }
+    }
+
+    #[test]
+    fn nobody_waits_for_the_whole_window_of_a_replica_that_never_tells_one() {
+        for (windows, is_whole) in [(r#"{"lag_ms":1}"#, true), (r#"{"lag_ms":1,"whole":null}"#, false)] {
+            let said = StatusSnapshot { windows: serde_json::from_str(windows).unwrap(), ..snapshot() };
+            assert_eq!(line(Ok(said)).is_whole(), is_whole, "{windows}");
+        }
+    }
+
+    #[test]
+    fn people_see_reasons_alarms_and_the_replicas_that_do_not_answer() {
+        let mut behind = unready();
+        behind.checkpoint = Some(CheckpointStatus { height: Height::new(512), state: Digest::ZERO });
+        behind.cycle = CycleNumber::new(6);
+        let expiry = |what: &str, at| Expiry { what: what.to_owned(), at_ms: UnixMillis::new(at) };
+        behind.expires = vec![
+            expiry("certificate", 1_000_500 + 9 * 86_400_000),
+            expiry("root", 1_000_500 + 22 * 86_400_000),
+            expiry("token relay", 1_000_500),
+        ];
+        let standing = StandingStatus {
+            seq: CycleNumber::new(6),
+            digest: Digest::ZERO,
+            from: DesiredState::Slots { slots: 3 },
+            to: DesiredState::Slots { slots: 6 },
+            by_ms: UnixMillis::new(9_000),
+        };
+        behind.targets[0].contradicted_since_ms = Some(UnixMillis::new(1_000));
+        behind.targets[0].advice = vec![AdviceStatus {
+            policy: "backlog".to_owned(),
+            standing: Some(standing),
+            needless: 1,
+            regretted: 4,
+            unknown: 2,
+        }];
+        let policy = "backlog".to_owned();
+        behind.targets[0].records = vec![RecordStatus { policy, better: 3, worse: 1, inconclusive: 2 }];
+        let report = PlanningReport {
+            policies: vec![
+                PolicyReport {
+                    policy: "mistyped".to_owned(),
+                    decision: Decision::Quiet { why: Quiet::NeverSeen },
+                },
+                PolicyReport {
+                    policy: "healthy".to_owned(),
+                    decision: Decision::Quiet { why: Quiet::NoSymptom },
+                },
+            ],
+        };
+        behind.hindered = HinderedPolicyStatus::unseeing(&report).collect();
+        behind.store.gap = Some(GapStatus { first: Height::new(1), last: Height::new(512) });
+        let lines = [line(Ok(behind)), line(Ok(alarmed())), line(Err("it does not answer".to_owned()))];
+        let table = Table(&lines).to_string();
+        for part in [
+            "degraded, without the replica at http://127.0.0.1:1\nREPLICA",
+            "r0       no     9",
+            "r0       yes    9",
+            "2/3",
+            "r0 is not ready: 2 of at least 3 replicas are linked",
+            "alarm at r0: other_plan by r3, 1 time, last at 1970-01-01 00:00:01.000 UTC: it signed another plan",
+            "http://127.0.0.1:1: it does not answer",
+            "r0: the certificate expires on 1970-01-10 00:16:40.500 UTC, in 9 days\n",
+            "r0: the token relay expired on 1970-01-01 00:16:40.500 UTC\n",
+            "checkpoint at height 512 (state 0000000000000000) (only r0)\n",
+            "r0's database does not hold heights 1 to 512",
+            "policies: 0 (df3f6198..) of the genesis\n",
+            "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: silent for longer than 30 s\n",
+            "target pool: plan 4 (0000000000000000), act\n",
+            "target pool: its series have contradicted its agent since 1970-01-01 00:00:01.000 UTC; nothing is planned",
+            "policy mistyped is idle: its series was never seen\n",
+            "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
+            "advice of backlog for pool: 3 slots -> 6 slots since cycle 6; not followed, 4 regretted, 1 needless, 2 unknown",
+            "1 of 3 replicas asked are ready; the quorum is 3 of 4",
+        ] {
+            assert!(table.contains(part), "{part} is missing in\n{table}");
+        }
+        assert!(!table.contains("healthy") && !table.contains("the root expires"), "{table}");
+    }
+
+    #[test]
+    fn the_first_line_says_together_how_much_works() {
+        let says = |works, without: &str| {
+            let without = if without.is_empty() { Vec::new() } else { vec![without.to_owned()] };
+            line(Ok(StatusSnapshot { works, without, ..snapshot() }))
+        };
+        let (full, degraded) = (|| says(Working::Full, ""), |what| says(Working::Degraded, what));
+        let holding = || says(Working::Holding, "a quorum");
+        let rows = [
+            (vec![full(), full(), full(), full()], Working::Full, ""),
+            (vec![full(), full(), full(), degraded("its database")], Working::Degraded, "its database at r0"),
+            (
+                vec![degraded("the agent of pool"), degraded("the agent of pool")],
+                Working::Degraded,
+                "the agent of pool",
+            ),
+            (vec![full(), full(), full(), holding()], Working::Degraded, "a quorum at r0"),
+            (vec![full(), full(), holding(), holding()], Working::Holding, "a quorum"),
+            (vec![says(Working::Blind, "series"), says(Working::Blind, "series")], Working::Blind, "series"),
+            (vec![holding()], Working::Holding, "a quorum"),
+        ];
+        for (lines, word, missing) in rows {
+            let (works, without) = works(&lines);
+            assert_eq!((works, without.into_iter().collect::<Vec<_>>().join(" ").as_str()), (word, missing));
+        }
+    }
+
+    #[test]
+    fn edges_are_told_with_what_is_wrong_and_when_they_are_tried_next() {
+        let edge = EdgeStatus {
+            name: "database".to_owned(),
+            state: EdgeState::Away,
+            since_ms: Some(UnixMillis::new(1_000)),
+            trouble: Some("the database does not answer".to_owned()),
+            next_try_ms: Some(UnixMillis::new(6_000)),
+            attempts: 9,
+            failures: 3,
+        };
+        let lines =
+            [line(Ok(StatusSnapshot { edges: vec![edge], ..snapshot() })), line(Err("gone".to_owned()))];
+        let expected = "r0 -> r1: up\nr0 -> r2: up\nr0 -> r3: away\n\
+            r0 -> database: away since 1970-01-01 00:00:01.000 UTC; 3 of 9 attempts failed, the last one because the database does not \
+            answer; next try 1970-01-01 00:00:06.000 UTC\nhttp://127.0.0.1:1: gone";
+        assert_eq!(Edges(&lines, &[]).to_string(), expected);
+        let neighbour = |said: &str| {
+            ("http://127.0.0.1:2".to_owned(), Ok(serde_json::from_str(said).expect("it is one")))
+        };
+        let engine = r#"{"name":"engine","state":"up","since_ms":null,"trouble":null,"next_try_ms":null,"attempts":2,"failures":0}"#;
+        let asked = [
+            neighbour(&format!(r#"{{"version":"1","target":"pool","edges":[{engine}]}}"#)),
+            neighbour(&format!(r#"{{"door":{{}},"edges":[{engine}]}}"#)),
+            ("http://127.0.0.1:3".to_owned(), Err("gone".to_owned())),
+        ];
+        let expected = "\nagent of pool -> engine: up; 0 of 2 attempts failed\nrelay -> engine: up; 0 of 2 attempts failed\n\
+            http://127.0.0.1:3: gone";
+        assert_eq!(Edges(&[], &asked).to_string(), expected);
+    }
+
+    #[test]
+    fn programs_get_one_object_a_replica() {
+        let record = |line| serde_json::to_value(Record::of(&line)).expect("it has a JSON form");
+        let said = record(line(Ok(unready())));
+        assert_eq!(
+            (&said["ready"], &said["replica"], &said["height"]),
+            (&false.into(), &"r0".into(), &7.into())
+        );
+        let gone = record(line(Err("it does not answer".to_owned())));
+        assert_eq!((&gone["ready"], &gone["error"]), (&false.into(), &"it does not answer".into()));
+    }
+}

@@ -1,0 +1,106 @@
+//! What replicas answer, and what that comes to: how much works, and the exit code.
+//!
+//! A replica's word is unsigned, so nothing is decided on it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ExitCode, exit::Failure};
+use quorate_api::{
+    client::ReplicaClient,
+    status::{StatusSnapshot, Working},
+};
+use quorate_runtime::{causes::with_causes, edges::EdgeStatus, http::client::HttpClient};
+use quorate_types::TargetId;
+
+pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<Vec<Line>, Failure> {
+    let ask_one = |url: &String| {
+        let (replica, url) = (ReplicaClient::new(client.clone(), url), url.clone());
+        tokio::spawn(async move {
+            let said = replica.status().await.map_err(|error| with_causes(&error));
+            Line { url, said }
+        })
+    };
+    let asked: Vec<_> = replicas.iter().map(ask_one).collect();
+    let mut lines = Vec::new();
+    for task in asked {
+        lines.push(task.await.map_err(Failure::failed)?);
+    }
+    Ok(lines)
+}
+
+/// What a relay or an agent says of its edges.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Neighbour {
+    /// An agent's target; a relay has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) target: Option<TargetId>,
+    pub(super) edges: Vec<EdgeStatus>,
+}
+
+/// Asks a relay or an agent.
+///
+/// # Errors
+/// Why it said nothing, in a line.
+pub(super) async fn ask_neighbour(client: &HttpClient, url: &str) -> Result<Neighbour, String> {
+    ReplicaClient::new(client.clone(), url).status_as().await.map_err(|error| with_causes(&error))
+}
+
+pub(super) struct Line {
+    pub(super) url: String,
+    pub(super) said: Result<StatusSnapshot, String>,
+}
+
+impl Line {
+    /// Whether the replica is ready and has seen a whole window since its start, so that another one may be restarted.
+    pub(super) fn is_whole(&self) -> bool {
+        self.said.as_ref().is_ok_and(|said| said.is_ready() && said.windows.whole.is_some())
+    }
+}
+
+pub(super) fn verdict(lines: &[Line]) -> ExitCode {
+    let well = |line: &Line| {
+        line.said
+            .as_ref()
+            .is_ok_and(|said| said.is_ready() && said.alarms.is_empty() && said.evidence.is_empty())
+    };
+    if lines.iter().all(|line| line.said.is_err()) {
+        ExitCode::Failed
+    } else if lines.iter().all(well) && works(lines).0 == Working::Full {
+        ExitCode::Done
+    } else {
+        ExitCode::Degraded
+    }
+}
+
+/// How much works, as these replicas say together, and without what.
+pub(super) fn works(lines: &[Line]) -> (Working, BTreeSet<String>) {
+    let said: Vec<_> = lines.iter().filter_map(|line| line.said.as_ref().ok()).collect();
+    let silent = lines.iter().filter(|line| line.said.is_err());
+    let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();
+    for one in &said {
+        // What only one replica lacks is its own.
+        let is_shared = |missing: &String| {
+            said.len() == 1 || said.iter().filter(|other| other.without.contains(missing)).count() > 1
+        };
+        let named = |missing: &String| {
+            if is_shared(missing) { missing.clone() } else { format!("{missing} at {}", one.replica) }
+        };
+        without.extend(one.without.iter().map(named));
+    }
+    let quorum = said.first().map_or(0, |first| first.quorum);
+    let works = |word| said.iter().filter(|one| one.works == word).count();
+    let holding = works(Working::Holding);
+    let lacks_quorum = said.len() >= quorum && said.len() - holding < quorum;
+    let word = if holding == said.len() || holding > 0 && lacks_quorum {
+        Working::Holding
+    } else if works(Working::Blind) > 0 && works(Working::Full) + works(Working::Degraded) == 0 {
+        Working::Blind
+    } else if without.is_empty() {
+        Working::Full
+    } else {
+        Working::Degraded
+    };
+    (word, without)
+}

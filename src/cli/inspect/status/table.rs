@@ -1,0 +1,414 @@
+//! What people see of all replicas: a row for each, then what they say together, each fact once.
+//!
+//! Invariant: where replicas say different things, both stand there, each with the replicas that say it.
+
+use std::{collections::BTreeMap, fmt};
+
+use super::answers::{Line, works};
+use crate::common::words::{Awaited, word, write_table};
+use quorate_api::{
+    entrance::Expiry,
+    status::{
+        AdviceStatus, EvidenceStatus, FindingStatus, GapStatus, HinderedPolicyStatus, NotReady,
+        PoliciesStatus, PolicySignatureStatus, RecordStatus, RefusedStatus, SourceStatus, StandingStatus,
+        StatusSnapshot, StopStatus, StoreState, TargetStatus,
+    },
+};
+use quorate_documents::head::Mode;
+use quorate_knowledge::conduct::ThreatLevel;
+use quorate_replica::seen;
+use quorate_types::{Digest, Millis, UnixMillis, Utc};
+
+/// How long before its end something is told of: people get new certificates and keys in less.
+const EXPIRES_SOON: Millis = Millis::from_secs(21 * 86_400);
+
+/// All replicas, for people.
+pub(super) struct Table<'a>(pub(super) &'a [Line]);
+
+const HEADING: [&str; 10] =
+    ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
+
+fn row(said: &StatusSnapshot) -> [String; 10] {
+    let connected = said.peers.iter().filter(|peer| peer.connected).count();
+    let store = match (said.store.state, said.store.lag_heights) {
+        (state @ StoreState::Trouble(_), lag) => format!("{}, {lag} behind", state.as_str()),
+        (StoreState::Absent, _) => "none".to_owned(),
+        (StoreState::Connecting | StoreState::Storing, 0) => "in sync".to_owned(),
+        (StoreState::Connecting | StoreState::Storing, 1) => "1 block behind".to_owned(),
+        (StoreState::Connecting | StoreState::Storing, lag) => format!("{lag} blocks behind"),
+    };
+    let agreed = said.agreed_time_ms;
+    [
+        said.replica.clone(),
+        if said.is_ready() { "yes".to_owned() } else { "no".to_owned() },
+        said.view.to_string(),
+        said.height.to_string(),
+        if agreed == UnixMillis::ZERO { "-".to_owned() } else { Utc(agreed).to_string() },
+        said.cycle.to_string(),
+        said.windows.lag_ms.to_string(),
+        format!("{connected}/{}", said.peers.len()),
+        store,
+        said.head.map_or_else(|| "-".to_owned(), |head| head.number.to_string()),
+    ]
+}
+
+impl fmt::Display for Table<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows: Vec<_> = self.0.iter().filter_map(|line| line.said.as_ref().ok()).map(row).collect();
+        if !rows.is_empty() {
+            let (word, without) = works(self.0);
+            let without = without.into_iter().collect::<Vec<_>>().join("; without ");
+            let separator = if without.is_empty() { "" } else { ", without " };
+            writeln!(f, "{}{separator}{without}", word.as_str())?;
+            write_table(f, &HEADING, rows.into_iter().map(Vec::from))?;
+        }
+        for line in self.0 {
+            match &line.said {
+                Ok(said) => write_troubles(f, said)?,
+                Err(error) => writeln!(f, "{}: {error}", line.url)?,
+            }
+        }
+        write_expiries(f, self.0)?;
+        write_checkpoints(f, self.0)?;
+        write_some(f, "findings", |f| write_findings(f, self.0))?;
+        write_evidence(f, self.0)?;
+        write_conduct(f, self.0)?;
+        write_targets(f, self.0)?;
+        write_policies(f, self.0)?;
+        write_hindered(f, self.0)?;
+        write_sources(f, self.0)?;
+        write_some(f, "lines about agents", |f| write_agents(f, self.0))?;
+        write_some(f, "records", |f| write_records(f, self.0))?;
+        write_refused(f, self.0)?;
+        write_summary(f, self.0)
+    }
+}
+
+/// The first lines of a part that has some for each target of a fleet.
+fn write_some(
+    f: &mut fmt::Formatter<'_>,
+    what: &str,
+    part: impl Fn(&mut fmt::Formatter<'_>) -> fmt::Result,
+) -> fmt::Result {
+    let text = fmt::from_fn(part).to_string();
+    let mut lines = text.lines();
+    lines.by_ref().take(MAX_LISTED).try_for_each(|line| writeln!(f, "{line}"))?;
+    match lines.count() {
+        0 => Ok(()),
+        more => writeln!(f, "{more} more {what}; `-o jsonl` lists them"),
+    }
+}
+
+fn write_troubles(f: &mut fmt::Formatter<'_>, said: &StatusSnapshot) -> fmt::Result {
+    for NotReady { reason: _, detail } in &said.not_ready {
+        writeln!(f, "{} is not ready: {detail}", said.replica)?;
+    }
+    for warning in said.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
+        writeln!(f, "{} warns: {warning}", said.replica)?;
+    }
+    for alarm in &said.alarms {
+        let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
+        writeln!(
+            f,
+            "alarm at {}: {kind} by {}, {} {times}, last at {}: {}",
+            said.replica,
+            alarm.replica,
+            alarm.count,
+            Utc(alarm.last_ms),
+            alarm.detail
+        )?;
+    }
+    Ok(())
+}
+
+/// What expires within three weeks, at each replica.
+fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        for Expiry { what, at_ms } in &said.expires {
+            let left = at_ms.since(said.agreed_time_ms);
+            if said.agreed_time_ms == UnixMillis::ZERO || left > EXPIRES_SOON {
+                continue;
+            }
+            let (replica, days) = (&said.replica, left.as_millis() / 86_400_000);
+            if left == Millis::ZERO {
+                writeln!(f, "{replica}: the {what} expired on {}", Utc(*at_ms))?;
+            } else {
+                writeln!(f, "{replica}: the {what} expires on {}, in {days} days", Utc(*at_ms))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Each newest checkpoint once, with the replicas that have it; and what is missing in a database for good.
+fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let said = || lines.iter().filter_map(|line| line.said.as_ref().ok());
+    let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
+    for said in said() {
+        if let Some(checkpoint) = said.checkpoint {
+            let key = (checkpoint.height.number(), checkpoint.state.to_string());
+            checkpoints.entry(key).or_default().push(&said.replica);
+        }
+    }
+    for ((height, state), replicas) in checkpoints {
+        let state = state.get(..16).unwrap_or(&state);
+        writeln!(f, "checkpoint at height {height} (state {state}){}", only(&replicas, lines))?;
+    }
+    for said in said() {
+        if let Some(GapStatus { first, last }) = said.store.gap {
+            writeln!(f, "{}'s database does not hold heights {first} to {last}", said.replica)?;
+        }
+    }
+    Ok(())
+}
+
+/// What the newest windows show of the engines, each symptom once, with the replicas that found it.
+fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        for finding in &said.findings {
+            let about = finding.policy.as_deref().or(finding.claim.as_deref());
+            let key = (about, finding.symptom.as_str(), finding.since_ms);
+            findings.entry(key).or_insert((finding, Vec::new())).1.push(&said.replica);
+        }
+    }
+    for ((about, symptom, since), (finding, replicas)) in findings {
+        let by = if finding.policy.is_some() { "found by" } else { "found of" };
+        let seen = seen(finding.observed.as_deref(), finding.against.as_deref());
+        let (about, only) = (about.unwrap_or("the loop itself"), only(&replicas, lines));
+        writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
+    }
+    Ok(())
+}
+
+/// Each proof once, with the replicas that know it.
+fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut proofs: BTreeMap<Digest, (&EvidenceStatus, Vec<&str>)> = BTreeMap::new();
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        for proof in &said.evidence {
+            proofs.entry(proof.digest).or_insert((proof, Vec::new())).1.push(&said.replica);
+        }
+    }
+    for (digest, (proof, replicas)) in proofs {
+        let EvidenceStatus { replica, kind, about, .. } = proof;
+        let (kind, only) = (kind.as_str(), only(&replicas, lines));
+        writeln!(f, "evidence {digest} against {replica}: {kind}, {about}{only}")?;
+    }
+    Ok(())
+}
+
+/// The margin, and what is held against replicas.
+fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut said_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        let mut facts = Vec::from_iter(said.margin.as_ref().map(|margin| format!("margin: {margin}")));
+        if let Some(conduct) = &said.conduct {
+            let level = conduct.threat.level;
+            facts.extend(
+                (level > ThreatLevel::Low)
+                    .then(|| format!("threat level {level}; see `quorate replica list`")),
+            );
+            facts.extend(conduct.reach.troubles());
+            let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
+            facts.extend(answered.map(|it| {
+                format!("replica {}: {}", it.replica, it.responses_in_words(conduct.settings.respond))
+            }));
+            let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
+            facts.extend(drill.map(|record| format!("a drill runs: {}", record.drill)));
+        }
+        facts.into_iter().for_each(|fact| said_by.entry(fact).or_default().push(&said.replica));
+    }
+    said_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only(replicas, lines)))
+}
+
+/// Of more targets than this only those are listed that need a look, and no more idle policies.
+const MAX_LISTED: usize = 40;
+
+/// Each target's newest plan and mode once, with the replicas that name them; more than one line for a target means
+/// that some replica is behind.
+fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        for target in &said.targets {
+            let key = (target.target.as_str(), target.seq.number(), target.mode);
+            targets.entry(key).or_insert((target, Vec::new())).1.push(&said.replica);
+        }
+    }
+    let all = targets.len();
+    if all > MAX_LISTED {
+        targets.retain(|(.., mode), (_, replicas)| *mode != Mode::Act || !only(replicas, lines).is_empty());
+        writeln!(
+            f,
+            "targets: {} may act, the same at all replicas; `-o jsonl` lists them",
+            all - targets.len()
+        )?;
+    }
+    for ((name, seq, _), (target, replicas)) in targets {
+        let (only, mode) = (only(&replicas, lines), mode_of(target));
+        if seq == 0 {
+            writeln!(f, "target {name}: no plan yet, {mode}{only}")?;
+            continue;
+        }
+        let digest = target.plan.to_string();
+        let digest = digest.get(..16).unwrap_or(&digest);
+        writeln!(f, "target {name}: plan {seq} ({digest}), {mode}{only}")?;
+    }
+    Ok(())
+}
+
+/// Which policies are in force and who signed for others, once for all replicas that say the same.
+fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut told: Vec<(&PoliciesStatus, Vec<&str>)> = Vec::new();
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        match told.iter_mut().find(|(policies, _)| **policies == said.policies) {
+            Some((_, replicas)) => replicas.push(&said.replica),
+            None => told.push((&said.policies, vec![&said.replica])),
+        }
+    }
+    for (PoliciesStatus { in_force, count, since_ms, signed_by, waiting, .. }, replicas) in told {
+        let since = since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
+        let origin = match signed_by.as_slice() {
+            [] => "of the genesis".to_owned(),
+            signers => format!("in force{since}, signed by {}", signers.join(", ")),
+        };
+        writeln!(f, "policies: {count} ({in_force:?}) {origin}{}", only(&replicas, lines))?;
+        for PolicySignatureStatus { operator, policies, until_ms, .. } in waiting {
+            writeln!(f, "  {operator} has signed for others ({policies:?}), until {}", Utc(*until_ms))?;
+        }
+    }
+    Ok(())
+}
+
+/// What policies do nothing, and why, as the replica says that has seen most.
+fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let Some(newest) = newest(lines) else { return Ok(()) };
+    for HinderedPolicyStatus { policy, detail, by: _ } in newest.hindered.iter().take(MAX_LISTED) {
+        writeln!(f, "policy {policy} is idle: {detail}")?;
+    }
+    if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_LISTED) {
+        writeln!(f, "{more} more policies are idle; `-o jsonl` lists them")?;
+    }
+    Ok(())
+}
+
+/// Which sources send more than their share, or what does not count, to each replica by itself.
+fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        for (source, over) in
+            said.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
+        {
+            writeln!(f, "{}: source {source} {over}", said.replica)?;
+        }
+        for above in said.sources.iter().filter_map(SourceStatus::above_its_share) {
+            writeln!(f, "{}: {above}", said.replica)?;
+        }
+        for refused in said.sources.iter().filter_map(SourceStatus::mostly_refused) {
+            writeln!(f, "{}: {refused}", said.replica)?;
+        }
+        for stopped in said.sources.iter().filter_map(SourceStatus::stopped) {
+            writeln!(f, "{}: {stopped}", said.replica)?;
+        }
+    }
+    Ok(())
+}
+
+/// Which replicas say it, where not all of those do that answer.
+fn only(replicas: &[&str], lines: &[Line]) -> String {
+    let answered = lines.iter().filter(|line| line.said.is_ok()).count();
+    if replicas.len() == answered { String::new() } else { format!(" (only {})", replicas.join(", ")) }
+}
+
+/// The replica that has seen most: all that are not behind say the same of policies and targets.
+fn newest(lines: &[Line]) -> Option<&StatusSnapshot> {
+    lines.iter().filter_map(|line| line.said.as_ref().ok()).max_by_key(|said| said.cycle)
+}
+
+/// A target's mode, and who stopped it.
+fn mode_of(target: &TargetStatus) -> String {
+    let mode = word(target.mode);
+    let stop = |stop: &StopStatus| match stop.since_ms {
+        Some(since) => format!("{} since {}", stop.operator, Utc(since)),
+        None => stop.operator.clone(),
+    };
+    let stops: Vec<String> = target.stopped_by.iter().map(stop).collect();
+    match (&target.awaits, stops.is_empty(), target.mode) {
+        (_, false, _) => format!("{mode}, stopped by {}", stops.join(" and by ")),
+        (Some(awaits), true, _) => format!("{mode}, waits for approvals: {}", Awaited(awaits)),
+        (None, true, Mode::Act) => mode.to_owned(),
+        (None, true, Mode::Waiting | Mode::Hold | Mode::Revoked) => format!("{mode} until its next plan"),
+    }
+}
+
+/// Which agents are silent or contradicted, as the replica says that has seen most.
+fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let Some(newest) = newest(lines) else { return Ok(()) };
+    for target in &newest.targets {
+        if let Some(since) = target.agent_silent_since_ms {
+            writeln!(
+                f,
+                "target {}: its agent has been silent since {}; nobody applies its plans",
+                target.target,
+                Utc(since)
+            )?;
+        }
+        if let Some(since) = target.contradicted_since_ms {
+            let name = &target.target;
+            writeln!(
+                f,
+                "target {name}: its series have contradicted its agent since {}; nothing is planned",
+                Utc(since)
+            )?;
+        }
+    }
+    Ok(())
+}
+
+/// What became of plans and advice, as the same replica says.
+fn write_records(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let Some(newest) = newest(lines) else { return Ok(()) };
+    for target in &newest.targets {
+        let judged =
+            target.records.iter().filter(|record| record.better + record.worse + record.inconclusive > 0);
+        for RecordStatus { policy, better, worse, inconclusive } in judged {
+            writeln!(
+                f,
+                "plans of {policy} for {}: {better} helped, {worse} did not, {inconclusive} inconclusive",
+                target.target
+            )?;
+        }
+        for AdviceStatus { policy, standing, needless, regretted, unknown } in &target.advice {
+            write!(f, "advice of {policy} for {}: ", target.target)?;
+            if let Some(StandingStatus { seq, from, to, .. }) = standing {
+                write!(f, "{from} -> {to} since cycle {seq}; ")?;
+            }
+            writeln!(f, "not followed, {regretted} regretted, {needless} needless, {unknown} unknown")?;
+        }
+    }
+    Ok(())
+}
+
+fn write_refused(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
+        for RefusedStatus { document, stage, reason, count } in &said.refused {
+            let (document, plural) = (document.replace('_', " "), if *count == 1 { "" } else { "s" });
+            let where_ = if stage == "api" { "at its API" } else { "once ordered" };
+            writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", said.replica)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_summary(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let said: Vec<_> = lines.iter().filter_map(|line| line.said.as_ref().ok()).collect();
+    let ready = said.iter().filter(|said| said.is_ready()).count();
+    match said.first() {
+        Some(first) => write!(
+            f,
+            "{ready} of {} replicas asked are ready; the quorum is {} of {}",
+            lines.len(),
+            first.quorum,
+            first.replicas
+        ),
+        None => f.write_str("no replica answers"),
+    }
+}

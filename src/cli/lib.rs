@@ -1,0 +1,165 @@
+//! The command line: one file a subcommand, and the tree that joins them.
+//!
+//! A subcommand's file has a `clap::Args` struct named `Arguments` and a `run(arguments, output)` that
+//! returns an [`ExitCode`] or a [`Failure`]; an async `run` is given a runtime here. It writes through
+//! [`output`] alone. No decision of the control loop is made here.
+
+pub mod cluster;
+mod common;
+mod exit;
+pub mod inspect;
+pub mod operate;
+pub mod output;
+pub mod services;
+pub mod setup;
+pub mod tools;
+
+pub use common::reach::ClientFlags;
+pub use exit::{ExitCode, Failure};
+use inspect::{api, debug, evidence, plan, plans, status, verify};
+use operate::{drill, policy, replica, resume, stop, targets};
+use services::{agent, dev, relay, run};
+use setup::{config, init, join, key, root, token};
+use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};
+
+use clap::{Parser, Subcommand};
+
+use common::runtime::wait_for;
+use output::{Format, Output};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate dev
+      four replicas, an agent and its target on this machine
+  quorate config example > policy.toml
+      a policy file with every key, its default and the reason for it
+  quorate init --help
+      found a cluster: keys, the signed root, a folder for each replica
+  quorate run --config replicas/r0/replica.toml
+      run one replica
+  quorate replay-otlp examples/airflow-incident.otlp.gz --to http://127.0.0.1:4318 --speed 20
+      post a recorded incident to it
+  quorate inspect-otlp RECORDING
+      what the telemetry door would count from a recording
+  quorate analyze --in FILE.csv --out FOUND.csv
+      where a recorded series is unlike everything that it was before
+  quorate hazards --in events.jsonl
+      which workflows raced on a table, from their OpenLineage events
+  quorate stop --all --operator-key operator.key
+      no agent applies anything new; `quorate resume` lets the next plans through
+  quorate policy apply policy.toml --operator-key operator.key
+      other policies, once operators of enough owners have signed for them
+  quorate replica list
+      how each replica behaves, and what follows from it
+  quorate backtest --policy examples/policies/scaling.toml --plant queue --arrivals FILE --compare
+      what a policy costs and how well it serves, on virtual time
+  quorate plan explain 32
+      why there is a plan: what was seen, which rules fired, which did not and why
+  quorate verify --root root.json --plan plan.json
+      is this plan certified, and by whom
+
+Exit codes:
+  0 done, 1 failed, 2 usage, 3 degraded, 4 refused (verification, permission), 78 configuration";
+
+/// An autonomic control loop whose plans take effect only with a Byzantine quorum's certificate.
+#[derive(Debug, Parser)]
+#[command(name = "quorate", version, after_help = EXAMPLES, max_term_width = 100)]
+struct CommandLine {
+    /// Write for people or for programs.
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "human")]
+    output: Format,
+    #[command(subcommand)]
+    command: CliCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum CliCommand {
+    Dev(dev::Arguments),
+    Init(init::Arguments),
+    Key(key::Arguments),
+    Cluster(cluster::Arguments),
+    Root(root::Arguments),
+    Join(join::Arguments),
+    Run(Box<run::Arguments>),
+    Agent(agent::Arguments),
+    Status(status::Arguments),
+    Stop(Box<stop::Arguments>),
+    Resume(Box<resume::Arguments>),
+    Plans(plans::Arguments),
+    Plan(plan::Arguments),
+    Policy(Box<policy::Arguments>),
+    Targets(Box<targets::Arguments>),
+    Verify(verify::Arguments),
+    Evidence(evidence::Arguments),
+    Replica(Box<replica::Arguments>),
+    Drill(Box<drill::Arguments>),
+    Token(token::Arguments),
+    Relay(relay::Arguments),
+    ReplayOtlp(replay_otlp::Arguments),
+    InspectOtlp(inspect_otlp::Arguments),
+    Analyze(analyze::Arguments),
+    Hazards(hazards::Arguments),
+    Bench(bench::Arguments),
+    Backtest(Box<backtest::Arguments>),
+    Config(config::Arguments),
+    Api(api::Arguments),
+    Debug(Box<debug::Arguments>),
+}
+
+/// Runs the command line of this process and says how it ended.
+#[must_use]
+pub fn main() -> ExitCode {
+    // First, so that a process that is still starting does not outlive its parent either.
+    drop(quorate_runtime::lifecycle::parent_ended());
+    let line = match CommandLine::try_parse() {
+        Ok(line) => line,
+        Err(error) => {
+            output::parser_message(&error);
+            return if error.use_stderr() { ExitCode::Usage } else { ExitCode::Done };
+        }
+    };
+    match dispatch(line.command, Output::new(line.output)) {
+        Ok(code) => code,
+        Err(failure) => {
+            if let Failure::Told { .. } = &failure {
+                output::complain(format_args!("quorate: {failure}"));
+            }
+            failure.code()
+        }
+    }
+}
+
+fn dispatch(command: CliCommand, output: Output) -> Result<ExitCode, Failure> {
+    match command {
+        CliCommand::Dev(arguments) => wait_for(dev::run(arguments, output)),
+        CliCommand::Init(arguments) => init::run(&arguments, output),
+        CliCommand::Key(arguments) => key::run(&arguments, output),
+        CliCommand::Cluster(arguments) => cluster::run(arguments, output),
+        CliCommand::Root(arguments) => root::run(arguments, output),
+        CliCommand::Join(arguments) => join::run(&arguments, output),
+        CliCommand::Run(arguments) => wait_for(run::run(*arguments, output)),
+        CliCommand::Agent(arguments) => wait_for(agent::run(arguments, output)),
+        CliCommand::Status(arguments) => wait_for(status::run(arguments, output)),
+        CliCommand::Stop(arguments) => wait_for(stop::run(*arguments, output)),
+        CliCommand::Resume(arguments) => wait_for(resume::run(*arguments, output)),
+        CliCommand::Plans(arguments) => wait_for(plans::run(arguments, output)),
+        CliCommand::Plan(arguments) => plan::run(arguments, output),
+        CliCommand::Policy(arguments) => wait_for(policy::run(*arguments, output)),
+        CliCommand::Targets(arguments) => wait_for(targets::run(*arguments, output)),
+        CliCommand::Verify(arguments) => verify::run(&arguments, output),
+        CliCommand::Evidence(arguments) => evidence::run(arguments, output),
+        CliCommand::Replica(arguments) => replica::run(*arguments, output),
+        CliCommand::Drill(arguments) => wait_for(drill::run(*arguments, output)),
+        CliCommand::Token(arguments) => token::run(&arguments, output),
+        CliCommand::Relay(arguments) => wait_for(relay::run(arguments, output)),
+        CliCommand::ReplayOtlp(arguments) => wait_for(replay_otlp::run(arguments, output)),
+        CliCommand::InspectOtlp(arguments) => inspect_otlp::run(&arguments, output),
+        CliCommand::Analyze(arguments) => analyze::run(&arguments, output),
+        CliCommand::Hazards(arguments) => hazards::run(&arguments, output),
+        CliCommand::Bench(arguments) => wait_for(bench::run(arguments, output)),
+        CliCommand::Backtest(arguments) => backtest::run(&arguments, output),
+        CliCommand::Config(arguments) => config::run(&arguments, output),
+        CliCommand::Api(arguments) => api::run(&arguments, output),
+        CliCommand::Debug(arguments) => debug::run(*arguments, output),
+    }
+}

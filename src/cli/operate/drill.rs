@@ -1,0 +1,215 @@
+//! `quorate drill`: trouble on purpose, announced to all, and what it cost.
+//!
+//! This process causes none: it signs a request, and the replicas of the operator's owner carry it out. Invariant: whatever becomes of this
+//! process, the drill ends with its time.
+
+use serde::Serialize;
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        motion::Seconded,
+        operator::{OperatorArguments, Session},
+        words::write_table,
+    },
+    output::Output,
+};
+use quorate_api::status::{DrillReport, Pace};
+use quorate_knowledge::conduct::{Drill, DrillEnd, Motion, Overview, Trouble};
+use quorate_runtime::{config_file::parse_span, lifecycle::asked_to_end};
+use quorate_types::{Digest, Millis, ReplicaIndex, span_text};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate drill stop-leader r2 --for 1m --operator-key operator.key
+  quorate drill delay-links r2 --by 300ms --operator-key operator.key
+  quorate drill cut-links r2 --to r0 --operator-key operator.key
+  quorate drill end --operator-key operator.key
+
+A replica takes part only if an operator of its own owner has signed. A drill begins only while all replicas work, and ends as \
+soon as another one fails. Ctrl-C ends it too. The report compares it with the five minutes before.
+
+Exit codes: 0 it ran its time or waits for other owners, 1 the replicas do not answer, 3 it ended early, 4 refused.";
+
+/// Cause trouble on purpose for a while, and measure what it costs
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    command: DrillCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum DrillCommand {
+    /// The replica proposes nothing when it leads
+    StopLeader(Drilled),
+    /// Everything that it sends is late
+    DelayLinks(Slowed),
+    /// It sends nothing to peers, and takes nothing from them while it has another
+    CutLinks {
+        /// A peer, such as r0; once for each [default: all]
+        #[arg(long, value_name = "REPLICA")]
+        to: Vec<ReplicaIndex>,
+        #[command(flatten)]
+        drilled: Drilled,
+    },
+    /// Each flush of its journal takes longer
+    SlowDisk(Slowed),
+    /// It loses its connection to Postgres
+    StopPostgres(Drilled),
+    /// It gets no telemetry, which its relays keep for it
+    StopRelay(Drilled),
+    /// End the drill that runs
+    End(OperatorArguments),
+}
+
+#[derive(Debug, clap::Args)]
+struct Drilled {
+    /// The replicas that take part, such as r2; at most f
+    #[arg(value_name = "REPLICA", required = true)]
+    names: Vec<ReplicaIndex>,
+    /// How long the drill lasts; at most 10m
+    #[arg(long = "for", value_name = "SPAN", default_value = "1m", value_parser = span)]
+    lasts: Millis,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+#[derive(Debug, clap::Args)]
+struct Slowed {
+    /// By how much; at most 2s
+    #[arg(long, value_name = "SPAN", default_value = "200ms", value_parser = span)]
+    by: Millis,
+    #[command(flatten)]
+    drilled: Drilled,
+}
+
+fn span(text: &str) -> Result<Millis, &'static str> {
+    parse_span(text).ok_or("a span looks like 200ms, 30s or 2m")
+}
+
+/// Runs the drill to its end.
+///
+/// # Errors
+/// [`Failure`] with code 4 when it is refused, and 1 when the replicas do not answer.
+pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let (trouble, Drilled { names, lasts, operator }) = match arguments.command {
+        DrillCommand::StopLeader(drilled) => (Trouble::StopLeader {}, drilled),
+        DrillCommand::DelayLinks(Slowed { by, drilled }) => (Trouble::DelayLinks { by_ms: by }, drilled),
+        DrillCommand::CutLinks { to, drilled } => {
+            (Trouble::CutLinks { peers: to.into_iter().collect() }, drilled)
+        }
+        DrillCommand::SlowDisk(Slowed { by, drilled }) => (Trouble::SlowDisk { by_ms: by }, drilled),
+        DrillCommand::StopPostgres(drilled) => (Trouble::StopPostgres {}, drilled),
+        DrillCommand::StopRelay(drilled) => (Trouble::StopRelay {}, drilled),
+        DrillCommand::End(operator) => {
+            let (request, open) = Session::open(operator, output).await?.second(Motion::EndDrill {}).await?;
+            output.event(&Seconded::of(Motion::EndDrill {}, request, open))?;
+            return Ok(ExitCode::Done);
+        }
+    };
+    let mut session = Session::open(operator, output).await?;
+    session.replicas.conduct(|_| true).await?;
+    let motion =
+        Motion::Drill { drill: Drill { replicas: names.into_iter().collect(), trouble, lasts_ms: lasts } };
+    // From before the request leaves: Ctrl-C must not end this process and leave the drill running.
+    let interrupted = tokio::spawn(asked_to_end());
+    let (request, open) = session.second(motion.clone()).await?;
+    let has_begun = open.is_none();
+    output.event(&Seconded::of(motion, request, open))?;
+    if !has_begun {
+        return Ok(ExitCode::Done);
+    }
+    output.say(format_args!(
+        "the report follows a window or two after {}; Ctrl-C ends the drill now",
+        span_text(lasts)
+    ))?;
+    session.replicas.client =
+        session.replicas.client.extended(Duration::from_millis(lasts.as_millis()) + PATIENCE);
+    let report = tokio::select! {
+        report = await_report(&session, request) => report?,
+        _ = interrupted => {
+            session.advance_counter();
+            match session.second(Motion::EndDrill {}).await {
+                Err(failure) if failure.code() != ExitCode::Refused => return Err(failure),
+                // It is refused when the drill has just ended by itself.
+                Ok(_) | Err(_) => {}
+            }
+            await_report(&session, request).await?
+        }
+    };
+    output.event(&report)?;
+    Ok(if report.end == Some(DrillEnd::Completed) && report.ended_for().is_none() {
+        ExitCode::Done
+    } else {
+        ExitCode::Degraded
+    })
+}
+
+/// How much longer than the drill its end is waited for, beyond `--timeout`: agreed time moves a window at a time.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+async fn await_report(session: &Session, request: Digest) -> Result<Report, Failure> {
+    let is_over = |overview: &Overview| {
+        overview.drill.as_ref().is_some_and(|it| it.request == request && it.end.is_some())
+    };
+    let (overview, said) = session.replicas.conduct(is_over).await?;
+    let measured = said
+        .into_iter()
+        .filter_map(|said| Some((said.replica, said.drill.filter(|it| it.request == request)?)));
+    Ok(Report { request, end: overview.drill.and_then(|record| record.end), measured: measured.collect() })
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "drill_report")]
+struct Report {
+    request: Digest,
+    end: Option<DrillEnd>,
+    /// Each replica's own word.
+    measured: BTreeMap<String, DrillReport>,
+}
+
+impl Report {
+    fn ended_for(&self) -> Option<(&String, &String)> {
+        self.measured.iter().find_map(|(replica, report)| Some((replica, report.ended_for.as_ref()?)))
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let row = |(replica, DrillReport { before, during, .. }): (&String, &DrillReport)| {
+            let both = |figure: fn(&Pace) -> Option<u64>| {
+                let [before, during] =
+                    [before, during].map(|pace| figure(pace).map_or("-".to_owned(), |it| it.to_string()));
+                format!("{before} -> {during}")
+            };
+            vec![
+                replica.clone(),
+                both(|pace| Some(pace.seconds)),
+                both(|pace| (pace.commands * 60).checked_div(pace.seconds)),
+                both(|pace| pace.commit_p99_ms.map(Millis::as_millis)),
+                both(|pace| pace.cycle_ms.map(Millis::as_millis)),
+                both(|pace| pace.plan_ms.map(Millis::as_millis)),
+                both(|pace| Some(pace.plans)),
+                both(|pace| Some(pace.plans_lost)),
+            ]
+        };
+        writeln!(f, "before the drill -> during it, as each replica saw it:")?;
+        let heading = [
+            "REPLICA",
+            "SECONDS",
+            "COMMANDS/MIN",
+            "COMMIT P99 MS",
+            "TO A CYCLE MS",
+            "TO A PLAN MS",
+            "PLANS",
+            "LOST",
+        ];
+        write_table(f, &heading, self.measured.iter().map(row))?;
+        if let Some((replica, why)) = self.ended_for() {
+            writeln!(f, "{replica} stopped its trouble early, because {why}")?;
+        }
+        self.end.as_ref().map_or(Ok(()), |end| write!(f, "the drill is over: {end}"))
+    }
+}

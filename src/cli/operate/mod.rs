@@ -1,0 +1,8 @@
+//! Commands with which operators change a running cluster.
+
+pub(super) mod drill;
+pub mod policy;
+pub(super) mod replica;
+pub mod resume;
+pub mod stop;
+pub mod targets;

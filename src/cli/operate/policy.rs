@@ -1,0 +1,344 @@
+//! `quorate policy`: checks a policy file, compares it with what is in force, and signs for it.
+//!
+//! It changes nothing by itself: operators of enough owners must have signed for the same policies. Invariant: what is signed
+//! is what was shown, against policies that f+1 replicas say are in force.
+
+mod series;
+
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt, path::PathBuf};
+
+use crate::{
+    ExitCode, Failure,
+    common::operator::{OperatorArguments, ReplicaArguments, Replicas, Session},
+    output::Output,
+};
+use quorate_api::ServedPolicies;
+use quorate_config::{PolicyDiff, PolicyFile, coverage::Coverage};
+use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
+use quorate_knowledge::{
+    fold::wanted_digest,
+    operator_request::{
+        OperatorAction,
+        policy_list::PolicyList,
+        source_owners::SourceChange,
+        target_list::{OwnersAsked, TargetChange},
+        times_change::TimesChange,
+    },
+};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, UnixMillis, Utc};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate policy show > policy.toml
+      the policy file of what is in force: change it, then
+  quorate policy check policy.toml --replica http://10.0.0.1:8100
+      is it correct, and does the cluster know the series that it names
+  quorate policy diff policy.toml
+      what would change, key by key, and who has signed for it
+  quorate policy apply policy.toml --operator-key operator.key
+      sign for it; it is in force once operators of enough owners have done the same
+
+A file may change policies, targets with their limits, sources' owners, and times. window, series_limit and \
+checkpoint_interval change with an epoch: `quorate cluster propose`.
+
+Exit codes: 0 done, 1 replicas do not answer or do not agree, 4 refused, 78 the file is wrong.";
+
+/// Look at the policies in force, and change them together with other owners' operators
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: PolicyCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum PolicyCommand {
+    /// Check a policy file, and with --replica whether its series are known
+    Check(series::Arguments),
+    /// Print the policy file of what is in force
+    Show(ReplicaArguments),
+    /// What a policy file would change, and who has signed for it
+    Diff(DiffArguments),
+    /// Sign for the policies of a file
+    Apply(ApplyArguments),
+    /// Take this operator's signature back while the policies are not in force
+    Withdraw(OperatorArguments),
+}
+
+#[derive(Debug, clap::Args)]
+struct DiffArguments {
+    /// The policy file
+    file: PathBuf,
+    #[command(flatten)]
+    replicas: ReplicaArguments,
+}
+
+#[derive(Debug, clap::Args)]
+struct ApplyArguments {
+    /// The policy file
+    file: PathBuf,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when the file is wrong, the replicas do not agree, or the request is refused.
+pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    match arguments.command {
+        PolicyCommand::Check(arguments) => series::run(arguments, output).await,
+        PolicyCommand::Show(replicas) => {
+            let served = Replicas::open(replicas, output).await?.policies(|_| true).await?;
+            output.document(&served.text)?;
+            Ok(ExitCode::Done)
+        }
+        PolicyCommand::Diff(DiffArguments { file, replicas }) => {
+            let file = PolicyFile::read(&file).map_err(Failure::configuration)?;
+            let replicas = Replicas::open(replicas, output).await?;
+            let served = replicas.policies(|_| true).await?;
+            let wanted = Wanted::new(&file, &served)?;
+            output.event(&PolicyProgress::new(&wanted, &served, &replicas.root))?;
+            Ok(ExitCode::Done)
+        }
+        PolicyCommand::Apply(arguments) => apply(arguments, output).await,
+        PolicyCommand::Withdraw(operator) => {
+            Session::open(operator, output).await?.order(OperatorAction::WithdrawPolicies {}).await
+        }
+    }
+}
+
+async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Failure> {
+    let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
+    let session = Session::open(arguments.operator, output).await?;
+    let served = session.replicas.policies(|_| true).await?;
+    let wanted = Wanted::new(&file, &served)?;
+    if wanted.diff.is_empty() {
+        output.event(&PolicyProgress::new(&wanted, &served, &session.replicas.root))?;
+        return Ok(ExitCode::Done);
+    }
+    output.say(&wanted.diff)?;
+    if let Some(coverage) = wanted.coverage() {
+        output.say(coverage)?;
+    }
+    session.commit(wanted.request()).await?;
+    let me = session.operator().map(|operator| operator.name.clone()).unwrap_or_default();
+    // Replicas that have not folded the request yet say what was before.
+    let before = served.text;
+    let is_told = |served: &ServedPolicies| {
+        let mut signatures = served.status.waiting.iter();
+        served.text != before || signatures.any(|one| one.operator == me && one.policies == wanted.digest)
+    };
+    let served = session.replicas.policies(is_told).await?;
+    let is_changed = served.text != before;
+    let wanted = if is_changed { Wanted::new(&file, &served)? } else { wanted };
+    let progress = PolicyProgress::new(&wanted, &served, &session.replicas.root);
+    if is_changed && !progress.in_force {
+        let error = anyhow::anyhow!("other policies came into force meanwhile");
+        return Err(Failure::refused(error).next("compare again with `quorate policy diff FILE`"));
+    }
+    output.event(&PolicyProgress { changes: None, coverage: None, ..progress })?;
+    Ok(ExitCode::Done)
+}
+
+/// What a file asks for, beside what is in force.
+struct Wanted {
+    in_force: Genesis,
+    genesis: Genesis,
+    /// The targets that are to be others; `None` when none are.
+    targets: Option<TargetChange>,
+    /// The sources that are to have other owners; `None` when none are.
+    sources: Option<SourceChange>,
+    /// The times that are to be others; `None` when none are.
+    times: Option<TimesChange>,
+    /// By which signatures for the same are known.
+    digest: Digest,
+    diff: PolicyDiff,
+}
+
+impl Wanted {
+    /// Compares the file with what is served.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 4 when the file changes what only a new root can.
+    fn new(file: &PolicyFile, served: &ServedPolicies) -> Result<Self, Failure> {
+        let in_force = series::served_genesis(served)?;
+        let is_first = !in_force.rules.reconfigures_within_an_epoch();
+        let fixed = if is_first {
+            "times, targets and their limits change with the root only; begin with what `quorate policy show` prints"
+        } else {
+            "this changes only with a new epoch: `quorate cluster propose --help`"
+        };
+        let unknown = file.targets().find(|target| is_first && in_force.target(target).is_none());
+        if let Some(unknown) = unknown {
+            return Err(Failure::refused(anyhow::anyhow!("there is no target {unknown}")).next(fixed));
+        }
+        let genesis = file.genesis_beside(&in_force).map_err(|error| {
+            let next = "a new target needs `owner`, and as `agent` the public key that `quorate key new` makes where its agent runs";
+            Failure::configuration(error).next(next)
+        })?;
+        genesis.check().map_err(Failure::refused)?;
+        let diff = PolicyDiff::between(&in_force, &genesis);
+        if !diff.fixed.is_empty() {
+            let fixed_lines: Vec<String> = diff.fixed.iter().map(ToString::to_string).collect();
+            let error = anyhow::anyhow!("the file changes more than it can:\n{}", fixed_lines.join("\n"));
+            return Err(Failure::refused(error).next(fixed));
+        }
+        let targets = TargetChange::between(&in_force.targets, &genesis.targets);
+        let list = targets.as_ref().map(|change| &change.targets);
+        if let Some(why) = list.and_then(|list| list.targets(&in_force.targets).err()) {
+            return Err(Failure::refused(anyhow::anyhow!(why)));
+        }
+        let sources = SourceChange::between(&in_force.sources, &genesis.sources);
+        let times = TimesChange::between(&in_force.parameters, &genesis.parameters);
+        let digest = wanted_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
+        Ok(Self { targets, sources, times, digest, in_force, genesis, diff })
+    }
+
+    /// What its templates would cover, if there is anything to say.
+    fn coverage(&self) -> Option<Coverage> {
+        Some(Coverage::of(&self.genesis, Some(&self.in_force))).filter(|coverage| !coverage.is_empty())
+    }
+
+    /// What an operator signs for it.
+    fn request(&self) -> OperatorAction {
+        OperatorAction::ChangePolicies {
+            in_force: self.in_force.policies_digest(),
+            policies: PolicyList::between(&self.in_force.declared(), &self.genesis.declared()),
+            targets: self.targets.clone(),
+            sources: self.sources.clone().map(Box::new),
+            times: self.times.clone().map(Box::new),
+        }
+    }
+
+    /// The owners whose operators must be among those who sign, and how many others it takes.
+    fn owners_asked(&self, owners_needed: usize) -> (BTreeSet<String>, usize) {
+        let asked = self.targets.as_ref().map(|change| change.targets.owners(&self.in_force.targets));
+        let OwnersAsked { mut of_wider, of_narrower } = asked.unwrap_or_default();
+        let sources = self.sources.as_ref().map(|change| change.owners_asked(&self.in_force.sources));
+        of_wider.extend(sources.into_iter().flatten());
+        let only_less = of_wider.is_empty() && !of_narrower.is_empty();
+        if only_less && self.diff.policies.is_empty() && self.diff.order.is_none() && self.times.is_none() {
+            return (of_narrower, 0);
+        }
+        (of_wider, owners_needed)
+    }
+}
+
+/// How far the policies of a file are.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "policies")]
+struct PolicyProgress {
+    /// The digest of the policies wanted.
+    policies: Digest,
+    in_force: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<PolicyDiff>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    coverage: Option<Coverage>,
+    /// The operators who signed for them.
+    signed_by: Vec<String>,
+    /// Of how many more owners operators must sign.
+    owners_missing: usize,
+    /// Owners whose operators must be among them, for their targets change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    must_sign: Vec<String>,
+    /// The operators of owners for whom nobody has signed.
+    may_sign: Vec<String>,
+    /// When the first of these signatures counts no more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    until_ms: Option<UnixMillis>,
+}
+
+impl PolicyProgress {
+    fn new(wanted: &Wanted, served: &ServedPolicies, root: &VerifiedRoot) -> Self {
+        let status = &served.status;
+        let policies = wanted.digest;
+        let settled = Self {
+            policies,
+            in_force: true,
+            changes: None,
+            coverage: None,
+            signed_by: status.signed_by.clone(),
+            owners_missing: 0,
+            must_sign: Vec::new(),
+            may_sign: Vec::new(),
+            until_ms: None,
+        };
+        if wanted.diff.is_empty() {
+            return Self { policies: status.in_force, ..settled };
+        }
+        let now = wall_clock();
+        let signatures = status.waiting.iter().filter(|one| one.policies == policies && one.until_ms >= now);
+        let owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
+        let (mut must_sign, needed) = wanted.owners_asked(status.owners_needed);
+        must_sign.retain(|owner| !owners.contains(owner.as_str()));
+        let others = root.operators().iter().map(|(_, operator)| operator);
+        // Where no other owners are needed, their signatures would not help.
+        let helps = |owner: &String| needed > 0 || must_sign.contains(owner);
+        let others = others.filter(|one| helps(&one.owner) && !owners.contains(one.owner.as_str()));
+        let may_sign = others.map(|operator| format!("{} ({})", operator.name, operator.owner)).collect();
+        Self {
+            in_force: false,
+            changes: Some(wanted.diff.clone()),
+            coverage: wanted.coverage(),
+            signed_by: signatures.clone().map(|one| one.operator.clone()).collect(),
+            owners_missing: needed.saturating_sub(owners.len()).max(must_sign.len()),
+            must_sign: must_sign.into_iter().collect(),
+            may_sign,
+            until_ms: signatures.map(|one| one.until_ms).min(),
+            ..settled
+        }
+    }
+}
+
+impl fmt::Display for PolicyProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            policies,
+            in_force,
+            changes,
+            coverage,
+            signed_by,
+            owners_missing,
+            must_sign,
+            may_sign,
+            until_ms,
+        } = self;
+        if let Some(changes) = changes {
+            writeln!(f, "{changes}")?;
+        }
+        if let Some(coverage) = coverage {
+            writeln!(f, "{coverage}")?;
+        }
+        let signers = signed_by.join(", ");
+        match (in_force, signed_by.is_empty()) {
+            (true, true) => write!(f, "in force, with the policies of the genesis ({policies:?})"),
+            (true, false) => write!(f, "these policies ({policies:?}) are in force, signed by {signers}"),
+            (false, true) => write!(f, "nobody has signed for these policies ({policies:?})"),
+            (false, false) => {
+                let until = until_ms.map_or_else(String::new, |until| format!(", until {}", Utc(until)));
+                write!(f, "signed for these policies ({policies:?}): {signers}{until}")
+            }
+        }?;
+        if *in_force {
+            return Ok(());
+        }
+        let owners = if *owners_missing == 1 { "owner" } else { "owners" };
+        write!(
+            f,
+            "\noperators of {owners_missing} more {owners} must sign, each with `quorate policy apply FILE --operator-key KEY`: {}",
+            may_sign.join(", ")
+        )?;
+        if must_sign.is_empty() {
+            return Ok(());
+        }
+        write!(
+            f,
+            "\n  among them must be the owners of the targets and sources that change: {}",
+            must_sign.join(", ")
+        )
+    }
+}

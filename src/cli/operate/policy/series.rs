@@ -1,0 +1,378 @@
+//! `quorate policy check`: is a policy file correct, and does the cluster know the series that it names.
+//!
+//! Without a replica it asks nobody. Invariant: an unknown series is a warning and no error: an engine may not have posted it
+//! yet.
+
+use serde::Serialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
+
+use crate::{ClientFlags, ExitCode, Failure, output::Output};
+use quorate_analyze::series::Method;
+use quorate_api::{ServedPolicies, ServedSeries};
+use quorate_config::{
+    Completion, PolicyFile, attribute_text,
+    coverage::{Coverage, Covered},
+};
+use quorate_documents::{
+    genesis::{Genesis, some_names},
+    observation::SeriesKey,
+    policy::{Condition, Detection, Indicator, Policy, Selector},
+    rules::Rules,
+};
+use quorate_knowledge::windows::selection::SeriesLookup;
+use quorate_runtime::config_file::did_you_mean;
+use quorate_types::Millis;
+
+/// How many series are listed for one instance: a DAG has one for each of its tasks.
+const SERIES_TOLD: usize = 20;
+/// For how many targets it is said why their series are missing.
+const REASONS_TOLD: usize = 10;
+
+/// Check a policy file
+#[derive(Debug, clap::Args)]
+pub(super) struct Arguments {
+    /// The policy file
+    file: PathBuf,
+    /// A replica's address: lists each instance with the series that it finds there [default: none is asked]
+    #[arg(long, value_name = "URL")]
+    replica: Option<String>,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Checks the file.
+///
+/// # Errors
+/// [`Failure`] with code 78 when the file is wrong, and 1 when the replica does not answer.
+pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
+    let genesis = file.outline();
+    let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
+    if let Some(replica) = &arguments.replica {
+        let client = arguments.reach.replica(replica)?;
+        if !genesis.templates().is_empty() {
+            in_force = Some(served_genesis(&client.policies().await?)?);
+        }
+        let list = client.series().await?;
+        // Of rules that this program does not know, the newest that it knows are the nearest.
+        let rules = Rules::numbered(list.rules).unwrap_or(Rules::NEWEST);
+        let posted: Vec<Posted> = list.series.into_iter().map(Posted::from).collect();
+        let known = Known::new(rules, &posted);
+        warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
+        for (policy, places) in genesis.declarations() {
+            let policies = &genesis.policies[places];
+            warnings.extend(doubts(&policy.name, policies, &known));
+            if policy.for_each.is_some() {
+                instances.extend(policies.iter().map(|instance| Instance::of(instance, &known)));
+            }
+        }
+        warnings.extend(unseen(&file, &known));
+        series = Some(posted.len());
+    }
+    let coverage = Coverage::of(genesis, in_force.as_ref());
+    output.event(&Report {
+        file: arguments.file.display().to_string(),
+        policies: genesis.declarations().count(),
+        series,
+        instances,
+        templates: coverage.templates,
+        notes: file.notes(),
+        warnings: [coverage.warnings, warnings].concat(),
+    })?;
+    Ok(ExitCode::Done)
+}
+
+/// The genesis that a replica serves.
+pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
+    let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::failed)?;
+    text.genesis(&Completion::default()).map_err(Failure::failed)
+}
+
+/// What speaks against a policy, or against the instances of a template. What holds of many is said once.
+fn doubts(name: &str, policies: &[Policy], known: &Known<'_>) -> Vec<String> {
+    let blind: Vec<&Policy> = policies.iter().filter(|policy| known.lacks(policy.selectors())).collect();
+    let mut doubts = Vec::new();
+    if let Some(first) = blind.first() {
+        let what = match (blind.len(), policies.len()) {
+            (1, _) => format!("policy {}", first.name),
+            (count, all) => {
+                format!("each of {count} of the {all} instances of policy {name}, such as {},", first.name)
+            }
+        };
+        doubts.extend(unknown(&what, first.selectors(), known));
+    }
+    let what = format!("policy {name}");
+    let mut misread = policies.iter().map(|policy| unfit(&what, policy, known).collect::<Vec<_>>());
+    doubts.extend(misread.find(|told| !told.is_empty()).unwrap_or_default());
+    doubts.extend(policies.iter().find_map(|policy| slow(&what, policy, known)));
+    doubts
+}
+
+/// Targets whose `seen` selects nothing. Finding the reason takes a pass over all series, so only the first few get one.
+fn unseen(file: &PolicyFile, known: &Known<'_>) -> Vec<String> {
+    let mut targets = file.seen().filter(|(_, selectors)| known.lacks(*selectors));
+    let mut told = Vec::new();
+    for (target, selectors) in targets.by_ref().take(REASONS_TOLD) {
+        told.extend(unknown(&format!("`seen` of target {target}"), selectors, known));
+    }
+    let more = some_names(targets.map(|(target, _)| target));
+    told.extend((!more.is_empty()).then(|| format!("`seen` also selects nothing for {more}")));
+    told
+}
+
+/// An instance that there would be, and the series that it would read.
+#[derive(Debug, Serialize)]
+struct Instance {
+    name: String,
+    /// How many.
+    finds: usize,
+    /// The first of them.
+    series: Vec<String>,
+}
+
+impl Instance {
+    fn of(policy: &Policy, known: &Known<'_>) -> Self {
+        let selectors = BTreeSet::from_iter(policy.selectors());
+        let mut found = selectors.into_iter().flat_map(|selector| known.selected(selector));
+        let text = |Posted { key, .. }: &Posted| {
+            let attributes: BTreeMap<_, _> = key.resource.iter().chain(key.attributes.iter()).collect();
+            let attributes: Vec<String> = attributes
+                .iter()
+                .map(|(name, value)| format!("{}={}", name.escape_debug(), attribute_text(value)))
+                .collect();
+            format!("{}{{{}}}", key.name, attributes.join(","))
+        };
+        let series: Vec<String> = found.by_ref().take(SERIES_TOLD).map(text).collect();
+        Self { name: policy.name.clone(), finds: series.len() + found.count(), series }
+    }
+}
+
+/// A series that the cluster knows.
+struct Posted {
+    key: SeriesKey,
+    statistics: Vec<String>,
+    /// How long its last samples lie apart.
+    apart: Option<Millis>,
+}
+
+impl From<ServedSeries> for Posted {
+    fn from(served: ServedSeries) -> Self {
+        Self { key: served.key(), apart: served.apart_ms.map(Millis::new), statistics: served.statistics }
+    }
+}
+
+/// What the cluster knows.
+struct Known<'a> {
+    series: &'a [Posted],
+    lookup: SeriesLookup<'a, Posted>,
+}
+
+impl<'a> Known<'a> {
+    fn new(rules: Rules, series: &'a [Posted]) -> Self {
+        Self { series, lookup: SeriesLookup::new(rules, series.iter().map(|posted| (&posted.key, posted))) }
+    }
+
+    fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a Posted> {
+        self.lookup.selected(selector)
+    }
+
+    fn lacks<'s>(&self, selectors: impl IntoIterator<Item = &'s Selector>) -> bool {
+        selectors.into_iter().any(|selector| self.selected(selector).next().is_none())
+    }
+}
+
+/// What is named and nobody posts.
+fn unknown<'a>(
+    what: &str,
+    selectors: impl IntoIterator<Item = &'a Selector>,
+    known: &Known<'_>,
+) -> impl Iterator<Item = String> {
+    let missing = selectors.into_iter().filter(|selector| known.selected(selector).next().is_none());
+    missing.map(move |selector| format!("{what} selects nothing: {}", reason(selector, known)))
+}
+
+/// What a policy reads of series that have no such thing: the newest value of a counter, for example.
+fn unfit(what: &str, policy: &Policy, known: &Known<'_>) -> impl Iterator<Item = String> {
+    let read = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
+    read.filter_map(move |Indicator { selector, statistic, .. }| {
+        let has: BTreeSet<&str> =
+            known.selected(selector).flat_map(|posted| &posted.statistics).map(String::as_str).collect();
+        let (name, statistic) = (&selector.name, statistic.as_str());
+        let lacks = !has.is_empty() && !has.contains(statistic);
+        let has = has.into_iter().collect::<Vec<_>>().join(", ");
+        lacks.then(|| format!("{what} reads `{statistic}` of {name}, which has only {has}"))
+    })
+}
+
+/// What a policy promises that samples so far apart cannot give.
+fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
+    let selector = &policy.indicator.selector;
+    let apart = known.selected(selector).filter_map(|posted| posted.apart).min()?;
+    let (name, seconds) = (&selector.name, apart.as_millis() / 1000);
+    match &policy.condition {
+        Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
+            "{what} acts after {seconds} s, whatever `for` says: a second sample must show it, and those of {name} come {seconds} s apart"
+        )),
+        Condition::Detection { detection, .. } if detection.is_of_one_value() => {
+            let samples = if matches!(**detection, Detection::LevelShift) {
+                Method::LevelShift
+            } else {
+                Method::Outlier
+            };
+            let minutes = samples.learned_from() * seconds / 60;
+            (minutes > 60).then(|| {
+                format!("{what} learns for {} h before it finds anything: samples of {name} come {seconds} s apart", minutes / 60)
+            })
+        }
+        Condition::Threshold { .. }
+        | Condition::Absence { .. }
+        | Condition::Conservation { .. }
+        | Condition::Capacity(_)
+        | Condition::Detection { .. }
+        | Condition::Expression { .. } => None,
+    }
+}
+
+fn reason(selector: &Selector, known: &Known<'_>) -> String {
+    let keys = || known.series.iter().map(|posted| &posted.key);
+    let named: Vec<&SeriesKey> = keys().filter(|key| key.name == selector.name).collect();
+    let Some(first) = named.first() else {
+        let near = did_you_mean(&selector.name, keys().map(|key| key.name.as_str()));
+        let refused = if near.is_empty() {
+            "; if something posts it, see `quorate status` for points that do not count"
+        } else {
+            ""
+        };
+        return format!("no series {} was reported{near}{refused}", selector.name);
+    };
+    if let Some(source) =
+        selector.source.as_ref().filter(|source| named.iter().all(|key| key.source != **source))
+    {
+        return format!("{} is not posted by {source}, but by {}", selector.name, first.source);
+    }
+    let attributes: Vec<String> =
+        first.attributes.iter().map(|(name, value)| format!("{name} = {}", attribute_text(value))).collect();
+    let attributes = if attributes.is_empty() { "none".to_owned() } else { attributes.join(", ") };
+    format!("{} has other attributes, such as {attributes}", selector.name)
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    file: String,
+    policies: usize,
+    /// How many series the cluster knows, when a replica was asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    series: Option<usize>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    instances: Vec<Instance>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    templates: Vec<Covered>,
+    notes: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { file, policies, series, instances, templates, notes, warnings } = self;
+        write!(f, "{file}: valid policy file; policies: {policies}")?;
+        if let Some(series) = series {
+            write!(f, "; the cluster knows {series} series")?;
+        }
+        for Instance { name, finds, series } in instances {
+            write!(f, "\n  {name} finds {finds} series")?;
+            series.iter().try_for_each(|series| write!(f, "\n    {series}"))?;
+        }
+        templates.iter().try_for_each(|template| write!(f, "\n  {template}"))?;
+        notes.iter().try_for_each(|note| write!(f, "\n  note: {note}"))?;
+        warnings.iter().try_for_each(|warning| write!(f, "\n  warning: {warning}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Condition, Known, Millis, Posted, slow, unfit, unknown};
+    use quorate_documents::{
+        fixtures::finding_policy,
+        observation::{AttributeValue, SeriesKey},
+        policy::{Policy, Side},
+        rules::Rules,
+    };
+    use quorate_types::{Quantity, SourceId};
+
+    #[test]
+    fn a_policy_that_selects_nothing_is_told_with_the_nearest_series() {
+        let series = [queue(&["last"])];
+        let known = Known::new(Rules::One, &series);
+        let policy = finding_policy("waiting");
+        let told = |policy: &Policy| unknown("it", policy.selectors(), &known).collect::<Vec<_>>();
+        assert_eq!(told(&policy), [""; 0]);
+        type Change = fn(&mut quorate_documents::policy::Selector);
+        let cases: [(Change, &str); 4] = [
+            (|selector| selector.name = "queeu".to_owned(), "did you mean queue?"),
+            (|selector| selector.name = "another".to_owned(), "see `quorate status`"),
+            (
+                |selector| selector.source = SourceId::new("other").ok(),
+                "is not posted by other, but by engine",
+            ),
+            (
+                |selector| drop(selector.attributes.insert("pool".to_owned(), AttributeValue::Integer(1))),
+                "such as pool = \"1\"",
+            ),
+        ];
+        for (change, words) in cases {
+            let mut policy = policy.clone();
+            change(&mut policy.indicator.selector);
+            let told = told(&policy);
+            assert!(told.len() == 1 && told[0].contains(words), "{told:?}");
+        }
+    }
+
+    fn queue(statistics: &[&str]) -> Posted {
+        let key = SeriesKey {
+            source: SourceId::new("engine").expect("a valid name"),
+            name: "queue".to_owned(),
+            attributes: [("pool".to_owned(), AttributeValue::Text("1".to_owned()))].into(),
+            resource: Default::default(),
+        };
+        let statistics = statistics.iter().map(|name| (*name).to_owned()).collect();
+        Posted { key, statistics, apart: Some(Millis::from_secs(60)) }
+    }
+
+    #[test]
+    fn a_hold_time_between_two_samples_is_told() {
+        let series = [queue(&["last"])];
+        let known = Known::new(Rules::NEWEST, &series);
+        for (seconds, is_told) in [(0, false), (30, true), (60, false)] {
+            let (enter, leave, hold) = (Quantity::ONE, Quantity::ZERO, Millis::from_secs(seconds));
+            let condition = Condition::Threshold { side: Side::Above, enter, leave, hold };
+            let policy = Policy { condition, ..finding_policy("waiting") };
+            let told = slow("it", &policy, &known);
+            assert_eq!(
+                told.is_some_and(|told| told.starts_with("it acts after 60 s")),
+                is_told,
+                "{seconds} s"
+            );
+        }
+    }
+
+    #[test]
+    fn a_policy_that_reads_what_a_series_does_not_have_is_told() {
+        let policy = finding_policy("waiting");
+        let rows: [(&[&str], &[&str]); 4] = [
+            (&["last", "max", "mean", "min"], &[]),
+            (&["increase"], &["it reads `last` of queue, which has only increase"]),
+            // Of a distribution without values nothing is known yet.
+            (&[], &[]),
+            (&["increase", "mean"], &["it reads `last` of queue, which has only increase, mean"]),
+        ];
+        for (statistics, expected) in rows {
+            let series = [queue(statistics)];
+            let known = Known::new(Rules::NEWEST, &series);
+            assert_eq!(unfit("it", &policy, &known).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The ranking of all replicas and the case of one, as people read them.
+//!
+//! Invariant: a response that is only shown says so wherever it stands.
+
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt};
+
+use crate::common::words::write_table;
+use quorate_api::status::StatusSnapshot;
+use quorate_knowledge::conduct::{
+    Case, Offence, OpenMotion, Overview, Reach, ReplicaSummary, Response, VerifiedCase, listed,
+};
+use quorate_types::{Millis, ReplicaIndex, UnixMillis, Utc, span_text};
+
+/// How many of the threat level's newest changes people see.
+const SHOWN_CHANGES: usize = 8;
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "replicas")]
+pub(super) struct Ranking {
+    #[serde(flatten)]
+    overview: Overview,
+    /// Whom each replica says that it has no link to now. Without a quorum nothing is agreed, and only this is new.
+    links: Reach,
+}
+
+impl Ranking {
+    pub(super) fn of(mut overview: Overview, said: &[StatusSnapshot]) -> Self {
+        let row = |replica: ReplicaIndex| {
+            let own = said.iter().find(|said| said.replica == replica.to_string())?;
+            Some(
+                own.peers
+                    .iter()
+                    .filter(|peer| !peer.connected)
+                    .filter_map(|peer| peer.replica.parse().ok())
+                    .collect(),
+            )
+        };
+        let links = Reach(overview.reach.replicas().map(row).collect());
+        overview.replicas.sort_by_key(|summary| summary.standing);
+        Self { overview, links }
+    }
+
+    pub(super) fn is_troubled(&self) -> bool {
+        self.overview.replicas.iter().any(|summary| !summary.responses.is_empty())
+            || [&self.links, &self.overview.reach].iter().any(|reach| !reach.troubles().is_empty())
+    }
+}
+
+impl fmt::Display for Ranking {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Overview {
+            epoch,
+            protocol,
+            judged_ms,
+            replicas,
+            reach,
+            threat,
+            standby,
+            settings,
+            motions,
+            drill,
+        } = &self.overview;
+        let row = |summary: &ReplicaSummary| {
+            let kinds: BTreeSet<_> = summary.offences.iter().map(|offence| offence.kind.as_str()).collect();
+            let patterns = listed(summary.patterns.iter().map(|noted| noted.pattern));
+            let (replica, standing) = (summary.replica.to_string(), summary.standing.to_string());
+            vec![
+                replica,
+                summary.owner.clone(),
+                standing,
+                patterns,
+                listed(kinds),
+                summary.responses_in_words(settings.respond),
+            ]
+        };
+        write_table(
+            f,
+            &["REPLICA", "OWNER", "STANDING", "PATTERNS", "PROVEN", "RESPONSES"],
+            replicas.iter().map(row),
+        )?;
+        writeln!(f, "epoch {epoch} agrees by {}; {}", protocol.name(), judged(*judged_ms))?;
+        let timer = if threat.level.halves_timer() { "half the timer" } else { "the usual timer" };
+        writeln!(
+            f,
+            "threat level {}, which recommends {} with {timer}",
+            threat.level,
+            threat.level.protocol().name()
+        )?;
+        for change in threat.history.iter().rev().take(SHOWN_CHANGES) {
+            writeln!(f, "  {} {change}", Utc(change.at_ms))?;
+        }
+        standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;
+        write_reach(f, reach)?;
+        self.links.troubles().iter().try_for_each(|trouble| writeln!(f, "connections now: {trouble}"))?;
+        if let Some(record) = drill.as_ref().filter(|record| record.end.is_none()) {
+            writeln!(f, "a drill runs: {}", record.drill)?;
+        }
+        for OpenMotion { motion, signed_for, missing } in motions {
+            writeln!(f, "signed for {}, {missing} missing: {motion}", listed(signed_for))?;
+        }
+        write!(f, "settings: {settings}")
+    }
+}
+
+fn judged(at: UnixMillis) -> String {
+    if at == UnixMillis::ZERO {
+        "conduct was not judged yet".to_owned()
+    } else {
+        format!("conduct was judged at {}", Utc(at))
+    }
+}
+
+/// The matrix, where it has anything to say.
+fn write_reach(f: &mut fmt::Formatter<'_>, reach: &Reach) -> fmt::Result {
+    let troubles = reach.troubles();
+    if troubles.is_empty() {
+        let is_known = reach.0.iter().all(Option::is_some);
+        return writeln!(
+            f,
+            "{}",
+            if is_known {
+                "all replicas hear each other"
+            } else {
+                "not all replicas have said lately whom they hear"
+            }
+        );
+    }
+    let names: Vec<String> = reach.replicas().map(|replica| replica.to_string()).collect();
+    let heading: Vec<&str> = ["HEARS"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    let row = |observer: ReplicaIndex| {
+        let cell = |peer| match reach.hears(observer, peer) {
+            _ if peer == observer => "",
+            Some(true) => "yes",
+            Some(false) => "NO",
+            None => "?",
+        };
+        [observer.to_string()].into_iter().chain(reach.replicas().map(|peer| cell(peer).to_owned())).collect()
+    };
+    write_table(f, &heading, reach.replicas().map(row))?;
+    troubles.iter().try_for_each(|trouble| writeln!(f, "{trouble}"))
+}
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "case")]
+pub(super) struct ShownCase<'a> {
+    #[serde(flatten)]
+    case: &'a Case,
+    signed_by: &'a [ReplicaIndex],
+}
+
+impl<'a> ShownCase<'a> {
+    pub(super) fn of(verified: &'a VerifiedCase) -> Self {
+        Self { case: verified.case(), signed_by: verified.signers() }
+    }
+}
+
+impl fmt::Display for ShownCase<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Case { epoch, judged_ms, keyid, summary, respond, observed, merged, reach, proofs, .. } =
+            self.case;
+        let ReplicaSummary {
+            replica,
+            owner,
+            standing,
+            patterns,
+            offences,
+            quarantines,
+            quarantine_left_ms,
+            ..
+        } = summary;
+        writeln!(
+            f,
+            "{replica} of epoch {epoch}, run by {owner}, has a standing of {standing}\n  key {keyid}"
+        )?;
+        for noted in patterns {
+            writeln!(f, "pattern: {noted}, since {}", Utc(noted.since_ms))?;
+        }
+        for Offence { kind, epoch, about, digest, at_ms } in offences {
+            writeln!(
+                f,
+                "proven: {}, {about} of epoch {epoch}, logged at {}\n  evidence {digest}",
+                kind.as_str(),
+                Utc(*at_ms)
+            )?;
+        }
+        if !summary.responses.is_empty() {
+            writeln!(f, "responses: {}", summary.responses_in_words(*respond))?;
+        }
+        if *quarantine_left_ms > Millis::ZERO {
+            let left = Millis::from_secs(quarantine_left_ms.as_millis().div_ceil(60_000) * 60);
+            writeln!(
+                f,
+                "  quarantine {quarantines} ends in {}, or in half of that with good votes",
+                span_text(left)
+            )?;
+        }
+        write_advice(f, summary)?;
+        let observers: Vec<String> = observed.keys().map(ToString::to_string).collect();
+        let heading: Vec<&str> =
+            ["COUNTED", "MERGED"].into_iter().chain(observers.iter().map(String::as_str)).collect();
+        let counters: BTreeSet<_> = observed.values().flat_map(|counts| counts.keys()).collect();
+        let row = |counter: &_| {
+            let counts = [merged]
+                .into_iter()
+                .chain(observed.values())
+                .map(|it| it.get(counter).unwrap_or(&0).to_string());
+            [<&str>::from(counter).to_owned()].into_iter().chain(counts).collect()
+        };
+        write_table(f, &heading, counters.into_iter().map(row))?;
+        write_reach(f, reach)?;
+        write!(
+            f,
+            "verified: signed by {}; proofs in it: {}; {}",
+            listed(self.signed_by),
+            proofs.len(),
+            judged(*judged_ms)
+        )
+    }
+}
+
+fn write_advice(f: &mut fmt::Formatter<'_>, summary: &ReplicaSummary) -> fmt::Result {
+    let replica = summary.replica;
+    if summary.responses.contains(&Response::QuarantineProposed) {
+        writeln!(
+            f,
+            "  next: ask its owner first; operators can order `quorate replica quarantine {replica}`"
+        )?;
+    }
+    if summary.responses.contains(&Response::RemovalProposed) {
+        writeln!(f, "  next: make the root for the owners to sign, without it or with a new key:")?;
+        writeln!(f, "    quorate cluster remove next.toml {replica}")?;
+        writeln!(f, "    quorate cluster replace next.toml {replica} --with HOST:PORT=KEY")?;
+    }
+    Ok(())
+}

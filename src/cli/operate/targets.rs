@@ -1,0 +1,272 @@
+//! `quorate targets discover`: compares a policy file's targets with what an engine has, and proposes the difference.
+//!
+//! It speaks to no replica. Invariant: it changes at most the file, so no target comes or goes without operators' signatures.
+
+mod engines;
+
+use anyhow::{Context as _, anyhow};
+use serde::Serialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, fs,
+    path::PathBuf,
+};
+
+use self::engines::{Api, Engine};
+use crate::{ExitCode, Failure, output::Output};
+use quorate_agent::actuator::SecretSource;
+use quorate_config::{Found, PolicyFile, Proposal, coverage::Coverage};
+use quorate_documents::{genesis::some_names, policy::matches};
+use quorate_runtime::{
+    config_file::Source,
+    durable::replace_file,
+    http::client::{ClientSettings, HttpClient, is_confidential},
+};
+use quorate_types::{Digest, TargetId};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate targets discover airflow policy.toml --url https://airflow.example \\
+      --user quorate --password-file password
+      which DAGs and pools the file lacks, and which of its own are gone
+  quorate targets discover kubernetes policy.toml --url https://10.0.0.1:6443 \\
+      --engine-token-file token --engine-ca ca.crt --namespace data --write
+      change the file; operators then sign it with `quorate policy apply`
+
+New targets begin in shadow: policies only advise for them until you delete `mode = \"shadow\"` from their rows.
+
+Exit codes: 0 done, 1 the engine gives no whole list, 2 usage, 4 most targets would be removed, 78 the file is or would be wrong.";
+
+/// Find targets in Airflow, Prefect, Dagster or Kubernetes
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: TargetsCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TargetsCommand {
+    /// Propose which targets to add to a policy file, and which to remove
+    #[command(after_help = EXAMPLES)]
+    Discover(Discover),
+}
+
+#[derive(Debug, clap::Args)]
+struct Discover {
+    /// Which engine
+    engine: Engine,
+    /// The policy file
+    #[arg(default_value = "policy.toml")]
+    file: PathBuf,
+    /// Change the file [default: only show the difference]
+    #[arg(long)]
+    write: bool,
+    /// Write even if that removes more than half of the targets of a kind
+    #[arg(long, requires = "write")]
+    force: bool,
+    /// Add and remove only targets with such names, as in 'airflow/dag/etl_*'; may be repeated
+    #[arg(long, value_name = "PATTERN", default_value = "*")]
+    only: Vec<String>,
+    /// Neither add nor remove targets with such names; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    except: Vec<String>,
+    /// Of Kubernetes, only this namespace [default: all]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// What the targets' names begin with, to tell two installations apart [default: the engine's name]
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| TargetId::new(name.trim_end_matches('/')))]
+    prefix: Option<TargetId>,
+    /// The owner of a new table's targets; a running cluster needs it
+    #[arg(long, value_name = "NAME")]
+    owner: Option<String>,
+    /// The public key of their agent, as `quorate key new` prints it; a running cluster needs it
+    #[arg(long, value_name = "KEY")]
+    agent: Option<Digest>,
+    #[command(flatten)]
+    access: Access,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Reaching the engine")]
+struct Access {
+    /// The address of its API server
+    #[arg(long, value_name = "URL")]
+    url: String,
+    /// A file with a bearer token
+    #[arg(long, value_name = "FILE", conflicts_with = "user")]
+    engine_token_file: Option<PathBuf>,
+    /// A user: for Airflow's login, and otherwise for basic authentication
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    user: Option<String>,
+    /// A file with the user's password
+    #[arg(long, value_name = "FILE", requires = "user")]
+    password_file: Option<PathBuf>,
+    /// Certificates (PEM) that sign the engine's certificate [default: the system's authorities]
+    #[arg(long, value_name = "FILE")]
+    engine_ca: Option<PathBuf>,
+    /// Let the password or token go over http:// to another machine
+    #[arg(long)]
+    in_clear: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when the engine gives no whole list, or the file is or would be wrong. The file is then as it was.
+pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let TargetsCommand::Discover(asked) = arguments.command;
+    if asked.namespace.is_some() && asked.engine != Engine::Kubernetes {
+        return Err(Failure::usage(anyhow!("only Kubernetes has a --namespace; use --only PATTERN")));
+    }
+    let before = PolicyFile::read(&asked.file).map_err(Failure::configuration)?;
+    let api = asked.access.open(asked.engine).await?;
+    let listed = api.list(asked.prefix(), asked.namespace.as_deref(), |start| asked.may_match(start)).await;
+    let listings = listed.map_err(unlisted)?;
+    if listings.is_empty() {
+        let error = anyhow!(
+            "--only takes whole names of targets, and these begin with {}/ and their kind",
+            asked.prefix()
+        );
+        return Err(Failure::usage(error).next("`quorate targets discover --help` lists the names"));
+    }
+    let file = asked.file.display().to_string();
+    let mut text = fs::read_to_string(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
+    let (mut after, mut loses_most) = (before.clone(), false);
+    for listing in listings {
+        let proposal = listing.propose(
+            Source { file: &file, text: &text },
+            |id| asked.in_scope(id),
+            &asked.table_keys(),
+        );
+        let proposal = proposal.map_err(Failure::configuration)?;
+        output.event(&Discovered::of(&listing.prefix, &proposal))?;
+        loses_most |= proposal.removed.len() > proposal.unchanged;
+        text = proposal.text;
+        after = PolicyFile::parse(&file, &text).map_err(|error| {
+            Failure::configuration(anyhow!("{file} would be wrong with these targets: {}", error.message()))
+                .next("change the file, or leave targets out with --except PATTERN")
+        })?;
+    }
+    let coverage = Coverage::of(after.outline(), Some(before.outline()));
+    if !coverage.is_empty() {
+        output.say(coverage)?;
+    }
+    if after.outline() == before.outline() {
+        output.say(format_args!("{file} needs no change"))?;
+    } else if !asked.write {
+        output.say(format_args!("nothing was changed; --write changes {file}"))?;
+    } else if loses_most && !asked.force {
+        return Err(Failure::refused(anyhow!(
+            "the engine lacks most of the file's targets of a kind, so nothing was written"
+        ))
+        .next("check --url and what this login may see; if they are gone, add --force"));
+    } else {
+        let written = fs::canonicalize(&asked.file).and_then(|path| {
+            let permissions = fs::metadata(&path)?.permissions();
+            replace_file(&path, text.as_bytes()).and_then(|()| fs::set_permissions(&path, permissions))
+        });
+        written.with_context(|| format!("cannot write {file}")).map_err(Failure::failed)?;
+        output.say(format_args!(
+            "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
+        ))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+fn unlisted(error: anyhow::Error) -> Failure {
+    Failure::failed(error)
+        .next("check --url and the login: --engine-token-file, or --user with --password-file")
+}
+
+impl Discover {
+    fn prefix(&self) -> &str {
+        let engine: &'static str = self.engine.into();
+        self.prefix.as_ref().map_or(engine, TargetId::as_str)
+    }
+
+    /// Whether `--only` can match names that begin like this. What it cannot is not asked for, so the login need not see it.
+    fn may_match(&self, start: &str) -> bool {
+        self.only.iter().any(|pattern| {
+            pattern.starts_with(start)
+                || pattern.split_once('*').is_some_and(|(fixed, _)| start.starts_with(fixed))
+        })
+    }
+
+    fn in_scope(&self, id: &TargetId) -> bool {
+        let any = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, id));
+        let is_within =
+            |namespace| id.as_str().starts_with(&format!("{}/deployment/{namespace}/", self.prefix()));
+        any(&self.only) && !any(&self.except) && self.namespace.as_ref().is_none_or(is_within)
+    }
+
+    fn table_keys(&self) -> String {
+        let owner = self.owner.iter().map(|owner| format!("owner = {}\n", serde_json::json!(owner)));
+        owner.chain(self.agent.map(|key| format!("agent = \"{key}\"\n"))).collect()
+    }
+}
+
+impl Access {
+    async fn open(&self, engine: Engine) -> Result<Api, Failure> {
+        let settings = ClientSettings { ca: self.engine_ca.clone(), token_file: None, is_for_engines: true };
+        let client = HttpClient::with(&settings).map_err(Failure::configuration)?;
+        client.check(&self.url).map_err(Failure::usage)?;
+        let mut api = Api::new(engine, client, &self.url);
+        let Some(file) = self.engine_token_file.as_ref().or(self.password_file.as_ref()) else {
+            return Ok(api);
+        };
+        if !self.in_clear && !is_confidential(&self.url) {
+            return Err(Failure::usage(anyhow!("the login would go to {} unencrypted", self.url))
+                .next("use https://, or --in-clear if the network between is trusted"));
+        }
+        let secret = SecretSource::File(file.clone()).read().map_err(Failure::configuration)?;
+        api.log_in(self.user.as_deref(), secret).await.map_err(unlisted)?;
+        Ok(api)
+    }
+}
+
+/// The difference in one kind of target.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "discovered")]
+struct Discovered<'a> {
+    kind: &'a str,
+    /// With the state that each has in the engine.
+    added: BTreeMap<&'a TargetId, String>,
+    removed: &'a BTreeSet<TargetId>,
+    unchanged: usize,
+    passed_over: &'a BTreeMap<&'static str, Vec<TargetId>>,
+    new_table: Option<&'a str>,
+}
+
+impl<'a> Discovered<'a> {
+    fn of(kind: &'a str, proposal: &'a Proposal) -> Self {
+        let Proposal { added, removed, unchanged, passed_over, table, text: _ } = proposal;
+        let state = |found: Found| match found {
+            Found::Running => "running".to_owned(),
+            Found::Paused => "paused".to_owned(),
+            Found::Slots(slots) => format!("size {slots}"),
+            Found::Unfit(why) => why.to_owned(),
+        };
+        let added = added.iter().map(|(id, found)| (id, state(*found))).collect();
+        Self { kind, added, removed, unchanged: *unchanged, passed_over, new_table: table.as_deref() }
+    }
+}
+
+impl fmt::Display for Discovered<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, added, removed, unchanged, passed_over, new_table } = self;
+        if let Some(table) = new_table {
+            writeln!(f, "+ [[target]]")?;
+            table.lines().try_for_each(|line| writeln!(f, "    {line}"))?;
+        }
+        added.iter().try_for_each(|(id, state)| writeln!(f, "+ {id} ({state})"))?;
+        removed.iter().try_for_each(|id| writeln!(f, "- {id}"))?;
+        write!(
+            f,
+            "{kind}: {} to add in shadow, {} to remove, {unchanged} unchanged",
+            added.len(),
+            removed.len()
+        )?;
+        passed_over.iter().try_for_each(|(why, ids)| write!(f, "\n  note: {}: {why}", some_names(ids)))
+    }
+}

@@ -1,0 +1,156 @@
+//! `quorate agent clear`: lets an agent go on that had stopped because the quorum contradicted itself.
+//!
+//! It reads no replica and touches no target. Invariant: it takes back only the stop that the caller names, and
+//! keeps every high-water mark and both documents.
+
+use serde::Serialize;
+use std::{fmt, path::PathBuf};
+
+use crate::{
+    ExitCode, Failure,
+    common::cluster::{read_root, target},
+    output::Output,
+};
+use quorate_agent::{StateFile, StateFileError, StateFolder};
+use quorate_execute::agent::Equivocation;
+use quorate_types::{Digest, TargetId};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate agent clear --root root.json --target extract_pool --state-dir state \\
+      --contradiction 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08
+
+An agent stops with code 4 when a quorum has signed two things under one number: more replicas have signed falsely \
+than the committee bears. It keeps both documents in its state folder. Before you clear that: show them to the \
+owners, find the replicas whose signatures stand under both, and compare the target with what both say.
+
+The agent's marks stay, so it goes on only with a head or a plan past the number of the contradiction.
+
+Exit codes: 0 cleared, 1 failed, 2 usage, 4 refused: there is no such contradiction.";
+
+/// Let an agent go on that had stopped over a contradiction
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    /// The pinned root, as the owners handed it over
+    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
+    root: PathBuf,
+    /// The target's name, as in the policy file; none for an agent that runs with --config
+    #[arg(long, value_name = "NAME", value_parser = target)]
+    target: Option<TargetId>,
+    /// Where the agent remembers what it has done
+    #[arg(long, value_name = "DIR")]
+    state_dir: PathBuf,
+    /// The contradiction that you have looked into, as the agent names it
+    #[arg(long, value_name = "DIGEST")]
+    contradiction: Digest,
+}
+
+/// Clears it.
+///
+/// # Errors
+/// [`Failure`] when the state cannot be used, or no such contradiction is in it.
+pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let Arguments { root, target, state_dir, contradiction } = arguments;
+    let root = read_root(root)?;
+    let check = |kept: Option<&Equivocation>| {
+        let found = match kept.map(Equivocation::digest) {
+            Some(kept) if kept == *contradiction => return Ok(()),
+            Some(kept) => format!("it stopped over {kept}"),
+            None => "it has not stopped".to_owned(),
+        };
+        Err(Failure::refused(anyhow::anyhow!(
+            "the agent in {} has not stopped over contradiction {contradiction}: {found}",
+            state_dir.display()
+        )))
+    };
+    if let Some(target) = target {
+        let (file, mut state) = StateFile::open(state_dir, &root, target).map_err(state_failure)?;
+        check(state.equivocation())?;
+        state.clear(*contradiction);
+        file.save(&state).map_err(state_failure)?;
+    } else {
+        let folder = StateFolder::open(state_dir, &root).map_err(state_failure)?;
+        check(folder.contradiction().map_err(state_failure)?.as_ref())?;
+        folder.clear().map_err(state_failure)?;
+    }
+    output.event(&Cleared { contradiction: *contradiction, state_dir: state_dir.clone() })?;
+    Ok(ExitCode::Done)
+}
+
+#[derive(Debug, Serialize)]
+struct Cleared {
+    contradiction: Digest,
+    state_dir: PathBuf,
+}
+
+impl fmt::Display for Cleared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { contradiction, state_dir } = self;
+        write!(f, "cleared {contradiction}; both documents stay in {}", state_dir.display())
+    }
+}
+
+/// How a command of the agent ends that cannot use its folder.
+pub(super) fn state_failure(error: StateFileError) -> Failure {
+    match &error {
+        StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refused(error).next(
+            "restore the folder from a backup, or compare the target with the newest head yourself \
+             before you begin with an empty folder",
+        ),
+        StateFileError::OtherAgent { .. } => Failure::usage(error)
+            .next("each agent needs a folder of its own, and --target goes only with that of one target"),
+        StateFileError::Taken(_)
+        | StateFileError::Folder { .. }
+        | StateFileError::Roots { .. }
+        | StateFileError::Write { .. } => Failure::failed(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arguments, run};
+    use crate::{ExitCode, output::Output};
+    use quorate_agent::StateFile;
+    use quorate_documents::{
+        fixtures::{certified_head, head, target, verified_root},
+        head::Mode,
+    };
+    use quorate_execute::agent::Equivocation;
+    use quorate_types::Digest;
+
+    #[test]
+    fn only_the_contradiction_that_is_named_is_cleared() {
+        let folder = tempfile::tempdir().expect("a folder for the test");
+        let (root, state_dir) = (folder.path().join("root.json"), folder.path().join("state"));
+        std::fs::write(&root, verified_root().envelope().to_json()).expect("the folder is writable");
+        let proof = Equivocation {
+            kept: certified_head(&head(7, Mode::Act)).envelope().clone(),
+            other: certified_head(&head(7, Mode::Hold)).envelope().clone(),
+        };
+        let open = || StateFile::open(&state_dir, &verified_root(), &target()).expect("it is ours");
+        let code = |contradiction| {
+            let (root, state_dir) = (root.clone(), state_dir.clone());
+            match run(
+                &Arguments { root, target: Some(target()), state_dir, contradiction },
+                Output::default(),
+            ) {
+                Ok(code) => code,
+                Err(failure) => failure.code(),
+            }
+        };
+        assert_eq!(code(proof.digest()), ExitCode::Refused, "it has not stopped");
+        {
+            let (file, mut state) = open();
+            state.raise_head(&certified_head(&head(7, Mode::Act)));
+            state.stop(proof.clone());
+            file.save(&state).expect("the folder is writable");
+        }
+        assert_eq!(code(Digest::ZERO), ExitCode::Refused);
+        assert_eq!(open().1.equivocation(), Some(&proof));
+        assert_eq!(code(proof.digest()), ExitCode::Done);
+        let state = open().1;
+        assert_eq!(state.equivocation(), None);
+        assert_eq!(state.head().map(|mark| mark.number.number()), Some(7), "the marks stay");
+    }
+}

@@ -1,0 +1,208 @@
+//! `quorate agent enroll`: an operator of the target's owner binds an agent's key, or takes a binding back.
+//!
+//! Invariant: only public keys go over the wire.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    ExitCode, Failure,
+    common::operator::{OperatorArguments, Session, failure, progress},
+    output::Output,
+};
+use quorate_agent::config::Pattern;
+use quorate_config::{Completion, PolicyFile, key_file::read_public_key};
+use quorate_documents::rules::Rules;
+use quorate_knowledge::operator_request::OperatorAction;
+use quorate_types::{Digest, KeyId, TargetId};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate agent keygen --out agent.key
+  export QUORATE_ROOT=root.json
+  export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
+  quorate agent enroll --target pool --agent-key agent.key.pub --operator-key operator.key
+      add --replaces KEYID to put it in the place of another
+  quorate agent enroll --target 'airflow/*' --agent-key agent.key.pub --operator-key operator.key
+      all that match now; those that have the key are skipped, so it is safe to repeat
+  quorate agent enroll --target pool --unbind KEYID --operator-key operator.key
+
+Receipts count only from keys that are bound to their target, at most eight at a time. `quorate status -o jsonl` \
+shows the identifiers of the bound keys.
+
+Exit codes: 0 committed, 1 nobody took it or it was not committed in time, 4 the key or the request is refused.";
+
+/// So many of the longest names fit into a document.
+const TARGETS_PER_REQUEST: usize = 480;
+
+/// Bind an agent's key to targets, so that its receipts count
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    /// A target's name, in which `*` stands for any text; once for each
+    #[arg(long = "target", value_name = "NAME", required = true)]
+    targets: Vec<Pattern>,
+    #[command(flatten)]
+    what: What,
+    /// The identifier of the bound key whose place the new one takes
+    #[arg(long, value_name = "KEYID", requires = "agent_key")]
+    replaces: Option<KeyId>,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct What {
+    /// The agent's public key: 64 hexadecimal characters, or the file that `quorate agent keygen` wrote
+    #[arg(long, value_name = "HEX|FILE")]
+    agent_key: Option<String>,
+    /// Unbind the key with this identifier instead
+    #[arg(long, value_name = "KEYID")]
+    unbind: Option<KeyId>,
+}
+
+/// Orders the binding.
+///
+/// # Errors
+/// [`Failure`] when it is refused, or its end is not known.
+pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let Arguments { targets, what, replaces, operator } = arguments;
+    let keys = Keys {
+        bind: what.agent_key.as_deref().map(public_key).transpose()?,
+        unbind: what.unbind.or(replaces),
+    };
+    let mut session = Session::open(operator, output).await?;
+    let requests = if let [pattern] = &targets[..]
+        && let Some(target) = pattern.only()
+    {
+        Vec::from_iter(keys.request(target))
+    } else {
+        let replicas = &session.replicas;
+        let bound = replicas.client.agents(&replicas.root, progress(output)).await.map_err(failure)?;
+        let in_force = PolicyFile::parse("the policies in force", &replicas.policies(|_| true).await?.text);
+        let rules = in_force
+            .map_err(Failure::failed)?
+            .genesis(&Completion::default())
+            .map_err(Failure::failed)?
+            .rules;
+        keys.requests(&targets, bound, rules).map_err(Failure::refused)?
+    };
+    if requests.is_empty() {
+        output.say("nothing to do: these targets already have the keys that you ask for")?;
+    }
+    for request in requests {
+        session.order(request).await?;
+        session.advance_counter();
+    }
+    Ok(ExitCode::Done)
+}
+
+/// The raw key to bind, and the one to unbind.
+#[derive(Clone, Copy)]
+struct Keys {
+    bind: Option<Digest>,
+    unbind: Option<KeyId>,
+}
+
+impl Keys {
+    fn request(self, target: TargetId) -> Option<OperatorAction> {
+        match self.bind {
+            Some(ed25519) => Some(OperatorAction::BindAgent { target, ed25519, replaces: self.unbind }),
+            None => self.unbind.map(|keyid| OperatorAction::UnbindAgent { target, keyid }),
+        }
+    }
+
+    /// The requests for those of the matching targets that are not as wanted. Rules 1 need one for each.
+    fn requests(
+        self,
+        patterns: &[Pattern],
+        mut bound: BTreeMap<TargetId, Vec<KeyId>>,
+        rules: Rules,
+    ) -> anyhow::Result<Vec<OperatorAction>> {
+        if let Some(pattern) =
+            patterns.iter().find(|pattern| !bound.keys().any(|target| pattern.matches(target)))
+        {
+            anyhow::bail!("none of the cluster's {} targets matches {pattern}", bound.len());
+        }
+        bound.retain(|target, _| patterns.iter().any(|pattern| pattern.matches(target)));
+        let Self { bind, unbind } = self;
+        let new = bind.map(|key| Digest::of(key.as_bytes()));
+        anyhow::ensure!(new != unbind, "a key cannot replace itself");
+        // A mistyped identifier must not look as if a stolen key had been unbound.
+        if let Some(keyid) = unbind.filter(|keyid| !bound.values().flatten().any(|key| key == keyid)) {
+            anyhow::bail!("no key with keyid {keyid} is bound to any of these targets");
+        }
+        let mut single = BTreeMap::new();
+        for (target, keys) in bound {
+            let is_bound = |key: Option<KeyId>| key.is_some_and(|key| keys.contains(&key));
+            let left =
+                Self { bind: bind.filter(|_| !is_bound(new)), unbind: unbind.filter(|_| is_bound(unbind)) };
+            let is_last = bind.is_none() && is_bound(unbind) && keys.len() == 1;
+            anyhow::ensure!(!is_last, "it is the only key of {target}; bind another first, or replace it");
+            single.extend(left.request(target.clone()).map(|request| (target, request)));
+        }
+        if !rules.changes_agents_in_bulk() {
+            return Ok(single.into_values().collect());
+        }
+        let targets: Vec<TargetId> = single.into_keys().collect();
+        let request = |some: &[TargetId]| OperatorAction::ChangeAgents {
+            targets: some.iter().cloned().collect(),
+            bind,
+            unbind,
+        };
+        Ok(targets.chunks(TARGETS_PER_REQUEST).map(request).collect())
+    }
+}
+
+fn public_key(text: &str) -> Result<Digest, Failure> {
+    if let Ok(key) = text.parse() {
+        return Ok(key);
+    }
+    let path = PathBuf::from(text);
+    if looks_secret(&path) {
+        let error = anyhow::anyhow!("only its owner can read {text}, as if it were a secret key");
+        return Err(Failure::refused(error).next("give the public key, the file that ends in .pub"));
+    }
+    let key = read_public_key(&path).map_err(Failure::failed)?;
+    Ok(Digest::from_bytes(key.to_bytes()))
+}
+
+/// A secret key's seed may by chance be a public key as well: its file's mode tells them apart.
+fn looks_secret(path: &Path) -> bool {
+    use std::os::unix::fs::PermissionsExt as _;
+    std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
+        && path.extension().is_none_or(|extension| extension != "pub")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Digest, Keys, Rules, TargetId};
+    use quorate_types::MAX_DOCUMENT_BYTES;
+
+    #[test]
+    fn many_targets_take_few_requests_and_those_that_have_the_key_none() {
+        let (raw, old) = (Digest::of(b"new"), Digest::of(b"old"));
+        let requests = |bind, unbind, pattern: &str, rules| {
+            let bound = (0..1000).map(|number| {
+                let key = if number < 10 { Digest::of(raw.as_bytes()) } else { old };
+                (TargetId::new(format!("dag/{number:0124}")).expect("the longest name"), vec![key])
+            });
+            Keys { bind, unbind }.requests(&[pattern.parse().expect(pattern)], bound.collect(), rules)
+        };
+        assert_eq!(requests(Some(raw), Some(old), "*", Rules::One).expect("all match").len(), 990);
+        let few = requests(Some(raw), Some(old), "dag/*", Rules::Two).expect("all match");
+        assert_eq!(few.len(), 3);
+        assert!(serde_json::to_vec(&few[0]).expect("it is JSON").len() + 1024 < MAX_DOCUMENT_BYTES);
+        for (bind, unbind, pattern, told) in [
+            (Some(raw), None, "pool/*", "1000 targets matches pool/*"),
+            (Some(raw), Some(Digest::ZERO), "*", "is bound to any"),
+            (None, Some(old), "*", "the only key of dag/"),
+        ] {
+            let error = requests(bind, unbind, pattern, Rules::Two).expect_err(told);
+            assert!(error.to_string().contains(told), "{error}");
+        }
+    }
+}

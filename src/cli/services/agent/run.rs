@@ -1,0 +1,254 @@
+//! `quorate agent run`: runs next to its targets, verifies what the replicas serve, and acts on them.
+//!
+//! It wires nothing but flags and a file to the agent. Invariant: it ends with code 0 only when it was asked
+//! to end, and a change of the target that has begun is finished first.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+};
+
+use super::{
+    actuator::{ActuatorArguments, reachable},
+    clear::state_failure,
+    show::show,
+};
+use crate::{
+    ClientFlags, ExitCode, Failure,
+    common::cluster::{read_root, target},
+    output::Output,
+};
+use quorate_agent::{
+    Agent, AgentError, AgentSettings, AgentTrace, FleetAgent, FleetSettings, Insight, Replicas,
+    config::{AgentFile, FileTargets},
+};
+use quorate_api::entrance::{Entrance, EntranceFlags};
+use quorate_config::key_file::read_secret_key;
+use quorate_documents::root::Roots;
+use quorate_execute::agent::Trust;
+use quorate_runtime::{
+    http::server,
+    lifecycle::{asked_to_end, tell_ready},
+    telemetry::{self, TelemetryConfig},
+};
+use quorate_types::{Millis, Shard, TargetId};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate config example --agent > agent.toml
+  quorate agent run --config agent.toml
+      any number of targets; or one, by flags:
+  export QUORATE_ROOT=root.json
+  export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
+  quorate agent run --target extract_pool --key agent.key --state-dir state \\
+      --actuator exec --command /usr/local/bin/set-pool
+  quorate agent run ... --actuator airflow --airflow http://127.0.0.1:8080 \\
+      --airflow-pool extract_pool --airflow-user quorate --airflow-password-file airflow.password
+  quorate agent run ... --actuator http --http-file engine.toml
+  quorate agent run ... --actuator worker-pool --slots 3 --otlp http://127.0.0.1:4318
+
+An exec command is called with one more argument: `read` writes the target's state to standard output, such as \
+{\"kind\":\"slots\",\"slots\":3}; `apply` and `rollback` get the plan's bytes on standard input and give the target \
+its `desired` or `rollback` state. Exit code 0 is success. The agent then reads the target.
+
+The agent acts only on what a quorum of the root's replicas has signed, and only after more replicas have answered \
+than may be faulty. It keeps what it has done in the state folder: never delete that.
+
+Exit codes: 0 asked to end, 1 failed, 2 usage, 4 the root, the key or a certificate is refused, 78 the agent's file, \
+a file that describes an engine, or a secret for it cannot be used.";
+
+/// Flags, and groups of them, that describe one target.
+const ONE_TARGET_FLAGS: [&str; 8] = [
+    "target",
+    "shard",
+    "kind",
+    "ExecArguments",
+    "EngineArguments",
+    "HttpArguments",
+    "AirflowArguments",
+    "PoolArguments",
+];
+
+/// How many events wait to be written; a terminal that stands still then holds the agent up.
+const EVENTS: usize = 64;
+
+/// What `--stale-after` and `--clock-tolerance` are unless given: a cluster's default `stale_after`.
+const DEFAULT_SPAN: Millis = Millis::from_secs(30);
+
+/// Run an agent: of many targets by a file, or of one by flags
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Arguments {
+    /// The file that says which targets to serve, and how; flags override its keys
+    #[arg(long, value_name = "FILE", conflicts_with_all = ONE_TARGET_FLAGS)]
+    config: Option<PathBuf>,
+    /// The pinned root, as the owners handed it over
+    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE", required_unless_present = "config")]
+    root: Option<PathBuf>,
+    /// A replica's address, such as https://HOST:PORT; once for each replica
+    #[arg(
+        long = "replica",
+        env = "QUORATE_REPLICAS",
+        hide_env_values = true,
+        value_delimiter = ',',
+        value_name = "URL",
+        required_unless_present = "config"
+    )]
+    replicas: Vec<String>,
+    /// The target's name, as in the policy file
+    #[arg(long, value_name = "NAME", value_parser = target, required_unless_present = "config")]
+    target: Option<TargetId>,
+    /// The shard that the target is in [default: the agent finds it]
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u16>,
+    /// The agent's secret key, which signs its receipts
+    #[arg(long, value_name = "FILE", required_unless_present = "config")]
+    key: Option<PathBuf>,
+    /// Where the agent remembers what it has done
+    #[arg(long, value_name = "DIR", required_unless_present = "config")]
+    state_dir: Option<PathBuf>,
+    /// Where root.json, head.json, plan.json and receipt.json are kept as received and sent
+    #[arg(long, value_name = "DIR")]
+    envelopes: Option<PathBuf>,
+    /// How long heads may stand still before they are stale, in seconds; the cluster's `stale_after` [default: 30]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    stale_after: Option<u64>,
+    /// How far the clock may be from the quorum's time, in seconds [default: 30]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    clock_tolerance: Option<u64>,
+    /// Where the agent posts its traces (OTLP over HTTP); nowhere when absent
+    #[arg(long, env = "QUORATE_OTLP_TRACES", value_name = "URL")]
+    otlp_traces: Option<String>,
+    /// Where the agent says how it is: /v1/status, /metrics, /livez and /readyz; nowhere when absent
+    #[arg(long, value_name = "ADDRESS")]
+    http: Option<SocketAddr>,
+    #[command(flatten)]
+    entrance: EntranceFlags,
+    #[command(flatten)]
+    actuator: ActuatorArguments,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Runs the command until it is asked to end.
+///
+/// # Errors
+/// [`Failure`] when it cannot start, or ends by itself.
+pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let file = arguments.config.as_deref().map(AgentFile::read).transpose();
+    let file = file.map_err(Failure::configuration)?.unwrap_or_default();
+    let settings = arguments.settings(&file)?;
+    let telemetry = telemetry::init(&TelemetryConfig {
+        otlp_traces: arguments.otlp_traces.or_else(|| file.otlp_traces.clone()),
+        service_instance: match &arguments.target {
+            Some(target) => format!("agent of {target}"),
+            None => format!("agent {}", settings.key.public().id()),
+        },
+        ..TelemetryConfig::default()
+    })
+    .map_err(Failure::usage)?;
+    let served = match arguments.http.or(file.http) {
+        Some(address) => {
+            let entrance = Entrance::open(&arguments.entrance.config(), address);
+            let entrance = entrance.map_err(Failure::configuration)?;
+            Some((entrance, server::listen(address).await.map_err(Failure::failed)?))
+        }
+        None => None,
+    };
+    let trace = AgentTrace::new(settings.root.committee().cluster(), telemetry.tracer());
+    let ended = if let Some(target) = arguments.target {
+        let actuator = arguments.actuator.start(&target, &settings.state_folder).await?;
+        let (sender, events) = mpsc::channel(EVENTS);
+        let settings = of_one_target(settings, target, Shard::new(arguments.shard.unwrap_or(0)));
+        let mut agent = Agent::open(settings, actuator, sender).map_err(failure)?;
+        if arguments.shard.is_none() {
+            agent.find_shard();
+        }
+        serve(agent.insight(), served, Box::pin(agent.run(asked_to_end())), show(events, output, trace)).await
+    } else {
+        let targets = FileTargets::open(&file, &settings.state_folder).map_err(Failure::configuration)?;
+        for airflow in targets.airflows() {
+            reachable(airflow.check_kind().await)?;
+        }
+        let (sender, events) = mpsc::channel(EVENTS);
+        let agent = FleetAgent::open(settings, sender).map_err(failure)?;
+        serve(
+            agent.insight(),
+            served,
+            Box::pin(agent.run(targets, asked_to_end())),
+            show(events, output, trace),
+        )
+        .await
+    };
+    telemetry.shutdown().await;
+    ended
+}
+
+impl Arguments {
+    /// Each setting by its flag, or else by the file.
+    fn settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
+        let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
+            let missing = || Failure::configuration(anyhow::anyhow!("give {names} in the agent's file"));
+            flag.as_ref().or(key.as_ref()).cloned().ok_or_else(missing)
+        };
+        let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
+        let addresses = if self.replicas.is_empty() { &file.replicas } else { &self.replicas };
+        let client =
+            self.reach.clone().or(file.ca_file.clone(), file.token_file.clone()).client(addresses)?;
+        let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_SPAN);
+        Ok(FleetSettings {
+            replicas: Replicas::new(client, addresses, root.committee().size()).map_err(Failure::usage)?,
+            key: read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
+                .map_err(Failure::refused)?,
+            root,
+            stale_after: span(self.stale_after, file.stale_after),
+            clock_tolerance: span(self.clock_tolerance, file.clock_tolerance),
+            state_folder: path(&self.state_dir, &file.state_dir, "--state-dir, or `state_dir`")?,
+            envelopes_folder: self.envelopes.clone().or_else(|| file.envelopes_dir.clone()),
+        })
+    }
+}
+
+fn of_one_target(settings: FleetSettings, target: TargetId, shard: Shard) -> AgentSettings {
+    let FleetSettings { root, key, replicas, stale_after, clock_tolerance, state_folder, envelopes_folder } =
+        settings;
+    let trust = Trust { roots: Roots::new(root), target, shard, stale_after, clock_tolerance };
+    AgentSettings { trust, key, replicas, state_folder, envelopes_folder }
+}
+
+/// Serves the agent's status for as long as it runs.
+async fn serve(
+    insight: Insight,
+    served: Option<(Entrance, TcpListener)>,
+    running: impl Future<Output = Result<(), AgentError>>,
+    showing: impl Future<Output = Result<(), Failure>>,
+) -> Result<ExitCode, Failure> {
+    let (stop, stopped) = watch::channel(false);
+    let server = served.map(|(entrance, listener)| {
+        let routes = insight.routes(entrance.metrics());
+        tokio::spawn(entrance.serve(listener, routes, stopped))
+    });
+    tell_ready();
+    // The events end with the agent; when they cannot be written any more, the agent hears that and ends.
+    let (ended, shown) = tokio::join!(running, showing);
+    stop.send_replace(true);
+    if let Some(server) = server {
+        server.await.map_err(Failure::failed)?;
+    }
+    shown?;
+    ended.map(|()| ExitCode::Done).map_err(failure)
+}
+
+fn failure(error: AgentError) -> Failure {
+    match error {
+        AgentError::Equivocation { .. } => Failure::refused(error).next(
+            "show both documents to the owners: more replicas have signed falsely than the committee bears; \
+             `quorate agent clear --help` says how to go on",
+        ),
+        AgentError::State(error) => state_failure(error),
+        AgentError::Envelopes { .. } => Failure::failed(error),
+        AgentError::Unheard => Failure::OutputClosed,
+    }
+}

@@ -1,0 +1,6 @@
+//! Commands that run a replica, a relay, an agent or a development cluster.
+
+pub mod agent;
+pub mod dev;
+pub mod relay;
+pub mod run;

@@ -1,0 +1,75 @@
+//! The flags by which the relay reads a Kafka topic. Every build knows them, so that one without the feature can say what it lacks.
+//!
+//! Invariant: no password is an argument.
+
+use std::path::PathBuf;
+
+use crate::Failure;
+use quorate_relay::Relay;
+
+/// Flags for a Kafka topic
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Reading Kafka (in builds with the feature `kafka`)")]
+pub(super) struct KafkaFlags {
+    /// Read all partitions of this topic too; each record is one body
+    #[arg(long, value_name = "NAME", requires = "kafka_brokers")]
+    kafka_topic: Option<String>,
+    /// Brokers to begin with, separated by commas
+    #[arg(long, value_name = "HOST:PORT", requires = "kafka_topic")]
+    kafka_brokers: Option<String>,
+    /// What the records are
+    #[arg(long, value_enum, value_name = "FORMAT", default_value = "otlp-proto", requires = "kafka_topic")]
+    kafka_format: RecordFormat,
+    /// librdkafka's properties, such as those for TLS and SASL: lines of key=value, readable by its user alone
+    #[arg(long, value_name = "FILE", requires = "kafka_topic")]
+    kafka_properties: Option<PathBuf>,
+    /// How far in the past reading begins; at least a window and its grace
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "kafka_topic")]
+    kafka_rewind: u32,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum RecordFormat {
+    /// OTLP metrics in protobuf
+    OtlpProto,
+    /// OTLP metrics in JSON
+    OtlpJson,
+    /// Plain samples in JSON
+    Samples,
+}
+
+impl KafkaFlags {
+    /// Lets the relay read the topic, if there is one.
+    #[cfg(feature = "kafka")]
+    pub(super) fn attach(self, relay: &mut Relay) -> Result<(), Failure> {
+        use quorate_relay::kafka::{Topic, TopicSettings};
+        use quorate_runtime::secret_file::open_secret;
+        use quorate_types::Millis;
+        let Some((name, brokers)) = self.kafka_topic.zip(self.kafka_brokers) else { return Ok(()) };
+        let (path, content_type) = match self.kafka_format {
+            RecordFormat::OtlpProto => ("/v1/metrics", "application/x-protobuf"),
+            RecordFormat::OtlpJson => ("/v1/metrics", "application/json"),
+            RecordFormat::Samples => ("/v1/samples", "application/json"),
+        };
+        let file =
+            self.kafka_properties.as_deref().map(open_secret).transpose().map_err(Failure::configuration)?;
+        let properties = file.map(std::io::read_to_string).transpose().map_err(Failure::configuration)?;
+        let settings = TopicSettings {
+            brokers,
+            name,
+            path,
+            content_type,
+            rewind: Millis::from_secs(self.kafka_rewind.into()),
+        };
+        let topic = Topic::new(settings, &properties.unwrap_or_default()).map_err(Failure::configuration)?;
+        relay.read(topic).map_err(Failure::failed)
+    }
+
+    #[cfg(not(feature = "kafka"))]
+    pub(super) fn attach(self, _: &mut Relay) -> Result<(), Failure> {
+        self.kafka_topic.map_or(Ok(()), |_| {
+            let error = anyhow::anyhow!("this quorate was built without Kafka");
+            Err(Failure::usage(error).next("build it with `cargo build --release --features kafka`"))
+        })
+    }
+}

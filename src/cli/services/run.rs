@@ -1,0 +1,162 @@
+//! `quorate run`: one replica, until it is asked to end.
+//!
+//! It wires nothing itself. Invariant: it ends with code 0 only when it was asked to end.
+
+use crate::{ExitCode, Failure, output::Output};
+use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_consensus::{HistoryError, journal::OpenError};
+use quorate_consensus_io::task::StartError;
+use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError};
+use quorate_runtime::{
+    lifecycle::{asked_to_end, asked_to_reload, reload_requests, tell_ready},
+    telemetry,
+};
+
+const LOG_TARGET: &str = "quorate::cli::run";
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate run --config replicas/r0/replica.toml
+  quorate run --config replica.toml --http 127.0.0.1:8200 -o jsonl
+
+Every flag can also stand in the environment or in the file; `quorate config example --replica` explains them. \
+Events go to standard output, the log to standard error.";
+
+/// Run one replica
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(flatten)]
+    replica: ReplicaFlags,
+    /// Which events are logged, such as `info` or `quorate=debug`
+    #[arg(long, env = "QUORATE_LOG_FILTER", value_name = "FILTER", default_value = "info")]
+    log_filter: String,
+}
+
+/// Runs the replica.
+///
+/// # Errors
+/// [`Failure`] when it cannot start, or ends unasked.
+pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let mut hangups = reload_requests();
+    let config = resolved(arguments.replica.clone())?;
+    let participation = Participation::read(&config).map_err(failure)?;
+    let telemetry = telemetry::init(&telemetry::TelemetryConfig {
+        log_format: config.log,
+        log_filter: arguments.log_filter,
+        otlp_traces: config.otlp_traces.clone(),
+        service_instance: participation.name(),
+    })
+    .map_err(Failure::configuration)?;
+    for warning in config.warnings() {
+        tracing::warn!(target: LOG_TARGET, "{warning}");
+    }
+    let mut end = std::pin::pin!(asked_to_end());
+    let membership = match participation {
+        Participation::Member(membership) => *membership,
+        Participation::Appointed(appointment) => {
+            output.say("waiting until the epoch begins in which this replica takes part")?;
+            tell_ready();
+            tokio::select! {
+                begun = appointment.begins() => begun.map_err(failure)?,
+                () = &mut end => return Ok(ExitCode::Done),
+            }
+        }
+    };
+    let mut replica = Replica::start(&config, membership, telemetry.tracer()).await.map_err(failure)?;
+    tell_ready();
+    let reloads = async {
+        loop {
+            asked_to_reload(&mut hangups).await;
+            tell_changes(&config, &arguments.replica);
+        }
+    };
+    let failed = tokio::select! {
+        failed = replica.watch(|event| output.happened(&event), &mut end) => failed?,
+        () = reloads => None,
+    };
+    replica.stop().await;
+    telemetry.shutdown().await;
+    match failed {
+        None => Ok(ExitCode::Done),
+        // Its owners wanted it.
+        Some(left @ ReplicaError::Left { .. }) => {
+            output.say(left)?;
+            Ok(ExitCode::Done)
+        }
+        Some(error) => Err(failure(error)),
+    }
+}
+
+/// What a replica is told by flags, environment and file.
+pub(crate) fn resolved(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
+    let has_file = flags.config.is_some();
+    ReplicaConfig::resolve(flags).map_err(|error| {
+        let failure = Failure::configuration(error);
+        if has_file {
+            failure
+        } else {
+            failure.next("give --config FILE; `quorate config example --replica` prints one")
+        }
+    })
+}
+
+/// Names what only a restart would change.
+fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
+    match ReplicaConfig::resolve(flags.clone()) {
+        Ok(now) => match running.differences(&now).as_slice() {
+            [] => {}
+            changed => tracing::warn!(
+                target: LOG_TARGET,
+                "restart this replica to use what has changed: {}", changed.join(", ")
+            ),
+        },
+        Err(error) => {
+            tracing::error!(
+                target: LOG_TARGET,
+                "the changed configuration would be refused at a restart: {error}"
+            );
+        }
+    }
+}
+
+pub(crate) fn failure(error: ReplicaError) -> Failure {
+    match &error {
+        ReplicaError::Config(_)
+        | ReplicaError::Unreadable { .. }
+        | ReplicaError::Genesis { .. }
+        | ReplicaError::Incomplete { .. }
+        | ReplicaError::Entrance(_)
+        | ReplicaError::Key(_) => Failure::configuration(error),
+        ReplicaError::Root { .. }
+        | ReplicaError::WrongGenesis { .. }
+        | ReplicaError::NotAReplica { .. }
+        | ReplicaError::Left { .. }
+        | ReplicaError::NotYet
+        | ReplicaError::NotClosed { .. }
+        | ReplicaError::Ending { .. } => Failure::refused(error),
+        ReplicaError::Start(StartError::Journal { error: HistoryError::Journal(OpenError::Disk(_)), .. }) | ReplicaError::Journal(_) => {
+            Failure::failed(error).next(
+                "make room on the disk, or repair it, and start again; nothing that left this replica depends on what \
+                 was not written",
+            )
+        }
+        ReplicaError::Start(_) => Failure::refused(error).next(
+            "keep the journal's folder as it is and look into the cause; a replica without its journal signs \
+             nothing until its key is replaced (docs/recovery.md)",
+        ),
+        ReplicaError::Store(StoreStartError::Url(_)) => Failure::configuration(error)
+            .next("correct database_url, or the file that database_url_file names"),
+        ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refused(error),
+        ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refused(error).next(
+            "put the newest journal folder back if you have it; otherwise this key must not sign again and has to be \
+             replaced (docs/recovery.md). If the database is the wrong one, give this replica an empty one, which is filled \
+             from its journal",
+        ),
+        ReplicaError::Random(_)
+        | ReplicaError::Links(_)
+        | ReplicaError::Listen(_)
+        | ReplicaError::Snapshot { .. }
+        | ReplicaError::TaskEnded(_) => Failure::failed(error),
+    }
+}

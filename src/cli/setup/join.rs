@@ -1,0 +1,177 @@
+//! `quorate join`: makes a replica's folder ready, from the draft, the signed root and the replica's own key.
+//!
+//! It starts nothing. Invariant: it needs no secret but the key that lies in the folder already.
+
+use std::{
+    fmt, fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use super::root::read_draft;
+use crate::{ExitCode, Failure, cluster::draft::failure, common::cluster::read_root, output::Output};
+use quorate_config::{Completion, PolicyFile, founding::ReplicaFile, key_file::read_secret_key, policy_text};
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::durable::replace_file;
+use quorate_types::Digest;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate key new quorate/replica.key
+      at first, for the draft: `quorate cluster draft --help`
+  quorate join draft.toml --root root.json --dir quorate
+      once enough owners have signed the root
+  quorate join --root root.json --next-root root-2.json --genesis genesis.toml --dir quorate
+      for a replica that a later root names: it waits until its epoch begins
+  quorate run --config quorate/replica.toml
+
+Exit codes: 0 done, 1 a file cannot be written, 4 the root, the draft or the key is refused.";
+
+/// Make a replica's folder from the signed root, the draft and its own key
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// The draft that the owners signed for the first root
+    #[arg(required_unless_present = "next_root")]
+    draft: Option<PathBuf>,
+    /// The root that appoints the replica, when the cluster runs already
+    #[arg(long, value_name = "FILE", requires = "genesis")]
+    next_root: Option<PathBuf>,
+    /// What the cluster was founded with: the others' genesis.toml
+    #[arg(long, value_name = "FILE", requires = "next_root")]
+    genesis: Option<PathBuf>,
+    /// The signed root; the first one, also when the replica comes later
+    #[arg(long, value_name = "FILE")]
+    root: PathBuf,
+    /// The replica's folder, with its `replica.key`
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Where other replicas connect [default: the address in the draft, or its port on all addresses]
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Option<SocketAddr>,
+    /// Where clients come; beyond this machine it needs a certificate and tokens in replica.toml
+    #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 8100)))]
+    http: SocketAddr,
+}
+
+/// Writes the folder.
+///
+/// # Errors
+/// [`Failure`] when the root is not the draft's, or the key is not a replica's.
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let root = read_root(&arguments.root)?;
+    let Founded { next, peers, genesis } = match (&arguments.draft, &arguments.next_root, &arguments.genesis)
+    {
+        (_, Some(next), Some(genesis)) => Founded::before(&root, next, genesis)?,
+        (Some(draft), _, _) => Founded::by(draft, &root)?,
+        (None, _, _) => {
+            return Err(Failure::usage(anyhow::anyhow!("give a draft, or --next-root and --genesis")));
+        }
+    };
+    let appointed = next.as_ref().unwrap_or(&root);
+    let key_file = arguments.dir.join("replica.key");
+    let key = read_secret_key(&key_file).map_err(Failure::refused)?;
+    let place = appointed.committee().place_of(&key.public()).ok_or_else(|| {
+        let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
+        Failure::refused(error).next("use the key that was added to the draft")
+    })?;
+    let listen = match arguments.listen {
+        Some(address) => address,
+        None => listens_at(&peers[usize::from(place.place())]),
+    };
+    if let Some(next) = &next {
+        put(&arguments.dir.join("next-root.json"), &next.envelope().to_json())?;
+    }
+    put(&arguments.dir.join("root.json"), &root.envelope().to_json())?;
+    put(&arguments.dir.join("genesis.toml"), genesis.as_bytes())?;
+    let file = ReplicaFile {
+        cluster: "",
+        next_root: next.is_some(),
+        listen,
+        peers: &peers,
+        http: arguments.http,
+        database_url_file: None,
+    };
+    file.write(&arguments.dir).map_err(Failure::failed)?;
+    output.event(&Joined {
+        replica: place.to_string(),
+        cluster: root.committee().cluster(),
+        config: arguments.dir.join("replica.toml"),
+    })?;
+    Ok(ExitCode::Done)
+}
+
+/// What a replica's folder is made of.
+struct Founded {
+    /// The root that appoints it, when that is not the first.
+    next: Option<VerifiedRoot>,
+    peers: Vec<String>,
+    /// The text of the genesis file.
+    genesis: String,
+}
+
+impl Founded {
+    fn by(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
+        let draft = read_draft(file)?;
+        if draft.root().map_err(failure)? != *root.root() {
+            let error = anyhow::anyhow!("{}: it is not the draft of this root", file.display());
+            return Err(Failure::refused(error).next("take the draft that the owners signed"));
+        }
+        let peers = draft.addresses().map(str::to_owned).collect();
+        Ok(Self { next: None, peers, genesis: policy_text(&draft.genesis().map_err(failure)?) })
+    }
+
+    /// Of a cluster that runs already.
+    fn before(first: &VerifiedRoot, next: &Path, genesis: &Path) -> Result<Self, Failure> {
+        let root = read_root(next)?;
+        if root.committee().cluster() != first.committee().cluster() {
+            let error = anyhow::anyhow!("{}: it is a root of another cluster than --root", next.display());
+            return Err(Failure::refused(error));
+        }
+        let policies = PolicyFile::read(genesis).map_err(Failure::configuration)?;
+        let founded = policies.genesis(&Completion::default()).map_err(Failure::configuration)?;
+        first.check_genesis(&founded).map_err(|error| {
+            Failure::refused(anyhow::anyhow!("{}: {error}", genesis.display()))
+                .next("take genesis.toml as another replica has it")
+        })?;
+        let peers = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+        let genesis = fs::read_to_string(genesis).map_err(Failure::failed)?;
+        Ok(Self { next: Some(root), peers, genesis })
+    }
+}
+
+/// A name says nothing of which of the machine's addresses is meant.
+fn listens_at(address: &str) -> SocketAddr {
+    address.parse().unwrap_or_else(|_| {
+        let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default();
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
+    })
+}
+
+/// Writes a file of the cluster. A replica that has run keeps its own.
+fn put(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    if fs::read(path).is_ok_and(|there| there != bytes) {
+        let error = anyhow::anyhow!("{} is there, and of another cluster", path.display());
+        return Err(Failure::refused(error).next("choose another folder"));
+    }
+    replace_file(path, bytes)
+        .map_err(|error| Failure::failed(anyhow::Error::new(error).context(path.display().to_string())))
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "joined")]
+struct Joined {
+    replica: String,
+    cluster: Digest,
+    config: PathBuf,
+}
+
+impl fmt::Display for Joined {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { replica, cluster, config } = self;
+        let config = config.display();
+        write!(f, "{replica} of cluster {cluster}: {config}\n  next: quorate run --config {config}")
+    }
+}

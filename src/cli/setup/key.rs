@@ -1,0 +1,113 @@
+//! `quorate key`: makes keys where they are used, and shows the public part of one.
+//!
+//! A key has no kind: a root, a draft or an operator's request says what it is for. Invariant: it never overwrites a file.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use crate::{ExitCode, Failure, output::Output};
+use quorate_config::key_file::{generate_secret_key, read_public_key, read_secret_key, write_public_key};
+use quorate_types::Digest;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate key new owner.key
+      the secret in owner.key, which only you can read; the public key in owner.key.pub
+  quorate key show owner.key
+      the public key, to read it to somebody
+
+Each replica, owner, operator and agent has a key of its own, made on the machine that uses it. An owner's key signs \
+roots only: keep it offline.";
+
+/// Make a key, or show the public part of one
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum What {
+    /// Make a new key
+    New {
+        /// The new file for the secret key; the public one goes to FILE.pub
+        file: PathBuf,
+    },
+    /// Show the public key that a file holds, or that belongs to the secret in it
+    Show {
+        /// The file
+        file: PathBuf,
+    },
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when a file exists already, or holds no key.
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    match &arguments.what {
+        What::New { file } => make(file, output),
+        What::Show { file } => {
+            let is_public = file.extension().is_some_and(|extension| extension == "pub");
+            let public = if is_public {
+                read_public_key(file).map_err(Failure::failed)?
+            } else {
+                read_secret_key(file).map_err(Failure::failed)?.public()
+            };
+            output.event(&Shown { keyid: public.id(), ed25519: Digest::from_bytes(public.to_bytes()) })?;
+            Ok(ExitCode::Done)
+        }
+    }
+}
+
+/// Makes a key: the secret in a file, the public one beside it.
+///
+/// # Errors
+/// [`Failure`] when a file exists or cannot be written.
+pub(crate) fn make(file: &Path, output: Output) -> Result<ExitCode, Failure> {
+    let public = generate_secret_key(file).map_err(Failure::failed)?.public();
+    let public_file = PathBuf::from(format!("{}.pub", file.display()));
+    write_public_key(&public_file, &public).map_err(Failure::failed)?;
+    output.event(&Made {
+        keyid: public.id(),
+        ed25519: Digest::from_bytes(public.to_bytes()),
+        secret_key_file: file.to_owned(),
+        public_key_file: public_file,
+    })?;
+    Ok(ExitCode::Done)
+}
+
+#[derive(Debug, Serialize)]
+struct Made {
+    keyid: Digest,
+    ed25519: Digest,
+    secret_key_file: PathBuf,
+    public_key_file: PathBuf,
+}
+
+impl fmt::Display for Made {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { keyid, ed25519, secret_key_file, public_key_file } = self;
+        writeln!(f, "{ed25519}")?;
+        writeln!(f, "  keyid   {keyid}")?;
+        writeln!(f, "  secret  {} (it stays on this machine)", secret_key_file.display())?;
+        write!(f, "  public  {}", public_key_file.display())
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Shown {
+    keyid: Digest,
+    ed25519: Digest,
+}
+
+impl fmt::Display for Shown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}\n  keyid   {}", self.ed25519, self.keyid)
+    }
+}

@@ -1,0 +1,8 @@
+//! Commands that create and check keys, roots, tokens and configuration.
+
+pub mod config;
+pub mod init;
+pub mod join;
+pub mod key;
+pub mod root;
+pub mod token;

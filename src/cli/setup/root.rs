@@ -1,0 +1,299 @@
+//! `quorate root`: what a root says, in words; an owner's signature under it; and who has signed.
+//!
+//! It asks nobody. Invariant: an owner signs only what has the fingerprint that it was given by hand.
+
+use std::{
+    fmt, fs, io,
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use crate::{ExitCode, Failure, cluster::draft::failure, common::cluster::read_envelope, output::Output};
+use quorate_config::{draft::Draft, key_file::read_secret_key};
+use quorate_documents::{
+    genesis::Genesis,
+    policy::Target,
+    root::{Root, VerifiedRoot},
+};
+use quorate_runtime::durable::replace_file;
+use quorate_types::{CommitteeSize, Digest, Envelope, Utc, from_strict_json};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate root show draft.toml
+      who will take part, and a fingerprint: all owners read it to each other, by telephone for example
+  quorate root sign draft.toml --owner-key owner.key --root root.json --fingerprint 9f86d081884c7d659a2feaa0c55ad015
+      add this owner's signature to root.json, which is made when it is not there; then pass it on
+  quorate root check root.json
+      have enough owners signed
+
+Exit codes: 0 done, 2 usage, 3 `check`: more owners must sign, 4 refused, 78 the draft is not complete.";
+
+/// Show, sign and check the root that founds a cluster
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum What {
+    /// Say what a draft or a root means, with its fingerprint
+    Show {
+        /// The draft, or a root
+        file: PathBuf,
+    },
+    /// Sign the root that a draft gives
+    Sign {
+        /// The draft
+        draft: PathBuf,
+        /// The owner's secret key
+        #[arg(long, value_name = "KEY")]
+        owner_key: PathBuf,
+        /// The root with the signatures so far
+        #[arg(long, value_name = "FILE")]
+        root: PathBuf,
+        /// The fingerprint that `show` prints, as compared with the other owners
+        #[arg(long, value_name = "DIGITS", value_parser = digits)]
+        fingerprint: String,
+    },
+    /// Say whether enough owners have signed a root
+    Check {
+        /// The root
+        root: PathBuf,
+    },
+}
+
+pub(crate) fn digits(text: &str) -> Result<String, String> {
+    let digits: String = text.to_lowercase().chars().filter(|digit| !digit.is_whitespace()).collect();
+    let is_one = digits.len() == FINGERPRINT_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    if is_one {
+        Ok(digits)
+    } else {
+        Err(format!("a fingerprint has {FINGERPRINT_DIGITS} hexadecimal digits"))
+    }
+}
+
+/// Of 128 bits: nobody makes another root with the same.
+const FINGERPRINT_DIGITS: usize = 32;
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when a file cannot be used, or a root is refused.
+pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    match arguments.what {
+        What::Show { file } => {
+            output.event(&show(&file)?)?;
+            Ok(ExitCode::Done)
+        }
+        What::Sign { draft, owner_key, root, fingerprint } => {
+            sign(&draft, &owner_key, &root, &fingerprint, output)
+        }
+        What::Check { root } => check(&root, output),
+    }
+}
+
+fn show(file: &Path) -> Result<Shown, Failure> {
+    let is_root = file.extension().is_some_and(|extension| extension == "json");
+    if is_root {
+        let (root, envelope) = read_unverified(file)?;
+        return Ok(Shown::of(&root, None, root.signed_by(&envelope).map(str::to_owned).collect()));
+    }
+    let draft = read_draft(file)?;
+    let root = draft.root().map_err(failure)?;
+    let genesis = draft.genesis().map_err(failure)?;
+    let addresses = draft.addresses().map(str::to_owned).collect();
+    Ok(Shown::of(&root, Some((addresses, &genesis)), Vec::new()))
+}
+
+fn sign(
+    draft: &Path,
+    owner_key: &Path,
+    file: &Path,
+    fingerprint: &str,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let root = read_draft(draft)?.root().map_err(failure)?;
+    let envelope = sign_into(file, &root, fingerprint, |earlier| {
+        let key = read_secret_key(owner_key).map_err(Failure::refused)?;
+        root.sign(earlier, &key).map_err(|error| refused(file, error))
+    })?;
+    output.event(&Signed::of(file, &root, &envelope))?;
+    Ok(ExitCode::Done)
+}
+
+/// Has an owner sign a root that has the fingerprint that it was given by hand, beside those who have in the file.
+pub(crate) fn sign_into(
+    file: &Path,
+    root: &Root,
+    fingerprint: &str,
+    sign: impl FnOnce(Option<&Envelope>) -> Result<Envelope, Failure>,
+) -> Result<Envelope, Failure> {
+    let own = Digest::of(&root.to_bytes()).to_string();
+    if !own.starts_with(fingerprint) {
+        let error = anyhow::anyhow!("the draft gives a root with another fingerprint, {}", spaced(&own));
+        return Err(Failure::refused(error).next("look at what has changed, and compare again"));
+    }
+    let earlier = match fs::read(file) {
+        Ok(bytes) => Some(Envelope::from_json(&bytes).map_err(|error| refused(file, error))?),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            return Err(Failure::failed(anyhow::Error::new(error).context(file.display().to_string())));
+        }
+    };
+    let envelope = sign(earlier.as_ref())?;
+    replace_file(file, &envelope.to_json())
+        .map_err(|error| Failure::failed(anyhow::Error::new(error).context(file.display().to_string())))?;
+    Ok(envelope)
+}
+
+fn check(file: &Path, output: Output) -> Result<ExitCode, Failure> {
+    let (root, envelope) = read_unverified(file)?;
+    let signed = Signed::of(file, &root, &envelope);
+    if !signed.is_enough {
+        output.event(&signed)?;
+        return Ok(ExitCode::Degraded);
+    }
+    VerifiedRoot::first(&envelope.to_json()).map_err(|error| refused(file, error))?;
+    output.event(&signed)?;
+    Ok(ExitCode::Done)
+}
+
+pub(crate) fn read_draft(file: &Path) -> Result<Draft, Failure> {
+    let draft = Draft::read(file).map_err(Failure::configuration)?;
+    draft.ok_or_else(|| Failure::failed(anyhow::anyhow!("{}: there is no such file", file.display())))
+}
+
+fn read_unverified(file: &Path) -> Result<(Root, Envelope), Failure> {
+    let bytes = read_envelope(file)?;
+    let envelope = Envelope::from_json(&bytes).map_err(|error| refused(file, error))?;
+    let root = from_strict_json(envelope.unverified_body()).map_err(|error| refused(file, error))?;
+    Ok((root, envelope))
+}
+
+pub(crate) fn refused(file: &Path, error: impl fmt::Display) -> Failure {
+    Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
+}
+
+/// In groups of four, as people read them aloud.
+pub(crate) fn spaced(digest: &str) -> String {
+    let digits: Vec<char> = digest.chars().take(FINGERPRINT_DIGITS).collect();
+    digits.chunks(4).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join(" ")
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "root_signed")]
+struct Signed {
+    file: String,
+    signed_by: Vec<String>,
+    needed: u32,
+    is_enough: bool,
+}
+
+impl Signed {
+    fn of(file: &Path, root: &Root, envelope: &Envelope) -> Self {
+        let signed_by: Vec<String> = root.signed_by(envelope).map(str::to_owned).collect();
+        let needed = root.owner_threshold;
+        let is_enough = signed_by.len() >= needed as usize;
+        Self { file: file.display().to_string(), signed_by, needed, is_enough }
+    }
+}
+
+impl fmt::Display for Signed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { file, signed_by, needed, is_enough } = self;
+        let (count, by) = (signed_by.len(), signed_by.join(", "));
+        write!(f, "{file}: signed by {count} of the {needed} owners that it needs ({by})")?;
+        let next =
+            if *is_enough { "\n  next: `quorate join` at each replica" } else { "\n  next: pass it on" };
+        f.write_str(next)
+    }
+}
+
+/// A root in words.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "root")]
+struct Shown {
+    fingerprint: String,
+    replicas: Vec<Member>,
+    owners: Vec<String>,
+    owners_needed: u32,
+    operators: Vec<Member>,
+    targets: Vec<Member>,
+    policies: Vec<String>,
+    genesis: Digest,
+    until: String,
+    signed_by: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Member {
+    name: String,
+    owner: String,
+}
+
+impl Shown {
+    fn of(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
+        let (addresses, genesis) = draft.unzip();
+        let addresses = addresses.unwrap_or_default();
+        let member = |name: &str, owner: &str| Member { name: name.to_owned(), owner: owner.to_owned() };
+        let replica = |(place, owner): (usize, &str)| match addresses.get(place) {
+            Some(address) => member(&format!("r{place} at {address}"), owner),
+            None => member(&format!("r{place}"), owner),
+        };
+        let target = |target: &Target| member(target.id.as_str(), &target.owner);
+        Self {
+            fingerprint: spaced(&Digest::of(&root.to_bytes()).to_string()),
+            replicas: root.replicas.iter().map(|it| it.owner.as_str()).enumerate().map(replica).collect(),
+            owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
+            owners_needed: root.owner_threshold,
+            operators: root.operators.iter().map(|it| member(&it.name, &it.owner)).collect(),
+            targets: genesis.map_or_else(Vec::new, |genesis| genesis.targets.iter().map(target).collect()),
+            policies: genesis.map_or_else(Vec::new, |it| {
+                it.declarations().map(|(policy, _)| policy.name.clone()).collect()
+            }),
+            genesis: root.genesis,
+            until: Utc(root.not_after).to_string(),
+            signed_by,
+        }
+    }
+
+    /// Owners who run more replicas than may fail.
+    fn too_strong(&self) -> impl Iterator<Item = &str> {
+        let faulty = CommitteeSize::new(self.replicas.len()).map_or(0, CommitteeSize::faults);
+        let runs = |owner: &str| self.replicas.iter().filter(|replica| replica.owner == owner).count();
+        self.owners.iter().map(String::as_str).filter(move |owner| runs(owner) > faulty)
+    }
+}
+
+impl fmt::Display for Shown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Ok(size) = CommitteeSize::new(self.replicas.len()) {
+            let (quorum, faulty) = (size.quorum(), size.faults());
+            writeln!(f, "{} replicas; {quorum} decide, {faulty} may fail or lie", self.replicas.len())?;
+        }
+        for Member { name, owner } in &self.replicas {
+            writeln!(f, "  {name}, run by {owner}")?;
+        }
+        writeln!(f, "{} of these owners sign roots: {}", self.owners_needed, self.owners.join(", "))?;
+        for owner in self.too_strong() {
+            writeln!(f, "  {owner} runs so many replicas that it can stop the cluster alone")?;
+        }
+        let list = |members: &[Member]| {
+            members.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect::<Vec<_>>().join(", ")
+        };
+        writeln!(f, "operators: {}", list(&self.operators))?;
+        if !self.targets.is_empty() {
+            writeln!(f, "targets: {}", list(&self.targets))?;
+            writeln!(f, "policies to begin with: {}", self.policies.join(", "))?;
+        }
+        writeln!(f, "trusted until {}", self.until)?;
+        if !self.signed_by.is_empty() {
+            writeln!(f, "signed by {}", self.signed_by.join(", "))?;
+        }
+        write!(f, "fingerprint: {}", self.fingerprint)
+    }
+}

@@ -1,0 +1,48 @@
+//! `quorate analyze`: a detector over recorded series, row by row, with the code that replicas have.
+//!
+//! Here is only where the scores go. Invariant: a recording never makes way for its own scores.
+
+mod many;
+mod recorded;
+mod scoring;
+mod suggest;
+
+use std::fs;
+
+use anyhow::Context as _;
+
+pub use self::scoring::Arguments;
+use self::scoring::{detector, score};
+use crate::{
+    ExitCode, Failure,
+    output::{Output, is_stdout},
+};
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when the recording is wrong, or a file cannot be read or written.
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let Some(out) = &arguments.out else { return suggest::run(arguments, output) };
+    let input = &arguments.input;
+    let detector = detector(arguments)?;
+    if input.is_dir() {
+        return many::run(arguments, &detector, out, output);
+    }
+    if let (Ok(input), Ok(out)) = (input.canonicalize(), out.canonicalize())
+        && input == out
+    {
+        let what = "--in and --out are one file: the result would take the place of the recording";
+        return Err(Failure::usage(anyhow::anyhow!(what)));
+    }
+    let (table, done) = score(arguments, detector, input).map_err(Failure::failed)?;
+    if is_stdout(out) {
+        output.document(&table)?;
+        return Ok(ExitCode::Done);
+    }
+    fs::write(out, table)
+        .with_context(|| format!("cannot write {}", out.display()))
+        .map_err(Failure::failed)?;
+    output.event(&done)?;
+    Ok(ExitCode::Done)
+}

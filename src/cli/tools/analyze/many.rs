@@ -1,0 +1,106 @@
+//! `quorate analyze` over a folder: thousands of recordings on all cores.
+//!
+//! Each thread takes files of its own, by their places, and writes their results itself. It shares nothing while it runs. Invariant: the
+//! results are the same whatever the number of threads.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    num::NonZero,
+    path::{Path, PathBuf},
+    thread,
+};
+
+use anyhow::Context as _;
+
+use super::scoring::{Arguments, Done, score};
+use crate::{
+    ExitCode, Failure,
+    output::{Output, complain},
+};
+use quorate_analyze::series::Detector;
+
+/// A recording, and where its scores go.
+struct Job {
+    input: PathBuf,
+    out: PathBuf,
+}
+
+/// Scores every recording of the folder `--in` into one of the same name in the folder `out`.
+///
+/// # Errors
+/// [`Failure`] when a folder cannot be read or written, or a recording is wrong. The others are scored all the same.
+pub(super) fn run(
+    arguments: &Arguments,
+    detector: &Detector,
+    out: &Path,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let jobs = jobs(&arguments.input, out).map_err(Failure::failed)?;
+    fs::create_dir_all(out)
+        .with_context(|| format!("cannot make the folder {}", out.display()))
+        .map_err(Failure::failed)?;
+    let cores = || thread::available_parallelism().map_or(1, NonZero::get);
+    let threads = arguments.threads.map_or_else(cores, usize::from).min(jobs.len());
+    let score_every = |first: usize| -> Vec<anyhow::Result<Done>> {
+        jobs.iter()
+            .skip(first)
+            .step_by(threads)
+            .map(|job| score_one(arguments, detector.clone(), job))
+            .collect()
+    };
+    let parts: Vec<Vec<_>> = thread::scope(|scope| {
+        let started: Vec<_> = (0..threads).map(|first| scope.spawn(move || score_every(first))).collect();
+        started
+            .into_iter()
+            .map(|thread| thread.join().expect("no recording makes a detector panic"))
+            .collect()
+    });
+    // In the files' order again.
+    let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
+    let mut wrong = 0;
+    for place in 0..jobs.len() {
+        match parts[place % threads].next().expect("each was scored") {
+            Ok(done) => output.event(&done)?,
+            Err(error) => {
+                wrong += 1;
+                complain(format_args!("{error:#}"));
+            }
+        }
+    }
+    if wrong > 0 {
+        let what = format!("{wrong} of {} recordings have no result; see the reasons above", jobs.len());
+        return Err(Failure::failed(anyhow::anyhow!(what)));
+    }
+    Ok(ExitCode::Done)
+}
+
+fn score_one(arguments: &Arguments, detector: Detector, job: &Job) -> anyhow::Result<Done> {
+    let (table, done) = score(arguments, detector, &job.input)?;
+    fs::write(&job.out, table).with_context(|| format!("cannot write {}", job.out.display()))?;
+    Ok(done)
+}
+
+/// The folder's tables, by name.
+fn jobs(folder: &Path, out: &Path) -> anyhow::Result<Vec<Job>> {
+    let cannot = || format!("cannot read the folder {}", folder.display());
+    let mut jobs: BTreeMap<PathBuf, Job> = BTreeMap::new();
+    for entry in fs::read_dir(folder).with_context(cannot)? {
+        let input = entry.with_context(cannot)?.path();
+        let is_packed = input.extension().is_some_and(|end| end == "gz");
+        let plain = if is_packed { input.with_extension("") } else { input.clone() };
+        let Some(name) = plain.file_name().filter(|_| plain.extension().is_some_and(|end| end == "csv"))
+        else {
+            continue;
+        };
+        let job = Job { out: out.join(name), input };
+        if job.out.exists() && fs::canonicalize(&job.out).ok() == fs::canonicalize(&job.input).ok() {
+            anyhow::bail!("--in and --out are one folder: results would take the place of the recordings");
+        }
+        if let Some(other) = jobs.insert(job.out.clone(), job) {
+            anyhow::bail!("{} is there both packed and unpacked; keep one", other.input.display());
+        }
+    }
+    anyhow::ensure!(!jobs.is_empty(), "{} has no .csv or .csv.gz file", folder.display());
+    Ok(jobs.into_values().collect())
+}

@@ -1,0 +1,87 @@
+//! `quorate analyze --suggest`: what each detector would have found in a recording, at each sensitivity. It chooses none: only people know
+//! which of these were incidents.
+
+use serde::Serialize;
+use std::fmt;
+use strum::VariantArray as _;
+
+use super::{
+    recorded,
+    scoring::{Arguments, detector},
+};
+use crate::{ExitCode, Failure, common::table_file, output::Output};
+use quorate_analyze::series::{Method, Sample};
+use quorate_types::{Sensitivity, UnixMillis, Utc};
+
+/// How many alarms a line for people names.
+const NAMED: usize = 5;
+
+/// What one detector would have found.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "suggestion")]
+struct Suggestion {
+    detector: &'static str,
+    sensitivity: Sensitivity,
+    /// When each of its findings began.
+    alarms_at_ms: Vec<UnixMillis>,
+    alarms_a_day: f64,
+}
+
+impl fmt::Display for Suggestion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { detector, sensitivity, alarms_at_ms, alarms_a_day } = self;
+        let (sensitivity, alarms) = (<&str>::from(*sensitivity), alarms_at_ms.len());
+        write!(f, "{detector:<12} {sensitivity:<12} {alarms:>6} {alarms_a_day:>9.1}  ")?;
+        let named: Vec<String> = alarms_at_ms.iter().take(NAMED).map(|at| Utc(*at).to_string()).collect();
+        let more = if alarms > NAMED { ", ..." } else { "" };
+        write!(f, "{}{more}", named.join(", "))
+    }
+}
+
+/// Tells what each detector would have found.
+///
+/// # Errors
+/// [`Failure`] when the recording is wrong.
+pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let bytes = table_file::read(&arguments.input).map_err(Failure::failed)?;
+    let mut samples: Vec<Sample> = Vec::new();
+    recorded::read(&bytes, |_, sample| samples.extend(sample)).map_err(|error| {
+        Failure::failed(anyhow::Error::new(error).context(arguments.input.display().to_string()))
+    })?;
+    output.say("detector     sensitivity  alarms     a day  since")?;
+    for method in [Method::Novelty, Method::Outlier, Method::LevelShift] {
+        for sensitivity in Sensitivity::VARIANTS {
+            if method == Method::LevelShift && *sensitivity != Sensitivity::Normal {
+                continue;
+            }
+            let wanted = Arguments { detector: method, sensitivity: *sensitivity, ..arguments.clone() };
+            output.event(&suggestion(&wanted, &samples)?)?;
+        }
+    }
+    output.say("Choose the line that finds the incidents you know of and little else.")?;
+    Ok(ExitCode::Done)
+}
+
+fn suggestion(wanted: &Arguments, samples: &[Sample]) -> Result<Suggestion, Failure> {
+    const DAY_S: f64 = 86_400.0;
+    let mut detector = detector(wanted)?;
+    let (mut lasts, mut alarms_at_ms) = (false, Vec::new());
+    for sample in samples {
+        let is_found = detector.look(*sample).finding.is_some();
+        if is_found && !lasts {
+            alarms_at_ms.push(sample.at);
+        }
+        lasts = is_found;
+    }
+    let span =
+        samples.first().zip(samples.last()).map_or(0, |(first, last)| last.at.since(first.at).as_millis());
+    let days = std::time::Duration::from_millis(span).as_secs_f64() / DAY_S;
+    let alarms = u32::try_from(alarms_at_ms.len()).unwrap_or(u32::MAX);
+    let alarms_a_day = if days > 0.0 { f64::from(alarms) / days } else { 0.0 };
+    Ok(Suggestion {
+        detector: wanted.detector.name(),
+        sensitivity: wanted.sensitivity,
+        alarms_at_ms,
+        alarms_a_day,
+    })
+}

@@ -1,0 +1,525 @@
+//! `quorate backtest`: the production loop on virtual time against a plant, and the built-in queue under other rules.
+//!
+//! The loop is in [`quorate_backtest`]; here are flags, files and lines. Invariant: whatever ends it, the last state of
+//! the plant is told.
+
+use serde::Serialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use crate::{
+    ExitCode, Failure,
+    common::{cluster::target, runtime::wait_for, table_file},
+    output::{Output, complain, terminal_width},
+};
+use quorate_backtest::{
+    Ended, Event, Finished, OWNER, Settings, agent_key,
+    arrivals::{self, Job, Work},
+    baseline::{Measured, TargetTracking, World},
+    protocol::{Account, Desired, PlantAnswer},
+    queue::{Queue, QueueSettings},
+    run as run_loop,
+};
+use quorate_config::{Completion, PolicyFile};
+use quorate_dev::plant::ProcessPlant;
+use quorate_documents::{
+    genesis::Genesis,
+    plan::{DesiredState, Plan},
+    policy::{Target, TargetKind},
+    rules::Rules,
+};
+use quorate_plan::{Decision, PolicyReport};
+use quorate_runtime::{config_file::parse_span, lifecycle::asked_to_end};
+use quorate_types::{Digest, Millis, TargetId};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate backtest --policy POLICY.toml --plant 'python3 examples/plants/drain.py'
+      the loop against a plant of your own (docs/backtest.md: the lines that are exchanged)
+  quorate backtest --policy examples/policies/scaling.toml --plant queue \\
+      --arrivals examples/traces/bursts.csv \\
+      --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare
+      the built-in queue, and the same under other rules, in one table
+
+Exit codes: 0 when the plant is done or the time is over, 1 when the plant failed.";
+
+/// The name that chooses the built-in plant.
+const QUEUE: &str = "queue";
+
+/// How often metrics come in a comparison, in seconds: what SDKs and scrapers do by default.
+const EXPORTS_S: [u64; 3] = [10, 30, 60];
+
+/// How much more than `max` workers is still looked at for a static pool that serves.
+const MOST_STATIC_WORKERS: u32 = 10_000;
+
+/// Run a policy against a plant on virtual time
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// The policy file
+    #[arg(long, value_name = "FILE")]
+    policy: PathBuf,
+    /// A command line that speaks the plant's protocol, or `queue`, which is built in
+    #[arg(long, value_name = "COMMAND")]
+    plant: String,
+    /// How many replicas decide
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
+    replicas: u16,
+    /// How far time moves between two orders; it divides the window
+    #[arg(long, value_name = "SPAN", default_value = "1s", value_parser = span)]
+    step: Millis,
+    /// When it ends at the latest, in virtual time
+    #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = span)]
+    at_most: Millis,
+    /// How long an answer of the plant is waited for
+    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = span)]
+    time_out: Millis,
+    #[command(flatten)]
+    queue: QueueFlags,
+}
+
+/// What the built-in queue is like.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "With --plant queue")]
+struct QueueFlags {
+    /// A table of arrivals, .gz or not: the time, and `count` or the columns of --job-time
+    #[arg(long, value_name = "FILE")]
+    arrivals: Option<PathBuf>,
+    /// How long a job takes: milliseconds, or COLUMN=MS for each of what a column counts; they add up
+    #[arg(long, value_name = "[COLUMN=]MS", value_parser = job_time)]
+    job_time: Vec<JobTime>,
+    /// How long a worker starts
+    #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = span)]
+    start_up: Millis,
+    /// How long a job may wait; longer is a violation
+    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = span)]
+    wait_bound: Millis,
+    /// The target that is the pool of workers; may be left out where the policy file has one pool
+    #[arg(long, value_name = "NAME", value_parser = target)]
+    target: Option<TargetId>,
+    /// How often the queue posts its metrics [default: at every step]
+    #[arg(long, value_name = "SPAN", value_parser = span)]
+    export_every: Option<Millis>,
+    /// Also run the policy with metrics every 10, 30 and 60 s, static pools, target tracking and foresight over the same arrivals
+    #[arg(long)]
+    compare: bool,
+    /// The target utilisation of target tracking, in per cent; several may be given
+    #[arg(long, value_name = "PERCENT", default_value = "70", value_delimiter = ',',
+          value_parser = clap::value_parser!(u8).range(1..=100))]
+    tracking_target: Vec<u8>,
+}
+
+#[derive(Clone, Debug)]
+struct JobTime {
+    column: Option<String>,
+    micros: u64,
+}
+
+fn span(text: &str) -> Result<Millis, String> {
+    let form = || "a span has a number and a unit, such as 500ms, 10s, 15m or 1h".to_owned();
+    parse_span(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
+}
+
+/// `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
+fn job_time(text: &str) -> Result<JobTime, String> {
+    let (column, number) = text.rsplit_once('=').map_or((None, text), |(name, number)| (Some(name), number));
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    let micros = (is_digits(whole) && is_digits(fraction) && fraction.len() <= 3 && whole.len() <= 9)
+        .then(|| format!("{whole}{fraction:0<3}").parse().ok())
+        .flatten();
+    let micros =
+        micros.ok_or_else(|| format!("{number:?} is not a number of milliseconds, such as 30 or 0.5"))?;
+    Ok(JobTime { column: column.map(str::to_owned), micros })
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when a file is refused, the settings do not fit, or the plant failed.
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let genesis = read_genesis(&arguments.policy, output)?;
+    let settings = Settings {
+        replicas: usize::from(arguments.replicas),
+        step: arguments.step,
+        at_most: arguments.at_most,
+    };
+    if arguments.plant == QUEUE {
+        return run_queue(arguments, &genesis, settings, output);
+    }
+    if arguments.queue.arrivals.is_some() || arguments.queue.compare {
+        let what = "--arrivals and --compare are for the built-in plant: --plant queue";
+        return Err(Failure::usage(anyhow::anyhow!(what)));
+    }
+    let mut plant = ProcessPlant::start(&arguments.plant, arguments.time_out).map_err(|error| {
+        Failure::failed(anyhow::Error::new(error).context("cannot start a shell for the plant"))
+    })?;
+    let stopper = plant.stopper();
+    std::thread::spawn(move || {
+        wait_for(async {
+            asked_to_end().await;
+            stopper.stop();
+            // The loop tells how far it came, and ends the process.
+            std::future::pending::<Result<(), Failure>>().await
+        })
+    });
+    let followed = follow(&genesis, settings, &mut plant, output)?;
+    end(&followed, output)
+}
+
+/// How the loop ran.
+struct Followed {
+    finished: Finished,
+    /// The policies that made no plan.
+    idle: Vec<Idle>,
+}
+
+/// A policy that made no plan.
+#[derive(Debug, Serialize)]
+struct Idle {
+    policy: String,
+    /// What it did or wanted last, or why it was quiet.
+    why: String,
+}
+
+/// Runs the loop and tells each plan as it is logged.
+fn follow(
+    genesis: &Genesis,
+    settings: Settings,
+    plant: &mut impl quorate_backtest::Plant,
+    output: Output,
+) -> Result<Followed, Failure> {
+    let mut told = Ok(());
+    let mut decisions: BTreeMap<String, Decision> = BTreeMap::new();
+    let mut planned: BTreeSet<String> = BTreeSet::new();
+    let mut watch = |event: Event<'_>| match event {
+        Event::Logged(after, plan) if told.is_ok() => {
+            told = output.event(&PlanLine::of(after, plan)).map_err(Failure::from);
+        }
+        Event::Decided(_, decided) => {
+            for PolicyReport { policy, decision } in &decided.report.policies {
+                if matches!(decision, Decision::Fired { .. } | Decision::TookBack { .. }) {
+                    planned.insert(policy.clone());
+                }
+                // What a policy did or wanted says more than that it was quiet again.
+                let is_quiet = |decision: &Decision| matches!(decision, Decision::Quiet { .. });
+                if !is_quiet(decision) || decisions.get(policy).is_none_or(is_quiet) {
+                    decisions.insert(policy.clone(), decision.clone());
+                }
+            }
+        }
+        Event::Logged(..) | Event::Answered(..) => {}
+    };
+    let finished = run_loop(genesis, settings, plant, &mut watch).map_err(Failure::configuration)?;
+    told?;
+    let idle = decisions.into_iter().filter(|(policy, _)| !planned.contains(policy));
+    let idle = idle.map(|(policy, decision)| Idle { policy, why: decision.to_string() }).collect();
+    Ok(Followed { finished, idle })
+}
+
+fn end(followed: &Followed, output: Output) -> Result<ExitCode, Failure> {
+    output.event(&EndLine::of(followed))?;
+    match &followed.finished.ended {
+        Ended::Done | Ended::TimeOver => Ok(ExitCode::Done),
+        Ended::Failed(failure) => Err(Failure::failed(failure.clone())),
+    }
+}
+
+fn read_genesis(path: &Path, output: Output) -> Result<Genesis, Failure> {
+    let file = PolicyFile::read(path).map_err(Failure::configuration)?;
+    for note in file.policy_notes() {
+        output.say(note)?;
+    }
+    let completion = Completion {
+        agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
+        owner: Some(OWNER.to_owned()),
+        rules: Rules::NEWEST,
+    };
+    file.genesis(&completion).map_err(Failure::configuration)
+}
+
+fn run_queue(
+    arguments: &Arguments,
+    genesis: &Genesis,
+    settings: Settings,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let flags = &arguments.queue;
+    let pool = Pool::of(genesis, flags.target.as_ref())?;
+    let jobs = read_jobs(flags)?;
+    let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
+    let fresh = Queue::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
+    let mut plant = fresh.clone().exporting_every(flags.export_every.unwrap_or(Millis::ZERO));
+    let followed = follow(genesis, settings, &mut plant, output)?;
+    let ended = end(&followed, output);
+    if !flags.compare || ended.is_err() {
+        return ended;
+    }
+    let world = World {
+        settings: queue,
+        target: pool.target.clone(),
+        jobs,
+        step: arguments.step,
+        at_most: arguments.at_most,
+    };
+    output.say(Row::HEADING)?;
+    output.event(&Row::of("quorate".to_owned(), Ok(measured(&plant, &followed.finished))))?;
+    for seconds in EXPORTS_S {
+        let rule = format!("quorate, metrics every {seconds} s");
+        progress(&rule);
+        let mut plant = fresh.clone().exporting_every(Millis::from_secs(seconds));
+        let finished =
+            run_loop(genesis, settings, &mut plant, &mut |_| {}).map_err(Failure::configuration)?;
+        output.event(&Row::of(rule, Ok(measured(&plant, &finished))))?;
+    }
+    compare(&world, &pool, &flags.tracking_target, output)?;
+    ended
+}
+
+fn measured(queue: &Queue, finished: &Finished) -> Measured {
+    Measured {
+        account: queue.account(),
+        totals: *queue.totals(),
+        is_done: finished.ended == Ended::Done,
+        ended_ms: finished.after.as_millis(),
+    }
+}
+
+/// Says at a terminal what is being computed: a comparison takes minutes.
+fn progress(rule: &str) {
+    if terminal_width().is_some() {
+        complain(format_args!("... {rule}"));
+    }
+}
+
+/// The rest of the table: static pools, target tracking, foresight, and the work alone.
+fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result<(), Failure> {
+    let tell = |rule: String, measured| output.event(&Row::of(rule, measured));
+    for percent in targets {
+        let mut rule = TargetTracking::new(u64::from(*percent), pool.initial, (pool.min, pool.max));
+        let measured = world.measure(pool.initial, &mut rule);
+        tell(format!("target tracking {percent} %"), Ok(measured))?;
+    }
+    let mean = world.mean_workers();
+    tell(format!("static, the mean: {mean}"), Ok(world.fixed(mean)))?;
+    progress("the smallest static pool that serves");
+    let smallest = world.smallest(MOST_STATIC_WORKERS);
+    let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
+    let serves = smallest.map(|(_, measured)| measured).ok_or("no static pool serves without a violation");
+    tell(format!("static, the smallest that serves: {workers}"), serves)?;
+    progress("foresight");
+    let most = smallest.map_or(pool.max, |(workers, _)| workers);
+    tell(
+        "foresight".to_owned(),
+        world.foresight(most).ok_or("the search found no schedule without a violation"),
+    )?;
+    output.event(&Row {
+        rule: "the work alone".to_owned(),
+        violation_minutes: None,
+        worker_hours: hours(world.work_ms()),
+        longest_wait_s: None,
+        why: None,
+    })?;
+    Ok(())
+}
+
+/// The target that the queue's workers are.
+struct Pool {
+    target: TargetId,
+    initial: u32,
+    min: u32,
+    max: u32,
+}
+
+impl Pool {
+    fn of(genesis: &Genesis, named: Option<&TargetId>) -> Result<Self, Failure> {
+        let pool = |target: &Target| match target.kind {
+            TargetKind::Pool { initial, min, max, .. } => {
+                Some(Self { target: target.id.clone(), initial, min, max })
+            }
+            TargetKind::Switch { .. }
+            | TargetKind::Tasks { .. }
+            | TargetKind::Number { .. }
+            | TargetKind::Choice { .. }
+            | TargetKind::Notice
+            | TargetKind::Removed => None,
+        };
+        let is_meant = |target: &&Target| named.is_none_or(|named| *named == target.id);
+        let mut pools: Vec<Self> = genesis.targets.iter().filter(is_meant).filter_map(pool).collect();
+        match (pools.pop(), pools.len()) {
+            (Some(pool), 0) => Ok(pool),
+            (Some(_), _) => Err(Failure::usage(anyhow::anyhow!(
+                "the policy file has several pools; say with --target which one is the queue's"
+            ))),
+            (None, _) => {
+                let named = named.map_or("pool".to_owned(), |named| format!("pool {named}"));
+                Err(Failure::usage(anyhow::anyhow!("the policy file has no {named} for the queue's workers")))
+            }
+        }
+    }
+}
+
+fn read_jobs(flags: &QueueFlags) -> Result<Arc<[Job]>, Failure> {
+    let Some(path) = &flags.arrivals else {
+        return Err(Failure::usage(anyhow::anyhow!("--plant queue needs --arrivals FILE")));
+    };
+    if flags.job_time.is_empty() {
+        return Err(Failure::usage(anyhow::anyhow!("--plant queue needs --job-time: how long a job takes")));
+    }
+    let mut work = Work::default();
+    for time in &flags.job_time {
+        match &time.column {
+            Some(column) => work.per.push((column.clone(), time.micros)),
+            None => work.base_us += time.micros,
+        }
+    }
+    let bytes = table_file::read(path).map_err(Failure::failed)?;
+    let jobs = arrivals::parse(&bytes, &work)
+        .map_err(|error| Failure::configuration(anyhow::anyhow!("{}: {error}", path.display())))?;
+    Ok(jobs.into())
+}
+
+/// A logged plan.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "plan")]
+struct PlanLine {
+    after_ms: u64,
+    target: TargetId,
+    from: DesiredState,
+    to: DesiredState,
+}
+
+impl PlanLine {
+    fn of(after: Millis, plan: &Plan) -> Self {
+        Self {
+            after_ms: after.as_millis(),
+            target: plan.target.clone(),
+            from: plan.preconditions.state,
+            to: plan.desired,
+        }
+    }
+}
+
+impl fmt::Display for PlanLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { after_ms, target, from, to } = self;
+        write!(f, "{:>8}.{:03} s  {target}: {from} -> {to}", after_ms / 1000, after_ms % 1000)
+    }
+}
+
+/// How it ended.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "ended")]
+struct EndLine<'a> {
+    ended: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<String>,
+    after_ms: u64,
+    plans: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    account: Option<Account>,
+    desired: &'a [Desired],
+    last: Option<&'a PlantAnswer>,
+    #[serde(skip_serializing_if = "<[Idle]>::is_empty")]
+    without_a_plan: &'a [Idle],
+    digest: Digest,
+}
+
+impl<'a> EndLine<'a> {
+    fn of(followed: &'a Followed) -> Self {
+        let Followed { finished, idle } = followed;
+        let (ended, why) = match &finished.ended {
+            Ended::Done => ("done", None),
+            Ended::TimeOver => ("time_over", None),
+            Ended::Failed(failure) => ("failed", Some(failure.to_string())),
+        };
+        Self {
+            ended,
+            why,
+            after_ms: finished.after.as_millis(),
+            plans: finished.plans,
+            account: finished.account,
+            desired: &finished.desired,
+            last: finished.last.as_ref(),
+            without_a_plan: idle,
+            digest: finished.digest,
+        }
+    }
+}
+
+impl fmt::Display for EndLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ended = match self.ended {
+            "done" => "the plant is done",
+            "failed" => "the plant failed",
+            _ => "the time is over",
+        };
+        write!(f, "{ended} after {} s, {} plans logged", self.after_ms / 1000, self.plans)?;
+        if let Some(account) = &self.account {
+            let (minutes, hours) = (account.violation_minutes, hours(account.worker_ms));
+            write!(f, "\n  {minutes} violation minutes, {hours:.2} worker-hours")?;
+        }
+        for desired in self.desired {
+            write!(f, "\n  {}: {}", desired.target, desired.state)?;
+        }
+        for sample in self.last.iter().flat_map(|answer| &answer.samples) {
+            write!(f, "\n  {} = {}", sample.name, sample.value)?;
+        }
+        for Idle { policy, why } in self.without_a_plan {
+            write!(f, "\n  policy {policy} made no plan; {why}")?;
+        }
+        write!(f, "\n  digest {}", self.digest)
+    }
+}
+
+/// A line of the comparison.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "row")]
+struct Row {
+    rule: String,
+    violation_minutes: Option<u64>,
+    worker_hours: f64,
+    longest_wait_s: Option<u64>,
+    /// Why a figure is missing or not the whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<&'static str>,
+}
+
+impl Row {
+    const HEADING: &'static str =
+        "rule                                 violation minutes   worker-hours   longest wait s";
+
+    fn of(rule: String, measured: Result<Measured, &'static str>) -> Self {
+        let unfinished = "jobs are left when the time is over: give more with --at-most";
+        let why = match measured {
+            Ok(Measured { is_done, .. }) => (!is_done).then_some(unfinished),
+            Err(why) => Some(why),
+        };
+        let measured = measured.ok();
+        Self {
+            rule,
+            why,
+            violation_minutes: measured.map(|measured| measured.account.violation_minutes),
+            worker_hours: hours(measured.map_or(0, |measured| measured.account.worker_ms)),
+            longest_wait_s: measured.map(|measured| measured.totals.longest_wait_ms / 1000),
+        }
+    }
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
+        let (minutes, wait) = (number(self.violation_minutes), number(self.longest_wait_s));
+        write!(f, "{:<36} {minutes:>17}   {:>12.2}   {wait:>14}", self.rule, self.worker_hours)?;
+        self.why.map_or(Ok(()), |why| write!(f, "   ({why})"))
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "it is for people, and far below 2^53")]
+fn hours(worker_ms: u64) -> f64 {
+    worker_ms as f64 / 3_600_000.0
+}

@@ -1,0 +1,443 @@
+//! `quorate bench`: figures of this machine, from the production code.
+//!
+//! It shows what the drivers measured and judges nothing.
+
+use std::{fmt, path::PathBuf, time::Duration};
+
+use serde::Serialize;
+
+use crate::{
+    ExitCode, Failure,
+    common::protocol,
+    output::{Format, Output},
+};
+use quorate_bench::{
+    Quantiles, TemporaryFolder, consensus, cycle, detectors, edges, evidence, fleet, footprint, ingest,
+    lineage, paced,
+};
+use quorate_runtime::lifecycle::asked_to_end;
+use quorate_types::Protocol;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate bench consensus
+  quorate bench consensus --replicas 7 --outstanding 1,300 --seconds 30 -o jsonl
+  quorate bench ingest
+  quorate bench detectors
+  quorate bench fleet --rows rest,plans
+
+Figures depend on everything else that the machine does: measure when it is quiet, and a release build.";
+
+/// Measure consensus, ingest, the control cycle, footprint, a fleet, detectors and edges on this machine
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum What {
+    Consensus(ConsensusArguments),
+    Ingest(IngestArguments),
+    Lineage(LineageArguments),
+    Cycle(CycleArguments),
+    /// Processors and memory of a whole cluster without telemetry
+    Idle(FootprintArguments),
+    /// Processors and memory of a whole cluster with 10,000 series a window
+    Memory(FootprintArguments),
+    Fleet(FleetArguments),
+    /// The novelty detector over clean series: time a sample, bytes of state, false alarms
+    Detectors,
+    /// What it costs to decide whether something may be tried, and to note how it ended
+    Edges,
+    /// What it costs to verify evidence against a replica
+    Evidence,
+    /// One replica of `bench consensus`
+    #[command(hide = true)]
+    Replica(ReplicaArguments),
+    /// The telemetry door of `bench ingest`
+    #[command(hide = true)]
+    Door,
+}
+
+/// Processes of this program on loopback with TLS and journals agree on commands of one client
+#[derive(Debug, clap::Args)]
+struct ConsensusArguments {
+    /// How many replicas
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=13))]
+    replicas: u16,
+    /// By which protocol they agree
+    #[arg(long, value_name = "NAME", value_parser = protocol::by_name(), default_value = Protocol::default().name())]
+    protocol: Protocol,
+    /// How many commands the client keeps under way; one measurement for each
+    #[arg(
+        long,
+        value_name = "COUNT,..",
+        value_delimiter = ',',
+        default_values_t = [1, 100, 1_000, 3_000],
+        value_parser = clap::value_parser!(u16).range(1..=16_384)
+    )]
+    outstanding: Vec<u16>,
+    /// How long each measurement takes, in seconds, after two of warming up
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=600))]
+    seconds: u16,
+    /// The size of a command
+    #[arg(long, value_name = "BYTES", default_value_t = 512, value_parser = clap::value_parser!(u32).range(8..=1_048_576))]
+    command_bytes: u32,
+    /// End the last replica first, so that its turns as leader fail; needs four replicas or more
+    #[arg(long)]
+    one_down: bool,
+    /// Where the journals lie while it runs: on the disk that is to be measured
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    dir: PathBuf,
+}
+
+/// Telemetry into windows: by the decoder and the monitor alone, through the HTTP door, and at given rates
+#[derive(Debug, clap::Args)]
+struct IngestArguments {
+    /// How long each measurement takes, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=600))]
+    seconds: u16,
+    /// Connections to the door, each with one request at a time
+    #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
+    connections: u16,
+    /// Requests a second that come whether earlier ones were answered or not; one measurement for each
+    #[arg(
+        long,
+        value_name = "COUNT,..",
+        value_delimiter = ',',
+        default_values_t = [1_000, 10_000],
+        value_parser = clap::value_parser!(u32).range(1..=100_000)
+    )]
+    rates: Vec<u32>,
+    /// Points of each of twenty metrics in those requests; 1 is what a short process posts
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    rate_points: u16,
+}
+
+/// OpenLineage events through the HTTP door into hazard series, by processor time
+#[derive(Debug, clap::Args)]
+struct LineageArguments {
+    /// How long events are posted, in seconds; 22 more pass until all have counted
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..=600))]
+    seconds: u16,
+    /// Events a second, at most
+    #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
+    rate: u32,
+}
+
+/// From a window's last sample to the plan's certificate, its logging and the agent's application
+#[derive(Debug, clap::Args)]
+struct CycleArguments {
+    /// How many windows are measured
+    #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u16).range(1..))]
+    cycles: u16,
+    /// How many times shorter than the default all times are: 10 makes windows of a second
+    #[arg(long, value_name = "FACTOR", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=50))]
+    speed: u16,
+    /// Kill the last replica first
+    #[arg(long)]
+    one_down: bool,
+    #[command(flatten)]
+    cluster: ClusterArguments,
+}
+
+#[derive(Debug, clap::Args)]
+struct FootprintArguments {
+    /// How long is measured, in seconds, after 30 of settling
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u16).range(10..))]
+    seconds: u16,
+    #[command(flatten)]
+    cluster: ClusterArguments,
+}
+
+/// What one committee carries: thousands of targets, series and plans
+#[derive(Debug, clap::Args)]
+struct FleetArguments {
+    /// Which rows of the table; each takes about a minute [default: all]
+    #[arg(long, value_name = "ROW,..", value_delimiter = ',')]
+    rows: Vec<fleet::Row>,
+    /// How many targets; series and plans follow from it
+    #[arg(long, value_name = "COUNT", default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(5..=5_000))]
+    targets: u16,
+    /// Over how many windows of 10 s processor time is taken, at rest and with series
+    #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
+    windows: u16,
+    #[command(flatten)]
+    cluster: ClusterArguments,
+}
+
+/// A private cluster like that of `quorate dev`
+#[derive(Debug, clap::Args)]
+struct ClusterArguments {
+    /// How many replicas
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=13))]
+    replicas: u16,
+    /// The first of the replicas' ports; each takes two
+    #[arg(long, value_name = "PORT", default_value_t = 7900)]
+    base_port: u16,
+    /// The relay's port
+    #[arg(long, value_name = "PORT", default_value_t = 4918)]
+    otlp_port: u16,
+    /// Below which folder the cluster lies while it runs: on the disk that is to be measured
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    dir: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+struct ReplicaArguments {
+    #[arg(long)]
+    place: u16,
+    #[arg(long)]
+    replicas: u16,
+    #[arg(long, value_parser = protocol::by_name())]
+    protocol: Protocol,
+    #[arg(long)]
+    journal: PathBuf,
+}
+
+/// Measures and shows.
+///
+/// # Errors
+/// [`Failure`] when something cannot be measured.
+pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
+    match arguments.what {
+        What::Consensus(arguments) => measure_consensus(arguments, output).await,
+        What::Ingest(arguments) => measure_ingest(&arguments, output).await,
+        What::Lineage(LineageArguments { seconds, rate }) => {
+            output
+                .say(format_args!("posting events for {seconds} s, then waiting until all have counted"))?;
+            let figures = lineage::measure(Duration::from_secs(seconds.into()), rate).await;
+            output.event(&figures.map_err(Failure::failed)?)?;
+            Ok(ExitCode::Done)
+        }
+        What::Cycle(arguments) => measure_cycles(arguments, output).await,
+        What::Idle(arguments) => measure_footprint(arguments, false, output).await,
+        What::Memory(arguments) => measure_footprint(arguments, true, output).await,
+        What::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await,
+        What::Detectors => measure_detectors(output),
+        What::Evidence => {
+            output.event(&evidence::measure())?;
+            Ok(ExitCode::Done)
+        }
+        What::Edges => {
+            output.event(&edges::measure())?;
+            Ok(ExitCode::Done)
+        }
+        What::Replica(ReplicaArguments { place, replicas, protocol, journal }) => {
+            let driver = Output::new(Format::Jsonl);
+            let seat = consensus::Seat { place, replicas, protocol, journal };
+            consensus::run(seat, |said| driver.record(said)).await.map_err(Failure::failed)?;
+            Ok(ExitCode::Done)
+        }
+        What::Door => {
+            let driver = Output::new(Format::Jsonl);
+            ingest::serve_door(|address| driver.record(address)).await.map_err(Failure::failed)?;
+            Ok(ExitCode::Done)
+        }
+    }
+}
+
+fn measure_detectors(output: Output) -> Result<ExitCode, Failure> {
+    for kind in quorate_analyze::series::clean::CleanSeries::ALL {
+        output.event(&detectors::measure(kind))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn measure_consensus(arguments: ConsensusArguments, output: Output) -> Result<ExitCode, Failure> {
+    let ConsensusArguments { replicas, protocol, outstanding, seconds, command_bytes, one_down, dir } =
+        arguments;
+    if one_down && replicas < 4 {
+        return Err(Failure::usage(anyhow::anyhow!(
+            "{replicas} replicas cannot spare one: use --replicas 4 or more"
+        )));
+    }
+    output.say(format_args!(
+        "{replicas} replicas agree by {} on loopback, with TLS and journals in {}; distinct commands of {command_bytes} bytes",
+        protocol.name(),
+        dir.display()
+    ))?;
+    output.say(
+        "under way  commands/s   blocks/s  commands/block   p50 ms   p99 ms  cores  flushes/block  peak MB  wire over one copy",
+    )?;
+    for outstanding in outstanding {
+        let setting = consensus::Setting {
+            replicas,
+            protocol,
+            outstanding: outstanding.into(),
+            command_bytes: command_bytes as usize,
+            one_down,
+            measure: Duration::from_secs(seconds.into()),
+            folder: dir.clone(),
+        };
+        let figures = consensus::measure(&setting).await.map_err(Failure::failed)?;
+        output.event(&Row(figures))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Row(consensus::Figures);
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self(figures) = self;
+        let millis = |micros: u32| f64::from(micros) / 1e3;
+        write!(
+            f,
+            "{:>9}  {:>10.0}  {:>9.1}  {:>14.1}  {:>7.2}  {:>7.2}  {:>5.2}  {:>13.2}  {:>7}  {:>16.1} %",
+            figures.outstanding,
+            figures.commands_per_second,
+            figures.blocks_per_second,
+            figures.commands_per_block,
+            millis(figures.latency.p50_us),
+            millis(figures.latency.p99_us),
+            figures.cores,
+            figures.flushes_per_block,
+            figures.peak_bytes / 1_000_000,
+            100.0 * figures.wire_overhead
+        )
+    }
+}
+
+async fn measure_ingest(arguments: &IngestArguments, output: Output) -> Result<ExitCode, Failure> {
+    let measure = Duration::from_secs(arguments.seconds.into());
+    output.say(format_args!(
+        "{} points a request, {} series, half of them gauges and half cumulative sums",
+        ingest::POINTS_PER_REQUEST,
+        ingest::SERIES
+    ))?;
+    let alone = ingest::measure_alone(measure).map_err(Failure::failed)?;
+    output.event(&alone)?;
+    let door = ingest::measure_door(measure, arguments.connections.into()).await.map_err(Failure::failed)?;
+    output.event(&door)?;
+    for rate in &arguments.rates {
+        let paced = paced::measure_paced(measure, *rate, arguments.rate_points.into()).await;
+        output.event(&paced.map_err(Failure::failed)?)?;
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn measure_cycles(arguments: CycleArguments, output: Output) -> Result<ExitCode, Failure> {
+    let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
+    let folder = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
+    let setting = cycle::CycleSetting {
+        folder: folder.path().to_owned(),
+        replicas,
+        base_port,
+        otlp_port,
+        speed: arguments.speed.into(),
+        cycles: arguments.cycles.into(),
+        one_down: arguments.one_down,
+    };
+    let figures = cycle::measure_cycles(&setting).await.map_err(Failure::failed)?;
+    output.event(&CycleReport(figures))?;
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct CycleReport(cycle::CycleFigures);
+
+impl fmt::Display for CycleReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self(figures) = self;
+        let replicas = if figures.one_down { "one replica down" } else { "all replicas up" };
+        writeln!(
+            f,
+            "windows of {} ms, grace {} ms, settle {} ms, {replicas}, {} windows missed; from the last sample:",
+            figures.window_ms, figures.grace_ms, figures.settle_ms, figures.missed
+        )?;
+        let line = |name: &str, quantiles: &Quantiles| {
+            let millis = |micros: u32| f64::from(micros) / 1e3;
+            let (p50, p99) = (millis(quantiles.p50_us), millis(quantiles.p99_us));
+            format!("  to {name:<22} p50 {p50:>7.1} ms, p99 {p99:>7.1} ms, of {}", quantiles.count)
+        };
+        writeln!(f, "{}", line("the certificate", &figures.certified))?;
+        writeln!(f, "{}", line("the logged plan", &figures.logged))?;
+        write!(f, "{}", line("the agent's application", &figures.applied))
+    }
+}
+
+async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<ExitCode, Failure> {
+    let FleetArguments {
+        rows,
+        targets,
+        windows,
+        cluster: ClusterArguments { replicas, base_port, otlp_port, dir },
+    } = arguments;
+    let folder = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
+    let (interrupt, interrupted) = tokio::sync::watch::channel(false);
+    tokio::spawn(async move {
+        asked_to_end().await;
+        interrupt.send_replace(true);
+    });
+    let rows = if rows.is_empty() { clap::ValueEnum::value_variants().to_vec() } else { rows };
+    let setting = fleet::FleetSetting {
+        folder: folder.path().to_owned(),
+        replicas,
+        base_port,
+        otlp_port,
+        targets: targets.into(),
+        windows,
+        rows,
+        interrupted,
+    };
+    output.say(format_args!(
+        "{replicas} replicas with default times, a relay and Postgres; a row takes about a minute"
+    ))?;
+    // A row that cannot be written ends nothing halfway: the clusters are stopped in order first.
+    let mut shown = Ok(());
+    let show = |figures: &fleet::Figures| {
+        if shown.is_ok() {
+            shown = output.event(figures);
+        }
+    };
+    fleet::measure(&setting, show).await.map_err(Failure::failed)?;
+    shown?;
+    Ok(ExitCode::Done)
+}
+
+async fn measure_footprint(
+    arguments: FootprintArguments,
+    telemetry: bool,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
+    let folder = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
+    let setting = footprint::FootprintSetting {
+        folder: folder.path().to_owned(),
+        replicas,
+        base_port,
+        otlp_port,
+        measure: Duration::from_secs(arguments.seconds.into()),
+        telemetry,
+    };
+    output.say("process                     % of a core  resident MB  peak MB")?;
+    let footprints = footprint::measure_footprint(&setting).await.map_err(Failure::failed)?;
+    for footprint in footprints {
+        output.event(&FootprintRow(footprint))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct FootprintRow(footprint::Footprint);
+
+impl fmt::Display for FootprintRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self(footprint) = self;
+        write!(
+            f,
+            "{:<26}  {:>11.2}  {:>11}  {:>7}",
+            footprint.process,
+            footprint.core_percent,
+            footprint.resident_bytes / 1_000_000,
+            footprint.peak_bytes / 1_000_000
+        )
+    }
+}

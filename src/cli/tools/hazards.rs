@@ -1,0 +1,160 @@
+//! `quorate hazards`: races and waiting circles in recorded OpenLineage events, offline.
+//!
+//! It reads with the door's decoder and sends nothing. Invariant: a line that is no event is counted and named, and stops nothing.
+
+use anyhow::{Context as _, anyhow};
+use flate2::bufread::MultiGzDecoder;
+use serde_json::{json, value::RawValue};
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Read as _},
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    ExitCode, Failure,
+    output::{Output, STREAM},
+};
+use quorate_lineage::{Confidence, Event, Examined, Flaw, Flaws};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate hazards --in examples/lineage/airflow-races.jsonl.gz
+      a lost update, doubled rows and a waiting circle of a real Airflow, each with its timeline
+  quorate hazards --in events.jsonl -o jsonl | jq 'select(.kind == \"lost_update\")'
+      the same for programs: a line for each hazard, then a summary
+
+A hazard is `proven` when both runs began from one version of a table and wrote, `observed` when they did something harmful at the \
+same time, and otherwise `possible`. How to record events, and what counts as harmful: docs/hazards.md.";
+
+/// The most bytes of a line, or of a file that is one indented document.
+const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
+
+/// Find races and waiting circles between workflows in recorded OpenLineage events.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Arguments {
+    /// Events, one a line or as JSON documents, gzipped or not: files, folders of them, or - for standard input.
+    #[arg(long = "in", value_name = "FILE", required = true, num_args = 1..)]
+    inputs: Vec<PathBuf>,
+    /// Also show hazards that are only possible.
+    #[arg(long)]
+    all: bool,
+    /// Exit with 3 when a hazard is shown.
+    #[arg(long)]
+    check: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// [`Failure`] when a file cannot be read or none holds an event.
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
+    let mut recording = Recording::default();
+    for input in &arguments.inputs {
+        let unreadable = |path: &Path| format!("cannot read {}", path.display());
+        for path in files(input).with_context(|| unreadable(input)).map_err(Failure::failed)? {
+            recording.read(&path).with_context(|| unreadable(&path)).map_err(Failure::failed)?;
+        }
+    }
+    let Recording { events, skipped } = recording;
+    if events.is_empty() {
+        let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
+        let failure = Failure::failed(anyhow!("the input has no OpenLineage event of a run{why}"));
+        return Err(failure.next("record events with OpenLineage's file transport, as docs/hazards.md shows"));
+    }
+    let (count, least) =
+        (events.len(), if arguments.all { Confidence::Possible } else { Confidence::Observed });
+    let Examined { runs, datasets, hazards, flaws } = quorate_lineage::examine(events, least);
+    for hazard in &hazards {
+        output.event(hazard)?;
+        output.say("")?;
+    }
+    let flaws: Vec<_> = skipped.iter().chain(flaws.iter()).collect();
+    for flawed in &flaws {
+        output.say(flawed)?;
+    }
+    let found = hazards.len();
+    let hint = if arguments.all { "" } else { "; --all also shows possible ones" };
+    output.say(format_args!(
+        "events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}"
+    ))?;
+    output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
+    Ok(if arguments.check && found > 0 { ExitCode::Degraded } else { ExitCode::Done })
+}
+
+/// By default OpenLineage's file transport writes a file for each event.
+fn files(input: &Path) -> io::Result<Vec<PathBuf>> {
+    if !input.is_dir() {
+        return Ok(vec![input.to_owned()]);
+    }
+    let mut files = fs::read_dir(input)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    files.retain(|path| path.is_file());
+    files.sort();
+    Ok(files)
+}
+
+#[derive(Default)]
+struct Recording {
+    events: Vec<Event>,
+    skipped: Flaws,
+}
+
+impl Recording {
+    fn read(&mut self, path: &Path) -> io::Result<()> {
+        let mut input: Box<dyn BufRead> = if path == Path::new(STREAM) {
+            Box::new(io::stdin().lock())
+        } else {
+            Box::new(BufReader::new(File::open(path)?))
+        };
+        if input.fill_buf()?.starts_with(&[0x1f, 0x8b]) {
+            input = Box::new(BufReader::new(MultiGzDecoder::new(input)));
+        }
+        let (mut text, mut is_first) = (Vec::new(), true);
+        for line in 1_u64.. {
+            text.clear();
+            let mut bounded = input.by_ref().take(MAX_DOCUMENT_BYTES);
+            if bounded.read_until(b'\n', &mut text)? == 0 {
+                break;
+            }
+            let is_indented = is_first && matches!(text.trim_ascii().last(), Some(b'{' | b'[' | b','));
+            if is_indented {
+                bounded.read_to_end(&mut text)?;
+            }
+            if bounded.limit() == 0 {
+                return Err(io::Error::other(format!(
+                    "line {line} begins a document of more than 256 MiB; write one event a line"
+                )));
+            }
+            is_first &= text.trim_ascii().is_empty();
+            let documents = || {
+                serde_json::Deserializer::from_slice(&text)
+                    .into_iter()
+                    .collect::<Result<Vec<&RawValue>, _>>()
+                    .ok()
+            };
+            match is_indented.then(documents).flatten() {
+                Some(documents) => {
+                    documents.iter().for_each(|it| self.add(it.get().as_bytes(), &path.display()));
+                }
+                // Also a first line that was only cut short.
+                None => {
+                    for (line, text) in (line..).zip(text.split(|byte| *byte == b'\n')) {
+                        self.add(text, &format_args!("{}:{line}", path.display()));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, document: &[u8], place: &dyn Display) {
+        if document.trim_ascii().is_empty() {
+            return;
+        }
+        let mut skip = |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{place}: {why}"));
+        let events = quorate_lineage::decode(document).inspect_err(|why| skip(why)).unwrap_or_default();
+        self.events.extend(events.into_iter().filter_map(|event| event.inspect_err(|why| skip(why)).ok()?));
+    }
+}

@@ -1,0 +1,270 @@
+//! Blocks and their payloads. A block is immutable; its identity is a digest that never covers
+//! signature bytes.
+
+use borsh::{BorshDeserialize, BorshSerialize, io};
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::command::{Command, CommandError, compact, digest_of_all, invalid};
+use crate::{
+    limits::{MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_COMMAND_BYTES},
+    voting::certificate::{BlockId, QuorumCertificate},
+};
+use quorate_types::{Digest, Height, ReplicaIndex, View};
+
+/// The commands of a block, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Payload {
+    commands: Vec<Command>,
+    /// For each command whose body an earlier one has: the place of the first that has it.
+    repeats: BTreeMap<usize, usize>,
+    size_bytes: usize,
+}
+
+impl Payload {
+    /// A payload of these commands. The caller keeps within the limits: see [`crate::limits`].
+    #[must_use]
+    pub fn new(mut commands: Vec<Command>) -> Self {
+        compact(&mut commands);
+        let repeats = repeated_bodies(&commands);
+        let repeated: usize = repeats.keys().map(|place| commands[*place].body().len()).sum();
+        let size_bytes = commands.iter().map(Command::size_bytes).sum::<usize>() - repeated;
+        Self { commands, repeats, size_bytes }
+    }
+
+    /// The commands, in order.
+    #[must_use]
+    pub fn commands(&self) -> &[Command] {
+        &self.commands
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// How many bytes the commands have, equal bodies counted once, as they are carried.
+    #[must_use]
+    pub const fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    /// The digest that a block's identity covers.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        digest_of_all(&self.commands)
+    }
+}
+
+fn repeated_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
+    // Large blocks seldom have any, and sorting numbers shows that in a tenth of a map's time.
+    let mut words: Vec<_> = commands.iter().map(|command| command.body_digest().first_words()[0]).collect();
+    words.sort_unstable();
+    if words.windows(2).all(|pair| pair[0] != pair[1]) {
+        return BTreeMap::new();
+    }
+    let mut firsts = BTreeMap::new();
+    let with_first =
+        |(place, command): (usize, &Command)| (place, *firsts.entry(command.body_digest()).or_insert(place));
+    commands.iter().enumerate().map(with_first).filter(|(place, first)| place != first).collect()
+}
+
+impl BorshSerialize for Payload {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let mut bodies: Vec<&[u8]> = Vec::with_capacity(self.commands.len());
+        let mut rows: Vec<(&[u8], u32)> = Vec::with_capacity(self.commands.len());
+        for (place, command) in self.commands.iter().enumerate() {
+            if let Some(first) = self.repeats.get(&place) {
+                rows.push((command.head(), rows[*first].1));
+            } else {
+                rows.push((command.head(), u32::try_from(bodies.len()).map_err(invalid)?));
+                bodies.push(command.body());
+            }
+        }
+        bodies.serialize(writer)?;
+        rows.serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Payload {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let bodies: Vec<Vec<u8>> = bounded_list(reader, MAX_BLOCK_COMMANDS)?;
+        let rows: Vec<(Vec<u8>, u32)> = bounded_list(reader, MAX_BLOCK_COMMANDS)?;
+        let size: usize = bodies.iter().chain(rows.iter().map(|(head, _)| head)).map(Vec::len).sum();
+        if size > MAX_BLOCK_BYTES {
+            return Err(invalid("the block is larger than any block may be"));
+        }
+        let bodies: Vec<(Digest, Arc<[u8]>)> =
+            bodies.into_iter().map(|body| (Digest::of(&body), Arc::from(body))).collect();
+        // Only the encoding that `serialize` writes is taken: distinct bodies, in the order of first use.
+        let mut used = 0;
+        let mut commands = Vec::with_capacity(rows.len());
+        for (head, place) in rows {
+            let place = place as usize;
+            let (digest, body) = bodies.get(place).ok_or_else(|| invalid("no such body"))?;
+            if place > used {
+                return Err(invalid("bodies are not in the order of first use"));
+            }
+            used += usize::from(place == used);
+            if head.len() + body.len() > MAX_COMMAND_BYTES {
+                return Err(invalid(CommandError::TooLarge { got: head.len() + body.len() }));
+            }
+            commands.push(Command::with_body_digest(head.into(), Arc::clone(body), *digest));
+        }
+        let payload = Self::new(commands);
+        if used != bodies.len() || used + payload.repeats.len() != payload.commands.len() {
+            return Err(invalid("a body is repeated or not used"));
+        }
+        Ok(payload)
+    }
+}
+
+/// A list as borsh writes it, refused before it is read when it claims more items than there may be: a small item
+/// costs far more than its bytes.
+pub(crate) fn bounded_list<T: BorshDeserialize, R: io::Read>(
+    reader: &mut R,
+    most: usize,
+) -> io::Result<Vec<T>> {
+    let claimed = u32::deserialize_reader(reader)? as usize;
+    if claimed > most {
+        return Err(invalid(format!("a list of {claimed} items, where {most} are allowed")));
+    }
+    (0..claimed).map(|_| T::deserialize_reader(reader)).collect()
+}
+
+/// A block (rule HS-B1).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Block {
+    height: Height,
+    view: View,
+    proposer: ReplicaIndex,
+    justify: QuorumCertificate,
+    payload: Payload,
+    id: BlockId,
+}
+
+/// What a block's identity covers: whoever is shown it knows where the block belongs without the block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Header {
+    /// The block's height.
+    pub height: Height,
+    /// The view it was proposed in.
+    pub view: View,
+    /// Who proposed it.
+    pub proposer: ReplicaIndex,
+    /// The block before it.
+    pub parent: BlockId,
+    /// The view of that one's certificate.
+    pub justify_view: View,
+    /// The digest of its commands.
+    pub payload: Digest,
+}
+
+impl Header {
+    /// The identity of the block that has it.
+    #[must_use]
+    pub fn id(&self) -> BlockId {
+        Digest::of_value(self)
+    }
+}
+
+impl Block {
+    /// A block on top of the one that `justify` certifies. Cluster and epoch are bound by the chain, which
+    /// begins at their own genesis.
+    #[must_use]
+    pub fn new(view: View, proposer: ReplicaIndex, justify: QuorumCertificate, payload: Payload) -> Self {
+        let height = justify.height.next();
+        let mut block = Self { height, view, proposer, justify, payload, id: Digest::ZERO };
+        block.id = block.header().id();
+        block
+    }
+
+    /// What its identity covers.
+    #[must_use]
+    pub fn header(&self) -> Header {
+        Header {
+            height: self.height,
+            view: self.view,
+            proposer: self.proposer,
+            parent: self.justify.block,
+            justify_view: self.justify.view,
+            payload: self.payload.digest(),
+        }
+    }
+
+    /// Its identity.
+    #[must_use]
+    pub const fn id(&self) -> BlockId {
+        self.id
+    }
+
+    /// Its distance from genesis.
+    #[must_use]
+    pub const fn height(&self) -> Height {
+        self.height
+    }
+
+    /// The view it was proposed in.
+    #[must_use]
+    pub const fn view(&self) -> View {
+        self.view
+    }
+
+    /// Who proposed it.
+    #[must_use]
+    pub const fn proposer(&self) -> ReplicaIndex {
+        self.proposer
+    }
+
+    /// The block before it.
+    #[must_use]
+    pub const fn parent(&self) -> BlockId {
+        self.justify.block
+    }
+
+    /// The certificate of the block before it.
+    #[must_use]
+    pub const fn justify(&self) -> &QuorumCertificate {
+        &self.justify
+    }
+
+    /// Its commands.
+    #[must_use]
+    pub const fn payload(&self) -> &Payload {
+        &self.payload
+    }
+
+    /// The same block with another quorum's bytes of the same certificate; the identity does not change.
+    #[must_use]
+    pub(crate) fn with_justify(mut self, justify: QuorumCertificate) -> Self {
+        debug_assert!(justify.same_statement(&self.justify), "another certificate");
+        self.justify = justify;
+        self
+    }
+
+    /// How many bytes its commands have.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        self.payload.size_bytes()
+    }
+}
+
+impl BorshSerialize for Block {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        self.view.serialize(writer)?;
+        self.proposer.serialize(writer)?;
+        self.justify.serialize(writer)?;
+        self.payload.serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Block {
+    /// The identity is computed again: bytes cannot claim one.
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let view = View::deserialize_reader(reader)?;
+        let proposer = ReplicaIndex::deserialize_reader(reader)?;
+        let justify = QuorumCertificate::deserialize_reader(reader)?;
+        let payload = Payload::deserialize_reader(reader)?;
+        Ok(Self::new(view, proposer, justify, payload))
+    }
+}

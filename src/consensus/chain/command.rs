@@ -1,0 +1,301 @@
+//! Commands, and how they lie in memory.
+//!
+//! The commands of a batch stay in the bytes in which they came, their *page*. That spares each its copy and its allocations, and keeps
+//! the digests that are looked at together next to each other. Invariant: after [`compact`], a list of commands is at least half of
+//! each page that it keeps alive.
+
+use borsh::{BorshDeserialize, BorshSerialize, io};
+use bytes::Bytes;
+use std::{fmt, ops::Range, sync::Arc};
+
+use crate::limits::{MAX_COMMAND_BYTES, MAX_GOSSIP_COMMANDS};
+use quorate_types::{Digest, Hasher};
+
+/// The bytes of a length, in borsh.
+const LENGTH_BYTES: usize = 4;
+
+/// A command: two byte strings without meaning here. Equal bodies are carried once per block.
+#[derive(Clone)]
+pub struct Command(Stored);
+
+#[derive(Clone)]
+enum Stored {
+    Alone(Arc<Parts>),
+    InPage(Arc<Page>, usize),
+}
+
+struct Parts {
+    head: Arc<[u8]>,
+    body: Arc<[u8]>,
+    digests: Digests,
+}
+
+struct Page {
+    bytes: Bytes,
+    rows: Box<[Row]>,
+}
+
+struct Row {
+    head: Range<usize>,
+    body: Range<usize>,
+    digests: Digests,
+}
+
+struct Digests {
+    body: Digest,
+    command: Digest,
+}
+
+impl Page {
+    /// The commands whose heads and bodies lie at these places.
+    fn commands(
+        bytes: Bytes,
+        places: Vec<(Range<usize>, Range<usize>)>,
+    ) -> Result<Vec<Command>, CommandError> {
+        places.iter().try_for_each(|(head, body)| check_size(head.len() + body.len()))?;
+        let rows = places.into_iter().map(|(head, body)| Row {
+            digests: Digests::of(&bytes[head.clone()], Digest::of(&bytes[body.clone()])),
+            head,
+            body,
+        });
+        let page = Arc::new(Self { rows: rows.collect(), bytes });
+        Ok((0..page.rows.len()).map(|row| Command(Stored::InPage(Arc::clone(&page), row))).collect())
+    }
+}
+
+impl Digests {
+    fn of(head: &[u8], body: Digest) -> Self {
+        let mut hasher = Hasher::default();
+        hasher.update(body.as_bytes());
+        hasher.update(head);
+        Self { body, command: hasher.finish() }
+    }
+}
+
+/// A command that is not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CommandError {
+    /// It is larger than any command may be.
+    #[error("the command has {got} bytes; at most {MAX_COMMAND_BYTES} are allowed")]
+    TooLarge {
+        /// Its size.
+        got: usize,
+    },
+}
+
+impl Command {
+    /// A command of a head of its own and a body that others may share.
+    ///
+    /// # Errors
+    /// [`CommandError::TooLarge`].
+    pub fn new(head: impl Into<Arc<[u8]>>, body: impl Into<Arc<[u8]>>) -> Result<Self, CommandError> {
+        let (head, body) = (head.into(), body.into());
+        check_size(head.len() + body.len())?;
+        let body_digest = Digest::of(&body);
+        Ok(Self::with_body_digest(head, body, body_digest))
+    }
+
+    /// Commands of these heads and bodies, in one piece of memory: for many small ones that is much cheaper than [`Self::new`].
+    ///
+    /// # Errors
+    /// [`CommandError::TooLarge`].
+    pub fn many(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
+        let parts = || parts.iter().map(|(head, body)| (head.as_ref(), body.as_ref()));
+        let mut bytes = Vec::with_capacity(parts().map(|(head, body)| head.len() + body.len()).sum());
+        let mut append = |part: &[u8]| {
+            bytes.extend_from_slice(part);
+            bytes.len() - part.len()..bytes.len()
+        };
+        let rows: Vec<_> = parts().map(|(head, body)| (append(head), append(body))).collect();
+        Page::commands(bytes.into(), rows)
+    }
+
+    pub(crate) fn with_body_digest(head: Arc<[u8]>, body: Arc<[u8]>, body_digest: Digest) -> Self {
+        Self(Stored::Alone(Arc::new(Parts { digests: Digests::of(&head, body_digest), head, body })))
+    }
+
+    fn digests(&self) -> &Digests {
+        match &self.0 {
+            Stored::Alone(parts) => &parts.digests,
+            Stored::InPage(page, row) => &page.rows[*row].digests,
+        }
+    }
+
+    /// The submitter's part.
+    #[must_use]
+    pub fn head(&self) -> &[u8] {
+        match &self.0 {
+            Stored::Alone(parts) => &parts.head,
+            Stored::InPage(page, row) => &page.bytes[page.rows[*row].head.clone()],
+        }
+    }
+
+    /// The part that may be shared.
+    #[must_use]
+    pub fn body(&self) -> &[u8] {
+        match &self.0 {
+            Stored::Alone(parts) => &parts.body,
+            Stored::InPage(page, row) => &page.bytes[page.rows[*row].body.clone()],
+        }
+    }
+
+    /// SHA-256 of the body. Whoever looks for equal bodies compares these: thousands of commands may share megabytes.
+    #[must_use]
+    pub fn body_digest(&self) -> Digest {
+        self.digests().body
+    }
+
+    /// SHA-256 of the body's digest and the head: the command's identity.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        self.digests().command
+    }
+
+    /// How many bytes it has.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        self.head().len() + self.body().len()
+    }
+}
+
+impl PartialEq for Command {
+    fn eq(&self, other: &Self) -> bool {
+        // Most that are compared are clones, whose memory need not be read.
+        std::ptr::eq(self.digests(), other.digests()) || self.digest() == other.digest()
+    }
+}
+
+impl Eq for Command {}
+
+impl fmt::Debug for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Command").field("head", &self.head()).field("body", &self.body()).finish()
+    }
+}
+
+impl BorshSerialize for Command {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        self.head().serialize(writer)?;
+        self.body().serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Command {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let (head, body): (Vec<u8>, Vec<u8>) = BorshDeserialize::deserialize_reader(reader)?;
+        Self::new(head, body).map_err(invalid)
+    }
+}
+
+/// SHA-256 of the commands' digests, in order.
+pub(crate) fn digest_of_all(commands: &[Command]) -> Digest {
+    let digests: Vec<_> = commands.iter().map(|command| *command.digest().as_bytes()).collect();
+    Digest::of(digests.as_flattened())
+}
+
+/// The commands of a batch, from the whole of its bytes as borsh writes them; `None` for anything else.
+#[must_use]
+pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
+    let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
+    let part_at = |at: usize| Some(at + LENGTH_BYTES..(at + LENGTH_BYTES).checked_add(number_at(at)?)?);
+    let count = number_at(0).filter(|count| *count <= MAX_GOSSIP_COMMANDS)?;
+    let (mut places, mut end) = (Vec::with_capacity(count), LENGTH_BYTES);
+    for _ in 0..count {
+        let head = part_at(end)?;
+        let body = part_at(head.end)?;
+        end = body.end;
+        places.push((head, body));
+    }
+    (end == bytes.len()).then(|| Page::commands(bytes, places))?.ok()
+}
+
+/// Copies commands out of the pages of which they are less than half. Otherwise a peer could have a page kept for each byte.
+pub(crate) fn compact(commands: &mut [Command]) {
+    let follows = |one: &Command, next: &Command| match (&one.0, &next.0) {
+        (Stored::InPage(page, row), Stored::InPage(same, later)) => Arc::ptr_eq(page, same) && row < later,
+        (Stored::Alone(_), _) | (_, Stored::Alone(_)) => false,
+    };
+    for neighbours in commands.chunk_by_mut(follows) {
+        let Stored::InPage(page, _) = &neighbours[0].0 else { continue };
+        let used = weight(neighbours.iter().map(Command::size_bytes).sum(), neighbours.len());
+        if 2 * used < weight(page.bytes.len(), page.rows.len()) {
+            for command in neighbours {
+                *command = Command::with_body_digest(
+                    command.head().into(),
+                    command.body().into(),
+                    command.body_digest(),
+                );
+            }
+        }
+    }
+}
+
+/// The memory of so many commands in a page.
+pub const fn weight(bytes: usize, commands: usize) -> usize {
+    bytes + commands * size_of::<Row>()
+}
+
+const fn check_size(got: usize) -> Result<(), CommandError> {
+    if got > MAX_COMMAND_BYTES { Err(CommandError::TooLarge { got }) } else { Ok(()) }
+}
+
+pub(crate) fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proptest::prelude::{any, prop, proptest};
+
+    use super::{Command, MAX_COMMAND_BYTES, Stored, compact, read_batch};
+
+    #[test]
+    fn a_batch_reads_back_whole_and_a_few_of_its_commands_keep_no_page_alive() {
+        let sizes = [0, 1, 512, 4096, 4097, 20_000].repeat(5);
+        let sent: Vec<_> = (0..)
+            .zip(sizes)
+            .map(|(number, size)| Command::new([number], vec![number; size]).unwrap())
+            .collect();
+        let bytes = Bytes::from(borsh::to_vec(&sent).unwrap());
+        let mut read = read_batch(bytes.clone()).unwrap();
+        assert_eq!((&read, borsh::to_vec(&read).unwrap()), (&sent, bytes.to_vec()));
+        for (kept, in_pages) in [(30, 30), (18, 18), (12, 0)] {
+            read.truncate(kept);
+            compact(&mut read);
+            assert_eq!(read, sent[..kept]);
+            assert_eq!(
+                read.iter().filter(|command| matches!(command.0, Stored::InPage(..))).count(),
+                in_pages
+            );
+        }
+    }
+
+    #[test]
+    fn many_commands_are_those_that_are_made_one_by_one() {
+        let parts = [(vec![], vec![1]), (vec![2, 3], vec![]), (vec![4], vec![0; MAX_COMMAND_BYTES])];
+        let each = parts.clone().map(|(head, body)| Command::new(head, body));
+        for count in 0..=parts.len() {
+            let expected: Result<Vec<_>, _> = each[..count].iter().cloned().collect();
+            let bytes = |commands: Vec<Command>| (borsh::to_vec(&commands).unwrap(), commands);
+            assert!(Command::many(&parts[..count]).map(bytes) == expected.map(bytes), "{count}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_batch_is_read_as_borsh_reads_it(
+            parts in prop::collection::vec((0..3_usize, 0..9_usize), 0..4),
+            changes in prop::collection::vec((any::<prop::sample::Index>(), 0..12_u8), 0..2),
+            length in -2..=2_isize,
+        ) {
+            let parts = parts.into_iter().map(|(head, body)| (vec![1_u8; head], vec![0_u8; body]));
+            let mut bytes = borsh::to_vec(&Vec::from_iter(parts)).unwrap();
+            for (place, byte) in changes {
+                *place.get_mut(&mut bytes) = byte;
+            }
+            bytes.resize(bytes.len().saturating_add_signed(length), 0);
+            assert_eq!(borsh::from_slice::<Vec<Command>>(&bytes).ok(), read_batch(bytes.into()));
+        }
+    }
+}

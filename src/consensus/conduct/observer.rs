@@ -1,0 +1,292 @@
+//! The observer: it counts what peers do that no signature proves (rules CONS-O1 to CONS-O3).
+//!
+//! It judges nobody, and nothing that the replica signs or commits depends on it. Invariant: what it keeps is bounded.
+
+use std::{collections::VecDeque, fmt};
+
+use crate::{machine::Rejected, message::Message, pbft::PbftMessage, voting::slot::Slot};
+use quorate_types::{
+    CommitteeSize, ConductCounter, ConductCounts, Millis, ReplicaIndex, StatementKind, View,
+};
+
+/// For how many of its own votes the peers' are awaited at once. Under load these are a sample, the same for all peers.
+const MAX_ROUNDS: usize = 32;
+
+/// How many of each peer's newest votes are remembered, which may be ahead of the own ones: a window of PBFT, in both phases.
+const REMEMBERED_VOTES: usize = 8;
+
+/// What a vote is given for.
+pub(crate) type Ballot = (StatementKind, Slot);
+
+/// What this replica has seen of its peers since its start.
+#[derive(Clone)]
+pub(crate) struct Observer {
+    me: ReplicaIndex,
+    /// A vote that comes so long after the own one is withheld.
+    patience: Millis,
+    counts: ConductCounts,
+    turn: Turn,
+    /// Oldest first.
+    rounds: VecDeque<Round>,
+    /// Each replica's newest votes, by place.
+    votes: Vec<VecDeque<Ballot>>,
+}
+
+/// Without its counts, by which models would tell equal replicas apart.
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Observer").finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// No proposal is awaited.
+    Idle,
+    /// The proposal of this view is awaited since then.
+    Awaited(View, Millis),
+    /// This view was given up: what comes in it counts no more.
+    Missed(View),
+}
+
+/// An own vote, and whose are still awaited for the same ballot.
+#[derive(Clone)]
+struct Round {
+    ballot: Ballot,
+    since: Millis,
+    awaited: Vec<ReplicaIndex>,
+}
+
+/// What the observer needs of a message.
+#[derive(Clone, Copy)]
+pub(crate) enum Heard {
+    Batch,
+    /// Its sender's own vote.
+    Vote(Ballot),
+    Other,
+}
+
+impl Heard {
+    pub(crate) fn of(from: ReplicaIndex, message: &Message) -> Self {
+        let (kind, vote) = match message {
+            Message::Commands(_) => return Self::Batch,
+            Message::Vote(vote) => (StatementKind::Vote, vote),
+            Message::Pbft(PbftMessage::Commit(vote)) => (StatementKind::Commit, vote),
+            Message::Pbft(PbftMessage::Prepare(vote)) => (StatementKind::Prepare, vote),
+            Message::Pbft(PbftMessage::PrePrepare(proposal)) => (StatementKind::Prepare, &proposal.prepare),
+            Message::Proposal(_)
+            | Message::Timeout(_)
+            | Message::Certificates(_)
+            | Message::BlockRequest(_)
+            | Message::BlockResponse(_)
+            | Message::CheckpointVote(_)
+            | Message::Checkpoint(_)
+            | Message::Gone(_)
+            | Message::ChunkRequest(_)
+            | Message::Chunks(_)
+            | Message::Committed(_)
+            | Message::Pbft(_) => return Self::Other,
+        };
+        if vote.voter == from {
+            Self::Vote((kind, Slot::of(kind, vote.view, vote.height)))
+        } else {
+            Self::Other
+        }
+    }
+}
+
+impl Observer {
+    pub(crate) fn new(me: ReplicaIndex, size: CommitteeSize, patience: Millis) -> Self {
+        let (counts, votes) = (ConductCounts::default(), vec![VecDeque::new(); size.replicas()]);
+        Self { me, patience, counts, turn: Turn::Idle, rounds: VecDeque::new(), votes }
+    }
+
+    pub(crate) const fn counts(&self) -> &ConductCounts {
+        &self.counts
+    }
+
+    /// Rule CONS-O1: a peer's message was handled, while views have this timer.
+    pub(crate) fn hear(
+        &mut self,
+        (now, timer): (Millis, Millis),
+        from: ReplicaIndex,
+        heard: Heard,
+        refused: Option<Rejected>,
+    ) {
+        if from == self.me || from.as_usize() >= self.votes.len() {
+            return;
+        }
+        let counter =
+            if matches!(heard, Heard::Batch) { ConductCounter::Batches } else { ConductCounter::Messages };
+        self.counts.add(from, counter, 1);
+        self.counts.extend(refused.map(|refused| (from, refused.counter(), 1)));
+        if let Heard::Vote(ballot) = heard
+            && !refused.is_some_and(Rejected::is_unsound)
+        {
+            self.close_rounds(now);
+            self.remember(from, ballot);
+            if let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot)
+                && let Some(place) = round.awaited.iter().position(|peer| *peer == from)
+            {
+                let delay = elapsed(round.since, now);
+                round.awaited.swap_remove(place);
+                self.counts.add(from, ConductCounter::VotesAwaited, 1);
+                self.counts.add(from, ConductCounter::VoteDelayMs, delay.as_millis());
+                self.counts.add(from, ConductCounter::VotesLate, is_late(delay, timer).into());
+            }
+        }
+    }
+
+    /// Rule CONS-O2: the replica has voted.
+    pub(crate) fn await_votes(&mut self, now: Millis, ballot: Ballot) {
+        self.close_rounds(now);
+        if self.rounds.len() < MAX_ROUNDS {
+            let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
+            let mut awaited = Vec::new();
+            for (peer, votes) in peers {
+                if votes.contains(&ballot) {
+                    self.counts.add(peer, ConductCounter::VotesAwaited, 1);
+                } else {
+                    awaited.push(peer);
+                }
+            }
+            self.rounds.push_back(Round { ballot, since: now, awaited });
+        }
+    }
+
+    fn remember(&mut self, peer: ReplicaIndex, ballot: Ballot) {
+        let votes = &mut self.votes[peer.as_usize()];
+        if votes.len() == REMEMBERED_VOTES {
+            votes.pop_front();
+        }
+        votes.push_back(ballot);
+    }
+
+    /// A round keeps its place for the whole time, so that good and bad ones are sampled alike.
+    fn close_rounds(&mut self, now: Millis) {
+        while let Some(round) = self.rounds.pop_front_if(|round| elapsed(round.since, now) >= self.patience) {
+            for peer in round.awaited {
+                self.counts.add(peer, ConductCounter::VotesAwaited, 1);
+                self.counts.add(peer, ConductCounter::VotesWithheld, 1);
+            }
+        }
+    }
+
+    /// Rule CONS-O3: whether the replica now waits for a proposal in this view.
+    pub(crate) fn await_proposal(&mut self, now: Millis, view: View, is_waiting: bool) {
+        self.turn = match self.turn {
+            Turn::Missed(missed) if missed == view => return,
+            Turn::Awaited(awaited, _) if awaited == view && is_waiting => return,
+            Turn::Idle | Turn::Awaited(..) | Turn::Missed(_) if is_waiting => Turn::Awaited(view, now),
+            Turn::Idle | Turn::Awaited(..) | Turn::Missed(_) => Turn::Idle,
+        };
+    }
+
+    /// Rule CONS-O3: a valid, new proposal came in a view with this timer.
+    pub(crate) fn take_proposal(&mut self, (now, timer): (Millis, Millis), view: View, leader: ReplicaIndex) {
+        let waited = match self.turn {
+            Turn::Missed(missed) if missed == view => return,
+            Turn::Awaited(awaited, since) if awaited == view => elapsed(since, now),
+            Turn::Idle | Turn::Awaited(..) | Turn::Missed(_) => Millis::ZERO,
+        };
+        self.turn = Turn::Idle;
+        self.count_turn(leader, is_late(waited, timer).then_some(ConductCounter::ProposalsLate));
+    }
+
+    /// Rule CONS-O3: the replica gives the view up.
+    pub(crate) fn give_up(&mut self, view: View, leader: ReplicaIndex) {
+        if matches!(self.turn, Turn::Awaited(awaited, _) if awaited == view) {
+            self.turn = Turn::Missed(view);
+            self.count_turn(leader, Some(ConductCounter::ProposalsWithheld));
+        }
+    }
+
+    fn count_turn(&mut self, leader: ReplicaIndex, fault: Option<ConductCounter>) {
+        if leader != self.me {
+            let counters = fault.into_iter().chain([ConductCounter::ProposalsAwaited]);
+            self.counts.extend(counters.map(|counter| (leader, counter, 1)));
+        }
+    }
+}
+
+const fn elapsed(since: Millis, now: Millis) -> Millis {
+    Millis::new(now.as_millis().saturating_sub(since.as_millis()))
+}
+
+fn is_late(waited: Millis, timer: Millis) -> bool {
+    waited.times(2) > timer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Heard, Observer};
+    use crate::{Rejected, Slot};
+    use quorate_types::{CommitteeSize, ConductCounter, Millis, ReplicaIndex, StatementKind, View};
+
+    const PEER: ReplicaIndex = ReplicaIndex::new(1);
+    const TIMER: Millis = Millis::new(1_000);
+
+    fn observer() -> Observer {
+        Observer::new(ReplicaIndex::new(0), CommitteeSize::new(4).expect("four"), TIMER)
+    }
+
+    /// CONS-O2. A step is a time, a view, and whether the vote is the own one.
+    #[test]
+    fn a_vote_is_timed_against_the_own_one_for_the_same_slot() {
+        type Steps = &'static [(u64, u64, bool)];
+        let cases: [(&str, Steps, [u64; 4]); 8] = [
+            ("before the own one", &[(0, 1, false), (5, 1, true)], [1, 0, 0, 0]),
+            ("soon after, and again", &[(0, 1, true), (40, 1, false), (50, 1, false)], [1, 0, 0, 40]),
+            ("out of order", &[(0, 1, true), (0, 2, true), (10, 2, false), (20, 1, false)], [2, 0, 0, 30]),
+            ("just under the timer", &[(0, 1, true), (990, 1, false)], [1, 0, 1, 990]),
+            ("after the timer", &[(0, 1, true), (1_000, 1, false)], [1, 1, 0, 0]),
+            ("skipped", &[(0, 1, true), (10, 2, false), (1_000, 3, true)], [1, 1, 0, 0]),
+            ("never", &[(0, 1, true), (10, 2, true), (2_000, 3, true)], [2, 2, 0, 0]),
+            ("far ahead", &[(0, 999, false), (0, 1, true), (1_000, 2, true)], [1, 1, 0, 0]),
+        ];
+        for (name, steps, expected) in cases {
+            let mut observer = observer();
+            for (now, view, is_own) in steps {
+                let (now, slot) = (Millis::new(*now), (StatementKind::Vote, Slot::view(View::new(*view))));
+                if *is_own {
+                    observer.await_votes(now, slot);
+                } else {
+                    observer.hear((now, TIMER), PEER, Heard::Vote(slot), None);
+                }
+            }
+            use ConductCounter::{VoteDelayMs, VotesAwaited, VotesLate, VotesWithheld};
+            let counted = [VotesAwaited, VotesWithheld, VotesLate, VoteDelayMs];
+            assert_eq!(counted.map(|counter| observer.counts().get(PEER, counter)), expected, "{name}");
+        }
+    }
+
+    /// CONS-O3.
+    #[test]
+    fn a_turn_counts_once_as_timely_late_or_withheld() {
+        let mut observer = observer();
+        for (view, gives_up, waited) in [(1, false, 500), (5, false, 501), (9, true, 1_200)] {
+            let (view, began) = (View::new(view), Millis::from_secs(view));
+            observer.await_proposal(began, view, true);
+            observer.await_proposal(began.plus(Millis::new(400)), view, true);
+            if gives_up {
+                observer.give_up(view, PEER);
+                observer.await_proposal(began.plus(TIMER), view, true);
+            }
+            observer.take_proposal((began.plus(Millis::new(waited)), TIMER), view, PEER);
+            observer.give_up(view, PEER);
+        }
+        use ConductCounter::{ProposalsAwaited, ProposalsLate, ProposalsWithheld};
+        let counted = [ProposalsAwaited, ProposalsLate, ProposalsWithheld];
+        assert_eq!(counted.map(|counter| observer.counts().get(PEER, counter)), [3, 1, 1]);
+    }
+
+    /// CONS-O1.
+    #[test]
+    fn an_unsound_vote_counts_as_refused_and_not_as_a_vote() {
+        let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::view(View::new(1))));
+        observer.await_votes(Millis::ZERO, slot);
+        observer.hear((Millis::ZERO, TIMER), PEER, Heard::Vote(slot), Some(Rejected::SecondVote));
+        let counted: Vec<_> = observer.counts().iter().map(|(_, counter, _)| counter).collect();
+        assert_eq!(counted, [ConductCounter::Messages, ConductCounter::RefusedContradictions]);
+    }
+}

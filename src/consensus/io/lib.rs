@@ -1,0 +1,4 @@
+//! Consensus on a real machine: the task that owns the core and its journal files, and the TLS links between replicas.
+
+pub mod task;
+pub mod transport;

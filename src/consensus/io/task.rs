@@ -1,0 +1,707 @@
+//! [I/O] The task that owns a replica's consensus: the core, its journal and its links.
+//!
+//! It carries the core's outputs out in order and decides nothing. Invariant: what the core or the
+//! application wants durable is synced before anything that was put out after it leaves the replica; one
+//! sync serves all that came together.
+
+mod backlog;
+mod ends;
+mod frame;
+mod hindrance;
+mod opened;
+mod overflow;
+
+use borsh::BorshSerialize as _;
+use bytes::Bytes;
+use std::time::Duration;
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::Instant,
+};
+
+use backlog::Backlog;
+pub use ends::{ConsensusRequest, ConsensusStatus, Ends, Event, Handles, channels};
+use frame::passes;
+pub use frame::{Frame, batch_in};
+pub use hindrance::Hindrance;
+use hindrance::{Addressed, Held};
+pub use opened::{Opened, StartError, begin, open, read_past};
+
+use crate::{
+    task::overflow::Overflow,
+    transport::{Class, Inbound, Inbox, LinkSender},
+};
+use quorate_consensus::{
+    ArchiveError, Command, Core, History, Input, Message, Output, PeerAnswer, Record, Rejected, Restated,
+    Share, Snapshot, StableCheckpoint,
+    batches::{BatchOutput, Batches, LEAST_NAMED_BYTES},
+    certify::MAX_SUBJECT_NAME_BYTES,
+    journal::JournalError,
+    limits::MAX_GOSSIP_COMMANDS,
+};
+use quorate_disk::Disk;
+use quorate_types::{ConductCounter, ConductCounts, Millis, ReplicaIndex};
+
+const LOG_TARGET: &str = "quorate::consensus::task";
+
+/// How many inputs are taken before their outputs are carried out together, with one sync.
+const ROUND_INPUTS: usize = 256;
+
+/// How often links are looked at and the status is published.
+const HOUSEKEEPING: Duration = Duration::from_millis(100);
+
+/// How long inputs are taken before their outputs are carried out: below what a peer notices.
+const ROUND_TIME: Duration = Duration::from_millis(5);
+
+/// How long nothing is taken of a peer after an unsound message (rule CONS-L2): of a hundred messages a second each costs a few
+/// certificates' signatures at most.
+const UNSOUND_PAUSE: Duration = Duration::from_millis(10);
+
+/// Runs consensus until all its requesters are gone or the journal fails.
+///
+/// # Errors
+/// [`JournalError`] when the journal takes nothing more: the process must end.
+pub async fn run(
+    opened: Opened,
+    links: LinkSender,
+    mut inbox: Inbox,
+    ends: Ends,
+) -> Result<(), JournalError> {
+    let Ends { mut requests, events, status } = ends;
+    inbox.let_pass(passes);
+    inbox.read_batches(batch_in);
+    let mut task = Task::new(opened, links, events.clone());
+    task.carry_out()?;
+    let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
+    housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let timer = task.next_timer();
+        tokio::select! {
+            inbound = inbox.recv(), if !task.is_behind() => match inbound {
+                Some(inbound) => task.receive(inbound),
+                None => return Ok(()),
+            },
+            request = requests.recv() => match request {
+                Some(request) => task.serve_batch(request, &mut requests)?,
+                None => return Ok(()),
+            },
+            () = tokio::time::sleep_until(timer), if !task.is_behind() => task.input(None, Input::Timer),
+            _ = housekeeping.tick() => task.keep_house(&status),
+            permit = events.reserve(), if !task.backlog.is_empty() => match (permit, task.backlog.pop()) {
+                (Ok(permit), Some(event)) => permit.send(event),
+                (Ok(_), None) => {}
+                (Err(_), _) => return Ok(()),
+            },
+        }
+        task.slow_down(&mut inbox);
+        let round_began = Instant::now();
+        for _ in 0..ROUND_INPUTS {
+            // Peers and the application in turn: neither can keep the other waiting.
+            let inbound = if task.is_behind() { None } else { inbox.try_recv() };
+            let request = requests.try_recv().ok();
+            let is_idle = inbound.is_none() && request.is_none();
+            if let Some(inbound) = inbound {
+                task.receive(inbound);
+                task.slow_down(&mut inbox);
+            }
+            if let Some(request) = request {
+                task.serve_batch(request, &mut requests)?;
+                task.slow_down(&mut inbox);
+            }
+            if is_idle || round_began.elapsed() >= ROUND_TIME {
+                break;
+            }
+        }
+        if !task.is_behind() {
+            task.batches.handle_timer(task.now());
+            task.deliver();
+        }
+        task.carry_out()?;
+    }
+}
+
+struct Task<D> {
+    core: Core,
+    history: History<D>,
+    batches: Batches,
+    peers: Vec<ReplicaIndex>,
+    links: LinkSender,
+    events: mpsc::Sender<Event>,
+    /// Among so many replicas one is honest.
+    one_honest: usize,
+    began: Instant,
+    backlog: Backlog,
+    /// The replica's own commands that found no room.
+    overflow: Overflow,
+    /// Whether commands were queued on which the core has not acted.
+    is_unsealed: bool,
+    /// Whether something was appended that must be durable before anything leaves.
+    must_sync: bool,
+    /// What leaves after the next sync, in order.
+    leaving: Vec<Leaving>,
+    /// How often each peer was connected to, when last looked.
+    connects: Vec<u64>,
+    /// Who sent what no replica sends that keeps the rules.
+    unsound: Option<ReplicaIndex>,
+    /// What was refused before it reached the core, which counts the rest (rule CONS-O1).
+    refused: ConductCounts,
+    hindrance: Hindrance,
+    held: Held,
+    status: ConsensusStatus,
+}
+
+enum Leaving {
+    Frame { to: Option<ReplicaIndex>, frame: Frame, class: Class },
+    Answer(oneshot::Sender<Result<(), Rejected>>, Result<(), Rejected>),
+    Durable(oneshot::Sender<()>),
+    Event(Event),
+}
+
+impl<D: Disk> Task<D> {
+    fn new(mut opened: Opened<D>, links: LinkSender, events: mpsc::Sender<Event>) -> Self {
+        if !opened.keeps_formats_1 {
+            opened.history.use_checksums();
+        }
+        Self {
+            core: opened.core,
+            history: opened.history,
+            batches: Batches::new(
+                opened.me,
+                if opened.keeps_formats_1 { usize::MAX } else { LEAST_NAMED_BYTES },
+            ),
+            peers: opened.peers,
+            links,
+            events,
+            one_honest: opened.one_honest,
+            began: Instant::now(),
+            backlog: Backlog::default(),
+            overflow: Overflow::default(),
+            is_unsealed: false,
+            must_sync: false,
+            leaving: Vec::new(),
+            connects: Vec::new(),
+            unsound: None,
+            refused: ConductCounts::default(),
+            hindrance: Hindrance::default(),
+            held: Held::default(),
+            status: ConsensusStatus::default(),
+        }
+    }
+
+    fn now(&self) -> Millis {
+        Millis::new(u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn next_timer(&self) -> Instant {
+        // Without a timer the select still needs an instant; an hour from now is as good as never.
+        let never = Millis::from_secs(3600).plus(self.now());
+        let due =
+            self.core.next_timeout().into_iter().chain(self.batches.next_timeout()).min().unwrap_or(never);
+        let due = self.began + Duration::from_millis(due.as_millis());
+        self.held.due().map_or(due, |held| held.min(due))
+    }
+
+    /// Whether peers' messages wait until the application has caught up (rule CONS-L1).
+    const fn is_behind(&self) -> bool {
+        self.backlog.is_full()
+    }
+
+    fn receive(&mut self, Inbound { from, frame: bytes, batch }: Inbound) {
+        if self.hindrance.is_deaf && self.hindrance.cut.contains(&from) {
+            return;
+        }
+        let batch = batch.map(|commands| Frame::Consensus(Message::Commands(commands)));
+        match batch.map_or_else(|| borsh::from_slice(&bytes), Ok) {
+            Ok(Frame::Consensus(message)) => self.batches.receive(self.now(), from, message),
+            Ok(Frame::Batch(message)) => self.batches.handle(self.now(), from, message),
+            Ok(Frame::Endorsement(endorsement)) => {
+                if endorsement.subject.of.len() > MAX_SUBJECT_NAME_BYTES {
+                    self.blame(from, ConductCounter::RefusedMalformed);
+                    return self.refuse(from, "long_name", "an endorsement with too long a name");
+                }
+                if !self.backlog.endorse(from, endorsement) {
+                    self.refused.add(from, ConductCounter::RefusedUntimely, 1);
+                    self.refuse(from, "endorsements", "more endorsements than the application takes");
+                }
+            }
+            Err(error) => {
+                self.blame(from, ConductCounter::RefusedMalformed);
+                let why = format!("a frame of {} bytes is malformed: {error}", bytes.len());
+                self.refuse(from, "malformed", &why);
+            }
+        }
+        self.deliver();
+    }
+
+    /// Does what has become of peers' messages.
+    fn deliver(&mut self) {
+        while let Some(output) = self.batches.poll_output() {
+            match output {
+                BatchOutput::Deliver(from, message) => {
+                    self.input(Some(from), Input::Message { from, message });
+                }
+                BatchOutput::Ask(to, missing) => self.leave(Some(to), Frame::Batch(missing), Class::Urgent),
+                BatchOutput::Answer(to, whole) => {
+                    self.leave(Some(to), Frame::Consensus(whole), Class::Urgent);
+                }
+                BatchOutput::Refuse(from, rejected) => {
+                    self.refused.add(from, rejected.counter(), 1);
+                    self.reject(from, rejected);
+                }
+            }
+        }
+    }
+
+    fn input(&mut self, from: Option<ReplicaIndex>, input: Input) {
+        let now = self.now();
+        if let Err(rejected) = self.core.handle(now, input)
+            && let Some(from) = from
+        {
+            self.reject(from, rejected);
+        }
+    }
+
+    fn reject(&mut self, from: ReplicaIndex, rejected: Rejected) {
+        if rejected.is_unsound() {
+            self.unsound = Some(from);
+        }
+        self.refuse(from, rejected.as_str(), &rejected.to_string());
+    }
+
+    /// The peer has sent something unsound that the core never saw.
+    fn blame(&mut self, peer: ReplicaIndex, counter: ConductCounter) {
+        self.unsound = Some(peer);
+        self.refused.add(peer, counter, 1);
+    }
+
+    fn refuse(&mut self, from: ReplicaIndex, kind: &'static str, why: &str) {
+        let count = self.status.rejected.entry((from, kind)).or_default();
+        *count += 1;
+        if *count == 1 {
+            tracing::warn!(
+                target: LOG_TARGET,
+                peer = %from, kind, why, "refused a peer's message; further ones of the kind are only counted"
+            );
+        }
+    }
+
+    /// Lets the peer wait that sent something unsound (rule CONS-L2).
+    fn slow_down(&mut self, inbox: &mut Inbox) {
+        if let Some(peer) = self.unsound.take() {
+            inbox.rest(peer, UNSOUND_PAUSE);
+        }
+    }
+
+    /// Serves a request, and while that is a command also the next: commands that come together leave as one batch.
+    fn serve_batch(
+        &mut self,
+        first: ConsensusRequest,
+        requests: &mut mpsc::Receiver<ConsensusRequest>,
+    ) -> Result<(), JournalError> {
+        let waiting = std::iter::from_fn(|| requests.try_recv().ok());
+        for request in [first].into_iter().chain(waiting).take(MAX_GOSSIP_COMMANDS) {
+            let is_command = matches!(request, ConsensusRequest::Submit { .. });
+            self.serve(request)?;
+            if !is_command {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self, request: ConsensusRequest) -> Result<(), JournalError> {
+        match request {
+            ConsensusRequest::Submit { share, command, answer } => {
+                let result = self.submit(share, command);
+                if let Some(answer) = answer {
+                    self.leaving.push(Leaving::Answer(answer, result));
+                }
+            }
+            ConsensusRequest::SubmitAll(commands) => self.submit_own(commands),
+            ConsensusRequest::Endorse { notes, then, submit, durable } => {
+                // What the core put out before comes first, as it happened first.
+                self.collect()?;
+                for note in notes {
+                    self.history.note(&note)?;
+                    self.must_sync = true;
+                }
+                let frames = then.into_iter().map(|endorsement| Leaving::Frame {
+                    to: None,
+                    frame: Frame::Endorsement(endorsement),
+                    class: Class::Expedited,
+                });
+                self.leaving.extend(frames);
+                self.leaving.extend(durable.map(Leaving::Durable));
+                self.submit_own(submit);
+            }
+            ConsensusRequest::Remind { to, endorsements } => {
+                let frames = endorsements.into_iter().map(|endorsement| Leaving::Frame {
+                    to: Some(to),
+                    frame: Frame::Endorsement(endorsement),
+                    class: Class::Expedited,
+                });
+                self.leaving.extend(frames);
+            }
+            ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends } => {
+                // The application's next event may be that it begins at another state.
+                if installed == self.core.installed() {
+                    let state = snapshot.id();
+                    self.history.name_state(height, snapshot, notes);
+                    let input = match ends {
+                        Some(end) => Input::Ends { end, snapshot: state, installed },
+                        None => Input::StateAt { height, snapshot: state, installed },
+                    };
+                    self.input(None, input);
+                }
+            }
+            ConsensusRequest::Unsound(peer) => self.blame(peer, ConductCounter::RefusedSignatures),
+            ConsensusRequest::Heed(caution) => self.input(None, Input::Caution(caution)),
+            ConsensusRequest::Hinder(hindrance) => {
+                for peer in std::mem::replace(&mut self.hindrance, hindrance).cut {
+                    self.reconnected(peer);
+                }
+            }
+            ConsensusRequest::KeepAbove(height) => self.history.keep_above(height),
+            ConsensusRequest::ReadBase { for_height, answer } => {
+                // A reader that is gone needs no answer.
+                drop(answer.send(self.history.base_for(for_height)));
+            }
+            ConsensusRequest::Read { above, answer } => {
+                // A reader that is gone needs no answer.
+                drop(answer.send(self.history.blocks_above(above)));
+            }
+        }
+        Ok(())
+    }
+
+    fn submit(&mut self, share: Share, command: Command) -> Result<(), Rejected> {
+        let now = self.now();
+        let result = self.core.handle(now, Input::Queue(share, command));
+        self.is_unsealed = true;
+        if result.is_err() {
+            self.status.without_room += 1;
+        }
+        result
+    }
+
+    fn submit_own(&mut self, commands: Vec<Command>) {
+        self.is_unsealed |= !commands.is_empty();
+        if self.core.handle(self.now(), Input::QueueAll(commands.clone())).is_ok() {
+            return;
+        }
+        for command in commands {
+            if let Err(error) = self.submit(Share::Own, command.clone()) {
+                tracing::warn!(target: LOG_TARGET, %error, "an own command waits outside");
+                self.overflow.keep(command);
+            }
+        }
+    }
+
+    /// Appends what the core wants in the journal and queues what leaves after it.
+    fn collect(&mut self) -> Result<(), JournalError> {
+        if std::mem::take(&mut self.is_unsealed) {
+            self.input(None, Input::Seal);
+        }
+        while let Some(output) = self.core.poll_output() {
+            match output {
+                Output::Persist(record) => {
+                    if !self.must_sync {
+                        // What came before it need not wait for the disk.
+                        self.release();
+                    }
+                    self.append(&record)?;
+                    self.must_sync = true;
+                }
+                Output::Append(record) => self.append(&record)?,
+                Output::Send { to, message } => self.send(Some(to), message),
+                Output::Broadcast(message) => self.send(None, message),
+                Output::Commit(committed) => {
+                    self.batches.committed(self.now(), &committed.block);
+                    self.leaving.push(Leaving::Event(Event::Committed(committed)));
+                }
+                Output::Stable { checkpoint, restated, reload } => {
+                    self.stable(checkpoint, &restated, reload)?;
+                }
+                Output::Evidence(evidence) => {
+                    self.leaving.push(Leaving::Event(Event::Evidence(evidence)));
+                }
+                Output::Diverged { certified, own } => {
+                    self.leaving.push(Leaving::Event(Event::Diverged { certified, own }));
+                }
+                Output::Install { checkpoint, snapshot, restated } => {
+                    self.install(checkpoint, snapshot, &restated)?;
+                }
+                Output::ServeFromJournal { to, request } => self.answer(to, self.history.answer(&request)),
+                Output::ServeChunks { to, request } => {
+                    let answer = self.history.chunks(&request);
+                    self.answer(to, answer);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) {
+        match answer {
+            Ok(answer) => {
+                if let Some(message) = answer.into_message() {
+                    self.send(Some(to), message);
+                }
+            }
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %error, "a peer cannot be answered from the journal"
+            ),
+        }
+    }
+
+    fn stable(
+        &mut self,
+        checkpoint: StableCheckpoint,
+        restated: &Restated,
+        reload: bool,
+    ) -> Result<(), JournalError> {
+        let height = checkpoint.height();
+        if !self.history.stable(checkpoint.clone(), restated)? {
+            tracing::warn!(
+                target: LOG_TARGET,
+                %height, "the journal has no base at this checkpoint; the next one may have"
+            );
+        }
+        self.leaving.push(Leaving::Event(Event::Stable(checkpoint.clone())));
+        if !reload {
+            return Ok(());
+        }
+        match self.history.reload(height) {
+            Ok(Some(snapshot)) => {
+                self.begin_at(checkpoint, snapshot);
+                self.input(None, Input::Reloaded(height));
+            }
+            Ok(None) => tracing::warn!(
+                target: LOG_TARGET,
+                %height, "the certified state is not here; the next one may be"
+            ),
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %error, "the certified state cannot be read from the journal"
+            ),
+        }
+        Ok(())
+    }
+
+    /// Begins at a checkpoint of the peers'.
+    fn install(
+        &mut self,
+        checkpoint: StableCheckpoint,
+        snapshot: Snapshot,
+        restated: &Restated,
+    ) -> Result<(), JournalError> {
+        if !self.history.install(checkpoint.clone(), &snapshot, restated)? {
+            let height = checkpoint.height().number();
+            tracing::error!(
+                target: LOG_TARGET,
+                height, "the journal has no base at the installed checkpoint"
+            );
+        }
+        self.begin_at(checkpoint, snapshot);
+        Ok(())
+    }
+
+    /// The application begins at a checkpoint. Blocks above it that were committed here before come again.
+    fn begin_at(&mut self, checkpoint: StableCheckpoint, snapshot: Snapshot) {
+        let above = self.history.committed_above(checkpoint.height());
+        self.leaving.push(Leaving::Event(Event::Installed { checkpoint, snapshot }));
+        match above {
+            Ok(above) => {
+                let again = above.into_iter().map(|committed| Leaving::Event(Event::Committed(committed)));
+                self.leaving.extend(again);
+            }
+            Err(error) => tracing::error!(
+                target: LOG_TARGET,
+                %error, "committed blocks cannot be read from the journal"
+            ),
+        }
+    }
+
+    fn append(&mut self, record: &Record) -> Result<(), JournalError> {
+        self.history.append(record)
+    }
+
+    fn send(&mut self, to: Option<ReplicaIndex>, message: Message) {
+        if self.hindrance.withholds(&message) {
+            return;
+        }
+        let class = match &message {
+            Message::Pbft(message) if message.is_bulk() => Class::Bulk,
+            Message::Proposal(_)
+            | Message::Vote(_)
+            | Message::Timeout(_)
+            | Message::Certificates(_)
+            | Message::BlockRequest(_)
+            | Message::ChunkRequest(_)
+            | Message::Pbft(_) => Class::Urgent,
+            Message::Commands(_)
+            | Message::BlockResponse(_)
+            | Message::CheckpointVote(_)
+            | Message::Checkpoint(_)
+            | Message::Gone(_)
+            | Message::Chunks(_)
+            | Message::Committed(_) => Class::Bulk,
+        };
+        let now = self.now();
+        self.batches.sent(now, &message);
+        let receivers = self.peers.iter().filter(|_| to.is_none());
+        let outlines: Vec<_> =
+            receivers.map(|peer| (*peer, self.batches.outline(now, *peer, &message))).collect();
+        if outlines.iter().all(|(_, outline)| outline.is_none()) {
+            return self.leave(to, Frame::Consensus(message), class);
+        }
+        for (peer, outline) in outlines {
+            self.leave(
+                Some(peer),
+                outline.map_or_else(|| Frame::Consensus(message.clone()), Frame::Batch),
+                class,
+            );
+        }
+    }
+
+    fn leave(&mut self, to: Option<ReplicaIndex>, frame: Frame, class: Class) {
+        self.leaving.push(Leaving::Frame { to, frame, class });
+    }
+
+    /// Syncs when something must be durable, then lets everything leave, in order.
+    fn carry_out(&mut self) -> Result<(), JournalError> {
+        self.collect()?;
+        if self.must_sync && !self.leaving.is_empty() {
+            let began = Instant::now();
+            std::thread::sleep(self.hindrance.sync_delay);
+            self.history.sync()?;
+            self.must_sync = false;
+            self.status.syncs += 1;
+            self.status.sync_time += began.elapsed();
+            self.status.signed = self.core.signed_view();
+        }
+        self.release();
+        Ok(())
+    }
+
+    /// Lets everything leave, in order.
+    fn release(&mut self) {
+        for leaving in std::mem::take(&mut self.leaving) {
+            match leaving {
+                Leaving::Frame { to, frame, class } => self.transmit(to, &frame, class),
+                // A requester that is gone needs no answer.
+                Leaving::Answer(answer, result) => drop(answer.send(result)),
+                Leaving::Durable(durable) => drop(durable.send(())),
+                Leaving::Event(event) => self.backlog.push(event),
+            }
+        }
+        while let Some(frame) = self.held.pop_due(Instant::now()) {
+            self.hand_to_links(frame);
+        }
+        self.hand_over();
+    }
+
+    fn transmit(&mut self, to: Option<ReplicaIndex>, frame: &Frame, class: Class) {
+        let mut bytes = Vec::with_capacity(borsh::object_length(frame).unwrap_or(0));
+        frame.serialize(&mut bytes).expect("writing to memory does not fail");
+        let frame = (to, Bytes::from(bytes), class);
+        if self.hindrance.link_delay.is_zero() && self.held.due().is_none() {
+            self.hand_to_links(frame);
+        } else {
+            self.held.push(Instant::now() + self.hindrance.link_delay, frame);
+        }
+    }
+
+    fn hand_to_links(&self, (to, bytes, class): Addressed) {
+        let cut = &self.hindrance.cut;
+        let sent = match to {
+            Some(peer) if cut.contains(&peer) => Ok(()),
+            Some(peer) => self.links.send(peer, bytes, class),
+            None if cut.is_empty() => self.links.broadcast(&bytes, class),
+            None => {
+                return self
+                    .peers
+                    .iter()
+                    .for_each(|peer| self.hand_to_links((Some(*peer), bytes.clone(), class)));
+            }
+        };
+        if let Err(error) = sent {
+            tracing::error!(target: LOG_TARGET, %error, "a frame was not sent");
+        }
+    }
+
+    /// Gives the application what it has room for, without waiting: consensus goes on while it is slow.
+    fn hand_over(&mut self) {
+        while !self.backlog.is_empty()
+            && let Ok(place) = self.events.try_reserve()
+            && let Some(event) = self.backlog.pop()
+        {
+            place.send(event);
+        }
+    }
+
+    fn tell_failed_removals(&mut self) {
+        if let Some((times, error)) = self.history.failed_removals()
+            && *times > self.status.failed_removals
+        {
+            tracing::warn!(
+                target: LOG_TARGET,
+                times, %error, "the next checkpoint tries again to remove what is old"
+            );
+            self.status.failed_removals = *times;
+        }
+    }
+
+    /// Rule CONS-R3: these peers say that another process has this replica's key.
+    fn hear_of_own_key(&mut self, tellers: Vec<ReplicaIndex>) {
+        if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
+            return;
+        }
+        if self.status.key_in_use.is_empty() {
+            tracing::error!(
+                target: LOG_TARGET,
+                ?tellers, "another process has this replica's key: nothing is signed any more"
+            );
+            self.input(None, Input::KeyInUse);
+        }
+        self.status.key_in_use = tellers;
+    }
+
+    /// What the peer may have missed is sent again.
+    fn reconnected(&mut self, peer: ReplicaIndex) {
+        self.input(None, Input::PeerConnected(peer));
+        self.leaving.push(Leaving::Event(Event::PeerConnected(peer)));
+    }
+
+    fn keep_house(&mut self, status: &watch::Sender<ConsensusStatus>) {
+        let peers = self.links.status().peers;
+        self.connects.resize(peers.len(), 0);
+        for (peer, seen) in peers.iter().zip(std::mem::take(&mut self.connects)) {
+            self.connects.push(peer.connects);
+            if peer.connects > seen && peer.sending_since.is_some() {
+                self.reconnected(peer.peer);
+            }
+        }
+        let tellers = peers.iter().filter(|peer| peer.says_key_in_use).map(|peer| peer.peer);
+        self.hear_of_own_key(tellers.collect());
+        let now = self.now();
+        self.overflow.try_again(|command| self.core.handle(now, Input::Submit(command)).is_ok());
+        self.status.view = self.core.view();
+        self.status.height = self.core.committed_height();
+        self.status.pending = self.core.pending_commands();
+        self.status.fetching = self.core.fetching();
+        self.status.forgotten = self.core.forgotten();
+        self.status.transfer = self.core.transfer();
+        self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
+        self.status.backlog = self.backlog.len();
+        self.status.observed = self.core.observed().iter().chain(self.refused.iter()).collect();
+        self.tell_failed_removals();
+        if *status.borrow() != self.status {
+            status.send_replace(self.status.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,211 @@
+//! The connections that a replica accepts from its peers, to receive on them. Rules TRANSPORT-1, TRANSPORT-3,
+//! TRANSPORT-6 and TRANSPORT-7.
+//!
+//! Invariant: nothing is read into the inbox before the key of the other side is known to be a peer's.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, VecDeque},
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::{TcpListener, TcpStream},
+    task::{AbortHandle, JoinSet},
+    time::{sleep, timeout},
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+
+use super::{
+    HANDSHAKE_TIMEOUT,
+    error::{FrameError, LinkError},
+    frame::{Frame, FrameReader, HEADER_BYTES, control},
+    inbox::ReaderGone,
+    shared::{Peer, Shared, lock},
+    tls,
+};
+use quorate_types::ReplicaIndex;
+
+/// The most connections that are not yet known to be a peer's. When one more comes, the oldest of the address that has
+/// most of them is closed: a peer is through within milliseconds, so strangers who only hold connections open keep nobody
+/// out, however fast they open new ones.
+const HANDSHAKES: usize = 256;
+
+/// How long to wait when the system has no descriptor for a new connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A connection that is not yet known to be a peer's.
+struct Handshake {
+    from: IpAddr,
+    task: AbortHandle,
+    done: Arc<AtomicBool>,
+}
+
+/// Accepts connections until it is cancelled, and all connections with it.
+pub(super) async fn accept_all(shared: Arc<Shared>, listener: TcpListener, acceptor: TlsAcceptor) {
+    let mut connections = JoinSet::new();
+    let mut handshakes: VecDeque<Handshake> = VecDeque::new();
+    loop {
+        let (tcp, from) = match listener.accept().await {
+            Ok((tcp, from)) => (tcp, from.ip()),
+            Err(error) => {
+                shared.refuse(&LinkError::Io(error));
+                sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        while connections.try_join_next().is_some() {}
+        handshakes.retain(|handshake| !handshake.done.load(Ordering::Relaxed));
+        if handshakes.len() >= HANDSHAKES
+            && let Some(oldest) = oldest_of_the_most(handshakes.iter().map(|handshake| handshake.from))
+                .and_then(|place| handshakes.remove(place))
+        {
+            oldest.task.abort();
+            shared.refuse(&LinkError::HandshakeTimeout);
+        }
+        let done = Arc::new(AtomicBool::new(false));
+        let task = connections.spawn(receive(Arc::clone(&shared), acceptor.clone(), tcp, Arc::clone(&done)));
+        handshakes.push_back(Handshake { from, task, done });
+    }
+}
+
+/// The place of the first connection from the address that has most of them; of several such, from the one that came first.
+fn oldest_of_the_most(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
+    let mut seen: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
+    for (place, address) in from.enumerate() {
+        seen.entry(address).or_insert((0, Reverse(place))).0 += 1;
+    }
+    seen.into_values().max().map(|(_, Reverse(first))| first)
+}
+
+/// One accepted connection from its first byte to its last.
+async fn receive(shared: Arc<Shared>, acceptor: TlsAcceptor, tcp: TcpStream, done: Arc<AtomicBool>) {
+    let opened = timeout(HANDSHAKE_TIMEOUT, Connection::open(&shared, &acceptor, tcp)).await;
+    done.store(true, Ordering::Relaxed);
+    let (mut connection, greeted) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
+        Ok(opened) => opened,
+        Err(error) => return shared.refuse(&error),
+    };
+    let Some(peer) = shared.peer(connection.from) else { return };
+    if let Err(error) = greeted {
+        return peer.record(&error);
+    }
+    let error = connection.serve_until_replaced(&shared, peer).await;
+    peer.record(&error);
+}
+
+struct Connection {
+    from: ReplicaIndex,
+    stream: TlsStream<TcpStream>,
+    arriving: FrameReader,
+}
+
+impl Connection {
+    /// A connection of a peer, and whether its hello is right.
+    async fn open(
+        shared: &Shared,
+        acceptor: &TlsAcceptor,
+        tcp: TcpStream,
+    ) -> Result<(Self, Result<(), LinkError>), LinkError> {
+        tcp.set_nodelay(true)?;
+        let mut stream = acceptor.accept(tcp).await.map_err(LinkError::Handshake)?;
+        let key = tls::peer_key(stream.get_ref().1.peer_certificates()).ok_or(LinkError::Closed)?;
+        // One without a place took part in an earlier epoch.
+        let from = shared.committee.place_of(&key);
+        let mut arriving = FrameReader::default();
+        let greeted = match arriving.greeting(&mut stream).await {
+            Ok(theirs) => Ok(theirs),
+            Err(wrong @ LinkError::Frame(_)) => Err(wrong),
+            Err(gone) => return Err(gone),
+        };
+        let process = greeted.as_ref().ok().filter(|theirs| theirs.hello == shared.hello);
+        let met = process.and_then(|theirs| shared.peer(from?)?.meet(theirs.process));
+        // The answer comes in any case: the other side then knows what differs.
+        stream.write_all(&control(&Frame::Hello(shared.greeting(met)))).await?;
+        stream.flush().await?;
+        let greeted = match greeted {
+            Ok(theirs) if theirs.hello == shared.hello => Ok(()),
+            Ok(theirs) => Err(shared.bridge(theirs.hello, &mut stream, &mut arriving).await),
+            Err(wrong) => Err(wrong),
+        };
+        let from = from.ok_or(LinkError::Closed)?;
+        Ok((Self { from, stream, arriving }, greeted))
+    }
+
+    /// Serves as the newest connection of the peer, until it ends or a newer one comes; says why it ended.
+    async fn serve_until_replaced(&mut self, shared: &Shared, peer: &Peer) -> LinkError {
+        let mut newest = {
+            let mut status = lock(&peer.status);
+            status.receiving_since = Some((shared.now)());
+            peer.receiving.send_modify(|number| *number += 1);
+            peer.receiving.subscribe()
+        };
+        tokio::select! {
+            error = self.serve(shared, peer) => {
+                let mut status = lock(&peer.status);
+                if matches!(newest.has_changed(), Ok(false)) {
+                    status.receiving_since = None;
+                }
+                error
+            }
+            _ = newest.changed() => LinkError::Replaced,
+        }
+    }
+
+    async fn serve(&mut self, shared: &Shared, peer: &Peer) -> LinkError {
+        loop {
+            // However slow the line is on which a large frame comes: whoever sends is not silent.
+            let frame = match timeout(shared.times.silence, self.arriving.read(&mut self.stream)).await {
+                Ok(Ok(Some(frame))) => frame,
+                Ok(Ok(None)) => continue,
+                Ok(Err(error)) => return error,
+                Err(_) => return LinkError::Silent,
+            };
+            let step = match frame {
+                Frame::Data(frame) => {
+                    {
+                        let mut status = lock(&peer.status);
+                        status.received_frames += 1;
+                        status.received_bytes += (HEADER_BYTES + frame.len()) as u64;
+                    }
+                    let pushed = shared.mailroom.push(self.from, frame).await;
+                    pushed.map_err(|ReaderGone| LinkError::ShutDown)
+                }
+                Frame::Ping { number } => self.answer(number, shared).await,
+                Frame::Hello(_) | Frame::Pong { .. } | Frame::Ended(_) => Err(FrameError::Unexpected.into()),
+            };
+            if let Err(error) = step {
+                return error;
+            }
+        }
+    }
+
+    async fn answer(&mut self, number: u64, shared: &Shared) -> Result<(), LinkError> {
+        let pong = control(&Frame::Pong { number, time: (shared.now)() });
+        let answering = async {
+            self.stream.write_all(&pong).await?;
+            self.stream.flush().await
+        };
+        Ok(timeout(shared.times.silence, answering).await.map_err(|_| LinkError::Silent)??)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::oldest_of_the_most;
+    use std::net::IpAddr;
+
+    #[test]
+    fn the_oldest_connection_of_the_address_with_most_gives_way() {
+        let place =
+            |last: &[u8]| oldest_of_the_most(last.iter().map(|last| IpAddr::from([127, 0, 0, *last])));
+        assert_eq!(place(&[]), None);
+        assert_eq!(place(&[1, 2, 3]), Some(0), "nobody has more than the others");
+        assert_eq!(place(&[1, 2, 2, 3, 2]), Some(1), "a peer that waits for long keeps its place");
+    }
+}

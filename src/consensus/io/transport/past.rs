@@ -1,0 +1,103 @@
+//! What replicas of different epochs tell each other (TRANSPORT-8): how the earlier one ended. It is opaque here, and whoever gets it
+//! verifies it.
+//!
+//! Invariant: nothing else passes between two epochs.
+
+use bytes::Bytes;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::{
+    HANDSHAKE_TIMEOUT,
+    error::LinkError,
+    frame::{Frame, FrameReader, Greeting, Hello, Process, control},
+    shared::Shared,
+    tls,
+};
+use quorate_types::{Digest, Epoch, PublicKey, SecretKey};
+
+/// Why a peer did not say how an epoch ended.
+#[derive(Debug, thiserror::Error)]
+#[error("{address}: {error}")]
+pub struct AskError {
+    address: String,
+    error: LinkError,
+}
+
+impl Shared {
+    /// Whoever is ahead tells the other side how its epoch ended. Says what the difference was.
+    pub(super) async fn bridge<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        theirs: Hello,
+        stream: &mut S,
+        arriving: &mut FrameReader,
+    ) -> LinkError {
+        if let Some(ending) = self.past.endings.get(&theirs.epoch()).filter(|_| theirs.is_before(&self.hello))
+        {
+            tell(ending, stream, arriving).await;
+        } else if self.hello.is_before(&theirs)
+            && let Ok(Frame::Ended(ending)) = arriving.next(stream).await
+        {
+            self.later.send_replace(Some(ending));
+        }
+        LinkError::Hello { ours: self.hello.to_string(), theirs: theirs.to_string() }
+    }
+}
+
+/// Best effort: the other side asks again.
+async fn tell<S: AsyncRead + AsyncWrite + Unpin>(ending: &Bytes, stream: &mut S, arriving: &mut FrameReader) {
+    let told = async {
+        stream.write_all(&control(&Frame::Ended(ending.clone()))).await?;
+        stream.flush().await
+    };
+    if told.await.is_ok() {
+        // A socket that is closed with something unread resets the connection. So the end is the other side's.
+        while arriving.next(stream).await.is_ok() {}
+    }
+}
+
+/// Asks a replica how this epoch ended; `None` while it has not, as far as that one knows.
+///
+/// # Errors
+/// [`AskError`] when it does not answer, or does not know this key: its own epoch may be one without it.
+pub async fn ask_how_it_ended(
+    cluster: Digest,
+    epoch: Epoch,
+    secret: &SecretKey,
+    (peer, address): (PublicKey, &str),
+) -> Result<Option<Bytes>, AskError> {
+    let asked = timeout(HANDSHAKE_TIMEOUT, ask(Hello::in_epoch(cluster, epoch), secret, peer, address)).await;
+    let asked = asked.unwrap_or(Err(LinkError::HandshakeTimeout));
+    asked.map_err(|error| AskError { address: address.to_owned(), error })
+}
+
+async fn ask(
+    hello: Hello,
+    secret: &SecretKey,
+    peer: PublicKey,
+    address: &str,
+) -> Result<Option<Bytes>, LinkError> {
+    let tcp = TcpStream::connect(address)
+        .await
+        .map_err(|error| LinkError::Connect { address: address.to_owned(), error })?;
+    let connector =
+        tls::connector(secret, peer).map_err(|error| LinkError::Handshake(std::io::Error::other(error)))?;
+    let mut stream = connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
+    let process = Process::draw().map_err(|error| LinkError::Io(std::io::Error::other(error)))?;
+    stream.write_all(&control(&Frame::Hello(Greeting { hello, process, met: None }))).await?;
+    stream.flush().await?;
+    let mut arriving = FrameReader::default();
+    let theirs = arriving.greeting(&mut stream).await?.hello;
+    if !hello.is_before(&theirs) {
+        return Ok(None);
+    }
+    match arriving.next(&mut stream).await? {
+        Frame::Ended(ending) => Ok(Some(ending)),
+        Frame::Data(_) | Frame::Hello(_) | Frame::Ping { .. } | Frame::Pong { .. } => {
+            Err(super::FrameError::Unexpected.into())
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A hash table by digest, for the commands in flight and those just committed.
+//!
+//! Its hash has a secret key, so nobody can grind commands into one bucket. Invariant: nothing depends on the key or on the order of
+//! the entries, which is why it cannot be iterated.
+
+use hashbrown::{HashTable, hash_table::Entry};
+use std::{collections::BTreeMap, fmt};
+
+use quorate_types::{Digest, SecretKey};
+
+/// The secret of a replica's tables.
+#[derive(Clone, Copy)]
+pub(crate) struct HashKey([u64; 2]);
+
+impl HashKey {
+    pub(crate) fn of(key: &SecretKey) -> Self {
+        Self(Digest::of_value(&("quorate hash tables", key.to_seed())).first_words())
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "the product's halves are folded")]
+    fn hash(self, digest: &Digest) -> u64 {
+        let [one, other] = digest.first_words();
+        let product = u128::from(one ^ self.0[0]) * u128::from(other ^ self.0[1]);
+        (product >> 64) as u64 ^ product as u64
+    }
+}
+
+#[cfg(test)]
+impl Default for HashKey {
+    fn default() -> Self {
+        Self::of(&SecretKey::from_seed(&[1; 32]))
+    }
+}
+
+/// Entries are appended and the table has only their places, so that what is written at random fits the processor's cache.
+#[derive(Clone)]
+pub(crate) struct DigestMap<V> {
+    key: HashKey,
+    places: HashTable<u32>,
+    entries: Vec<(Digest, V)>,
+}
+
+impl<V: fmt::Debug> fmt::Debug for DigestMap<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.entries.iter().map(|(digest, value)| (digest, value)).collect::<BTreeMap<_, _>>().fmt(f)
+    }
+}
+
+impl<V> DigestMap<V> {
+    pub(crate) fn new(key: HashKey, capacity: usize) -> Self {
+        Self { key, places: HashTable::with_capacity(capacity), entries: Vec::with_capacity(capacity) }
+    }
+
+    pub(crate) const fn key(&self) -> HashKey {
+        self.key
+    }
+
+    pub(crate) fn get(&self, digest: &Digest) -> Option<&V> {
+        let entry = |place: &u32| &self.entries[*place as usize];
+        self.places
+            .find(self.key.hash(digest), |place| entry(place).0 == *digest)
+            .map(|place| &entry(place).1)
+    }
+
+    /// Adds an entry unless its digest has one.
+    pub(crate) fn insert(&mut self, digest: Digest, value: V) {
+        let Self { key, places, entries } = self;
+        let at = |place: &u32| &entries[*place as usize].0;
+        let entry =
+            places.entry(key.hash(&digest), |place| *at(place) == digest, |place| key.hash(at(place)));
+        if let Entry::Vacant(vacant) = entry {
+            vacant.insert(u32::try_from(entries.len()).expect("every table has a bound far below"));
+            entries.push((digest, value));
+        }
+    }
+
+    /// Removes all entries and keeps room for as many.
+    pub(crate) fn clear(&mut self) {
+        self.entries.shrink_to(2 * self.entries.len());
+        self.places = HashTable::with_capacity(self.entries.len());
+        self.entries.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DigestMap, HashKey};
+    use quorate_types::Digest;
+
+    #[test]
+    fn what_goes_in_is_there_until_the_table_is_cleared() {
+        let digests = || (0..20_000_u32).map(|number| Digest::of_value(&number));
+        let mut map = DigestMap::new(HashKey::default(), 0);
+        digests().chain(digests()).enumerate().for_each(|(place, digest)| map.insert(digest, place));
+        assert!(digests().enumerate().all(|(place, digest)| map.get(&digest) == Some(&place)));
+        map.clear();
+        assert!(digests().all(|digest| map.get(&digest).is_none()));
+    }
+}

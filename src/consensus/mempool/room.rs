@@ -1,0 +1,122 @@
+//! How many bytes of commands a leader puts into a block (rule CONS-D3).
+//!
+//! Invariant: while it is below [`ALWAYS_TRIED`] it grows with every commit, and soon after any outage it is whole again.
+
+use crate::limits::{LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES};
+
+/// What fails up to this size is tried again as soon as it has room. Views fail for other reasons as well, some of them as often
+/// as faulty leaders like: they shall not keep anything smaller waiting.
+const ALWAYS_TRIED: usize = MAX_BLOCK_BYTES / 4;
+
+/// For how many commits the first size that failed is not tried again: a second or so, for those may not have failed by
+/// their size.
+const FIRST_HOLD: u32 = 64;
+
+/// For how many at most: a minute and more, beside which the views that a further try costs are few.
+const LONGEST_HOLD: u32 = 1 << 10;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Room {
+    bytes: usize,
+    /// Whether views have failed since the last commit.
+    is_failing: bool,
+    /// The size with which they began to fail, and for how many more commits it is not reached again.
+    failed: usize,
+    held: u32,
+    /// For how many commits the next size that fails is not.
+    hold: u32,
+}
+
+impl Room {
+    /// All that a block may have.
+    pub(crate) const fn whole() -> Self {
+        let bytes = MAX_BLOCK_BYTES;
+        Self { bytes, is_failing: false, failed: bytes, held: 0, hold: FIRST_HOLD }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// A view ended without a certificate though it had the longest timer.
+    pub(crate) fn view_failed(&mut self) {
+        if !self.is_failing {
+            (self.is_failing, self.failed, self.held) = (true, self.bytes.max(ALWAYS_TRIED), self.hold);
+            self.hold = (self.hold * 2).min(LONGEST_HOLD);
+        }
+        self.bytes = (self.bytes / 2).max(LEAST_BLOCK_ROOM);
+    }
+
+    /// A block was committed.
+    pub(crate) fn committed(&mut self) {
+        self.is_failing = false;
+        self.held = self.held.saturating_sub(1);
+        let grown = (self.bytes + LEAST_BLOCK_ROOM).min(MAX_BLOCK_BYTES);
+        if grown < self.failed || self.held == 0 {
+            self.bytes = grown;
+        }
+        if self.bytes == MAX_BLOCK_BYTES {
+            self.hold = FIRST_HOLD;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FIRST_HOLD, LONGEST_HOLD, Room};
+    use crate::limits::{LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES};
+
+    #[test]
+    fn it_halves_while_views_fail_and_is_whole_again_soon_after_any_outage() {
+        let mut room = Room::whole();
+        for outage in [1, 2, 1_000] {
+            for failed in 1..=outage {
+                room.view_failed();
+                assert_eq!(room.bytes(), (MAX_BLOCK_BYTES >> failed.min(60)).max(LEAST_BLOCK_ROOM));
+            }
+            let commits = (1..).find(|_| {
+                room.committed();
+                room.bytes() == MAX_BLOCK_BYTES
+            });
+            let whole = MAX_BLOCK_BYTES / LEAST_BLOCK_ROOM;
+            assert!(commits <= Some(whole.max(FIRST_HOLD as usize)), "{commits:?} after {outage}");
+        }
+    }
+
+    /// A command that the links never carry waits for ever: views fail whenever it fits.
+    #[test]
+    fn a_size_that_fails_each_time_is_tried_ever_more_rarely() {
+        let mut room = Room::whole();
+        let too_large = MAX_BLOCK_BYTES / 3;
+        let mut tried = Vec::new();
+        for commit in 0..10_000_u32 {
+            if room.bytes() >= too_large {
+                tried.push(commit);
+                while room.bytes() >= too_large {
+                    room.view_failed();
+                }
+            }
+            room.committed();
+        }
+        assert!(tried.len() < 20, "{tried:?}");
+        let last =
+            tried.windows(2).next_back().expect("more than one").iter().rev().copied().reduce(|a, b| a - b);
+        assert!(last >= Some(LONGEST_HOLD), "{tried:?}");
+    }
+
+    /// So do seven leaders of thirteen in a row, four of which are faulty, in each round.
+    #[test]
+    fn views_that_fail_whatever_their_size_do_not_make_it_ever_smaller() {
+        let mut room = Room::whole();
+        for round in 0..10_000 {
+            room.view_failed();
+            (0..9).for_each(|_| room.committed());
+            assert!(room.bytes() >= 18 * LEAST_BLOCK_ROOM, "{} in round {round}", room.bytes());
+        }
+        let commits = (1..).find(|_| {
+            room.committed();
+            room.bytes() == MAX_BLOCK_BYTES
+        });
+        assert!(commits <= Some(LONGEST_HOLD + 100), "{commits:?}");
+    }
+}

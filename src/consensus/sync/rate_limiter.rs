@@ -1,0 +1,91 @@
+//! How often each peer is answered (rule CONS-L3): what it sends may be small, and repeated, and the answer large.
+//!
+//! It answers nobody. Invariant: one time is kept for each peer and kind of answer, whatever the peer sends.
+
+use std::collections::BTreeMap;
+
+use crate::limits::{CHUNK_CREDIT, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL, STALE_ANSWER_INTERVAL};
+use quorate_types::{Millis, ReplicaIndex};
+
+/// What a peer is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Answer {
+    /// The newest certificates, for a stale message (rule HS-P6).
+    Certificates,
+    /// Which of its commands are committed (rule CONS-D1).
+    Committed,
+    /// The stable checkpoint, for a late statement (rule CONS-K1).
+    Checkpoint,
+    /// Blocks (rule CONS-F1).
+    Blocks,
+    /// Chunks of a state (rule CONS-K4).
+    Chunks,
+}
+
+/// Until when each peer waits for its next answer of a kind, so that it pays for those that it was given.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RateLimiter(BTreeMap<ReplicaIndex, BTreeMap<Answer, Millis>>);
+
+impl RateLimiter {
+    /// How many peers were given anything.
+    pub(crate) fn peers(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether a peer may be given such an answer now. Chunks have some credit: the next request for them comes as soon
+    /// as an answer is there.
+    pub(crate) fn allows(&self, now: Millis, to: ReplicaIndex, answer: Answer) -> bool {
+        let credit = if answer == Answer::Chunks { CHUNK_CREDIT } else { Millis::ZERO };
+        let paid = self.0.get(&to).and_then(|answers| answers.get(&answer));
+        paid.is_none_or(|paid| *paid <= now.plus(credit))
+    }
+
+    /// A peer is given an answer with so many bytes of blocks or chunks.
+    pub(crate) fn charge(&mut self, now: Millis, to: ReplicaIndex, answer: Answer, bytes: usize) {
+        let least = match answer {
+            Answer::Certificates | Answer::Committed | Answer::Checkpoint => STALE_ANSWER_INTERVAL,
+            Answer::Blocks | Answer::Chunks => FETCH_ANSWER_INTERVAL,
+        };
+        let price = Millis::new(u64::try_from(bytes / FETCH_ANSWER_BYTES_PER_MS).unwrap_or(u64::MAX));
+        let paid = self.0.entry(to).or_default().entry(answer).or_default();
+        *paid = now.max(*paid).plus(price.max(least));
+    }
+
+    /// Whether a peer may be given such an answer now; if so, it is charged for it.
+    pub(crate) fn admit(&mut self, now: Millis, to: ReplicaIndex, answer: Answer, bytes: usize) -> bool {
+        let allowed = self.allows(now, to, answer);
+        if allowed {
+            self.charge(now, to, answer, bytes);
+        }
+        allowed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answer, RateLimiter};
+    use quorate_types::{Millis, ReplicaIndex};
+
+    /// CONS-L3.
+    #[test]
+    fn a_peer_that_asks_all_the_time_is_answered_at_the_rate_of_each_kind_and_delays_nobody_else() {
+        let mebibyte = 1 << 20;
+        let cases = [
+            (Answer::Certificates, 0, 10),
+            (Answer::Committed, 0, 10),
+            (Answer::Checkpoint, 0, 10),
+            (Answer::Blocks, 1, 200),
+            (Answer::Blocks, mebibyte, 63),
+            (Answer::Chunks, mebibyte, 63 + 4),
+        ];
+        for (answer, bytes, in_a_second) in cases {
+            let mut limiter = RateLimiter::default();
+            for peer in [1, 2].map(ReplicaIndex::new) {
+                let asks = (0..10_000).map(|tenth| Millis::new(tenth / 10));
+                let given = asks.filter(|now| limiter.admit(*now, peer, answer, bytes)).count();
+                assert_eq!(given, in_a_second, "{answer:?} of {bytes} bytes");
+            }
+            assert_eq!(limiter.peers(), 2);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Votes on their way to a quorum certificate: one per voter in each slot.
+//!
+//! Invariant: a certificate is made of signatures over one statement, so a vote that names another height for
+//! the same block spoils none.
+
+use std::collections::BTreeMap;
+
+use super::{
+    certificate::{BlockId, Counted, QuorumCertificate, Verified},
+    slot::Slot,
+    vote::Vote,
+};
+use quorate_types::{CommitteeSize, Height, ReplicaIndex, StatementKind};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Votes {
+    kind: StatementKind,
+    size: CommitteeSize,
+    by_slot: BTreeMap<Slot, BTreeMap<ReplicaIndex, Verified<Vote>>>,
+}
+
+impl Votes {
+    pub(crate) const fn new(kind: StatementKind, size: CommitteeSize) -> Self {
+        Self { kind, size, by_slot: BTreeMap::new() }
+    }
+
+    /// How many are kept.
+    pub(crate) fn len(&self) -> usize {
+        self.by_slot.values().map(BTreeMap::len).sum()
+    }
+
+    /// Forgets the votes of slots before this one.
+    pub(crate) fn enter(&mut self, slot: Slot) {
+        self.by_slot.retain(|of, _| *of >= slot);
+    }
+
+    /// Counts a vote. The caller lets only votes of few slots in.
+    pub(crate) fn count(&mut self, vote: Verified<Vote>) -> Counted {
+        let votes = self.by_slot.entry(self.slot_of(vote.get())).or_default();
+        match votes.get(&vote.get().voter) {
+            Some(known) if statement_of(known.get()) == statement_of(vote.get()) => Counted::Again,
+            Some(_) => Counted::Contradiction,
+            None => {
+                votes.insert(vote.get().voter, vote);
+                Counted::Yes
+            }
+        }
+    }
+
+    /// Whether this voter's vote for the slot is counted already, so that its copy need not be verified.
+    pub(crate) fn has(&self, vote: &Vote) -> bool {
+        self.of(self.slot_of(vote), vote.voter).is_some_and(|known| known == vote)
+    }
+
+    /// A voter's vote in a slot.
+    pub(crate) fn of(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
+        self.by_slot.get(&slot)?.get(&voter).map(Verified::get)
+    }
+
+    /// The QC of a slot once a quorum voted for one block in it (rule HS-V3).
+    pub(crate) fn certificate(&self, slot: Slot) -> Option<Verified<QuorumCertificate>> {
+        let quorum = self.size.quorum();
+        let votes = self.by_slot.get(&slot).filter(|votes| votes.len() >= quorum)?;
+        let mut by_statement: BTreeMap<(BlockId, Height), Vec<&Vote>> = BTreeMap::new();
+        for vote in votes.values() {
+            by_statement.entry(statement_of(vote.get())).or_default().push(vote.get());
+        }
+        let winners = by_statement.into_values().find(|votes| votes.len() >= quorum)?;
+        let first = winners.first()?;
+        Some(Verified::vouch(QuorumCertificate {
+            view: slot.view,
+            height: first.height,
+            block: first.block,
+            signatures: winners.iter().take(quorum).map(|vote| (vote.voter, vote.signature)).collect(),
+        }))
+    }
+
+    const fn slot_of(&self, vote: &Vote) -> Slot {
+        Slot::of(self.kind, vote.view, vote.height)
+    }
+}
+
+/// What a vote says about its slot.
+const fn statement_of(vote: &Vote) -> (BlockId, Height) {
+    (vote.block, vote.height)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Votes;
+    use crate::{Slot, Verified, Vote, voting::certificate::Counted};
+    use quorate_types::{CommitteeSize, Digest, Height, ReplicaIndex, Signature, StatementKind, View};
+
+    fn vote(voter: u8, view: u64, height: u64) -> Verified<Vote> {
+        Verified::vouch(Vote {
+            view: View::new(view),
+            height: Height::new(height),
+            block: Digest::of(b"block"),
+            voter: ReplicaIndex::new(voter.into()),
+            signature: Signature::from_bytes([voter; 64]),
+        })
+    }
+
+    const fn slot(view: u64) -> Slot {
+        Slot::view(View::new(view))
+    }
+
+    fn votes() -> Votes {
+        Votes::new(StatementKind::Vote, CommitteeSize::new(4).expect("four may be a committee"))
+    }
+
+    #[test]
+    fn a_certificate_takes_a_quorum_that_says_the_same_of_one_view() {
+        let mut votes = votes();
+        assert_eq!(votes.count(vote(0, 7, 5)), Counted::Yes);
+        assert_eq!(votes.count(vote(0, 7, 5)), Counted::Again);
+        assert_eq!(votes.count(vote(0, 7, 6)), Counted::Contradiction);
+        assert!(votes.has(vote(0, 7, 5).get()));
+        assert!(!votes.has(vote(0, 7, 6).get()) && !votes.has(vote(1, 7, 5).get()));
+        assert_eq!(votes.count(vote(1, 7, 5)), Counted::Yes);
+        assert_eq!(votes.count(vote(2, 7, 6)), Counted::Yes);
+        assert!(votes.certificate(slot(7)).is_none(), "three voted, and two of them for one height");
+        assert_eq!(votes.count(vote(3, 7, 5)), Counted::Yes);
+        let certificate = votes.certificate(slot(7)).expect("three of four").into_inner();
+        let signers: Vec<_> = certificate.signatures.iter().map(|(signer, _)| signer.place()).collect();
+        assert_eq!((certificate.view, certificate.height), (View::new(7), Height::new(5)));
+        assert_eq!(signers, [0, 1, 3]);
+    }
+
+    #[test]
+    fn votes_of_views_that_are_over_are_forgotten() {
+        let mut votes = votes();
+        for vote in [vote(0, 7, 5), vote(0, 8, 6), vote(1, 8, 6)] {
+            assert_eq!(votes.count(vote), Counted::Yes);
+        }
+        assert_eq!(votes.len(), 3);
+        votes.enter(slot(8));
+        assert_eq!(votes.len(), 2);
+        assert!(votes.has(vote(1, 8, 6).get()) && !votes.has(vote(0, 7, 5).get()));
+    }
+}

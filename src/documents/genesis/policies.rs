@@ -1,0 +1,524 @@
+//! What the policies of a genesis must be.
+
+use super::{
+    Genesis, GenesisError, LONGEST_EXPIRY, MAX_CONSERVATION_WINDOWS, MAX_OPERATORS, MAX_POLICIES,
+    MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, Parameters, REMEMBERED, Template,
+};
+use crate::{
+    plan::{Measure, OnStale},
+    policy::{
+        Action, Approvals, Change, Combine, Condition, Controls, Detection, Direction, Indicator, Policy,
+        Side, Statistic, TargetKind, split_instance_name,
+    },
+    rules::Rules,
+};
+use quorate_types::{Millis, Quantity, Sensitivity, ShortName};
+
+/// The most witnesses of one policy: each further one only keeps it from acting.
+pub const MAX_WITNESSES: usize = 8;
+/// The longest time within which a limit can be near: no line through the recent past says more.
+const LONGEST_FORECAST: Millis = Millis::from_secs(30 * 24 * 3600);
+/// The longest span of a count: what runs monthly has run once by then.
+const LONGEST_SPAN: Millis = Millis::from_secs(31 * 24 * 3600);
+
+impl Genesis {
+    /// Checks its policies and their instances.
+    ///
+    /// # Errors
+    /// The first [`GenesisError`].
+    pub fn check_policies(&self) -> Result<(), GenesisError> {
+        let policies = &self.declared();
+        let bytes = borsh::object_length(policies).unwrap_or(usize::MAX);
+        for (what, got, most) in
+            [("policies", policies.len(), MAX_POLICIES), ("bytes of policies", bytes, MAX_POLICIES_BYTES)]
+        {
+            if got > most {
+                return Err(GenesisError::TooMany { what, got, most });
+            }
+        }
+        (0..policies.len()).try_for_each(|place| check(self, policies, place))?;
+        self.templates().iter().try_for_each(|template| self.check_instances(template))
+    }
+
+    /// What differs between the instances of a template: their targets' limits, and their siblings.
+    fn check_instances(&self, template: &Template) -> Result<(), GenesisError> {
+        let fault = |instance: &Policy| {
+            if let Some(missing) = instance.relies_on().find(|name| self.policy(name).is_none()) {
+                let other = split_instance_name(missing).map_or(missing, |(template, _)| template);
+                return Some(format!("it relies on policy {other}, which does not cover them"));
+            }
+            let action = instance.action.as_ref()?;
+            let kind = &self.target(&action.target)?.kind;
+            let too_far = action.oversteps(kind).map(|_| "its step is larger than the target's max_step");
+            check_action(action, kind).err().or(too_far).map(str::to_owned)
+        };
+        let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
+        let faults =
+            instances.filter_map(|(instance, target)| Some((&self.targets[*target].id, fault(instance)?)));
+        template.refuse(&faults.collect::<Vec<_>>())
+    }
+}
+
+impl Action {
+    /// The target's `max_step`, if the action would move it farther.
+    #[must_use]
+    pub fn oversteps(&self, kind: &TargetKind) -> Option<u32> {
+        let (TargetKind::Pool { max_step, .. } | TargetKind::Number { max_step, .. }) = *kind else {
+            return None;
+        };
+        let added = if let Change::AddSlots(slots) = self.change { slots.unsigned_abs() } else { 0 };
+        (self.controls.max_step.unwrap_or(0).max(added) > max_step).then_some(max_step)
+    }
+}
+
+impl Change {
+    /// The target with the widest limits to which it applies: a template must fit that, even while it has no instance.
+    #[must_use]
+    pub fn widest_target(self, fallback: Option<Self>) -> TargetKind {
+        match self {
+            Self::AddSlots(_) | Self::SetSlots(_) | Self::Scale => {
+                TargetKind::Pool { initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
+            }
+            Self::Pause | Self::Resume => TargetKind::Switch { initially_paused: false },
+            Self::Retry => TargetKind::Tasks { most: 1, within: REMEMBERED },
+            Self::Choose(initial) => {
+                let other = if let Some(Self::Choose(other)) = fallback { other } else { initial };
+                TargetKind::Choice { initial, values: vec![initial, other] }
+            }
+            Self::Notify => TargetKind::Notice,
+        }
+    }
+}
+
+/// What a count over a span needs.
+///
+/// # Errors
+/// What does not go together.
+pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
+    let Some(over) = policy.over else { return Ok(()) };
+    let is_sum =
+        (policy.indicator.statistic, policy.indicator.combine) == (Statistic::Increase, Combine::Sum);
+    if !is_sum || !matches!(policy.condition, Condition::Threshold { .. }) {
+        return Err(
+            "`over` adds events up: it goes with `above` or `below`, the statistic `increase`, and no `combine`",
+        );
+    }
+    if over == Millis::ZERO || over > LONGEST_SPAN {
+        return Err("`over` is more than 0 and at most 31 days");
+    }
+    if policy.is_judged() && policy.action.as_ref().is_some_and(|action| action.verify_within < over) {
+        return Err(
+            "`verify_within` must be at least `over`: until then, the events before a plan count against it",
+        );
+    }
+    Ok(())
+}
+
+/// What a declared policy must heed beside templates.
+fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static str> {
+    let is_template = |name: &str| genesis.templates().iter().any(|template| template.policy.name == name);
+    if !genesis.templates().is_empty() && split_instance_name(&policy.name).is_some() {
+        return Err("only instances have `@` in their names");
+    }
+    match (&policy.for_each, &policy.condition) {
+        (Some(_), Condition::Conservation { .. }) => Err("a conservation check has no `for_each`"),
+        (None, _) if policy.relies_on().any(is_template) => Err(
+            "it relies on a policy with `for_each`, so it needs `for_each` too: that says which instance it means",
+        ),
+        (_, _) => Ok(()),
+    }
+}
+
+/// Checks the policy at this place of those that the genesis has or may get.
+///
+/// # Errors
+/// The first [`GenesisError`].
+fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), GenesisError> {
+    let policy = &policies[place];
+    let is_named = (1..=MAX_POLICY_NAME_BYTES).contains(&policy.name.len());
+    if !is_named || policies[..place].iter().any(|other| other.name == policy.name) {
+        return Err(GenesisError::PolicyName { name: policy.name.clone() });
+    }
+    let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
+    check_condition(&policy.condition).map_err(refused)?;
+    check_capacity(policy).map_err(refused)?;
+    check_detection(policy).map_err(refused)?;
+    check_rules(genesis.rules, policy).map_err(refused)?;
+    check_over(policy).map_err(refused)?;
+    check_templates(genesis, policy).map_err(refused)?;
+    check_conservation(policy, &genesis.parameters).map_err(refused)?;
+    check_expression(policies, place).map_err(refused)?;
+    let is_check = |policy: &Policy| matches!(policy.condition, Condition::Conservation { .. });
+    if !is_check(policy) && policies[..place].last().is_some_and(is_check) {
+        return Err(refused("conservation checks stand after all other policies"));
+    }
+    check_fallback(policy).map_err(refused)?;
+    if let Some(action) = &policy.action {
+        let widest = action.change.widest_target(action.controls.fallback.map(|fallback| fallback.change));
+        let named = genesis.target(&action.target).map(|target| &target.kind);
+        let kind = if policy.acts_on_each() { Some(&widest) } else { named };
+        let kind = kind.ok_or_else(|| GenesisError::UnknownTarget {
+            policy: policy.name.clone(),
+            target: action.target.clone(),
+        })?;
+        check_action(action, kind).map_err(refused)?;
+        if action.change == Change::Notify && ShortName::new(&policy.name).is_err() {
+            return Err(refused("people are told its name, which has characters of a-z A-Z 0-9 . _ - / :"));
+        }
+        check_approvals(action, &genesis.parameters).map_err(refused)?;
+        check_witnesses(policy, action, policies)?;
+    }
+    Ok(())
+}
+
+/// What an expression needs besides its own check: an indicator for each name, and policies that look before it.
+fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static str> {
+    let policy = &policies[place];
+    let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
+    let mut first = None;
+    for (_, name) in expression.asked() {
+        let asked = asked_policy(policies, place, name)?;
+        first = first.or((asked.name != policy.name).then_some(asked));
+    }
+    let has_indicators = match first {
+        Some(first) if expression.names().is_empty() => {
+            others.is_empty() && policy.indicator == first.indicator
+        }
+        Some(_) | None => others.len() + 1 == expression.names().len(),
+    };
+    if has_indicators { Ok(()) } else { Err("an expression has an indicator for each series that it names") }
+}
+
+/// The policy that an expression may ask for its finding.
+///
+/// # Errors
+/// Why the expression of the policy at this place may not ask it.
+pub fn asked_policy<'a>(
+    policies: &'a [Policy],
+    asking: usize,
+    name: &str,
+) -> Result<&'a Policy, &'static str> {
+    let asked = policies.iter().enumerate().find(|(_, policy)| policy.name == name);
+    match asked {
+        None => Err("an expression asks for a policy that does not exist"),
+        Some((_, Policy { condition: Condition::Capacity(_), .. })) => {
+            Err("a capacity model is found in every window: it says nothing to an expression")
+        }
+        Some((place, Policy { condition: Condition::Expression { .. }, .. })) if place > asking => {
+            Err("an expression asks only for itself and for expressions that stand before it")
+        }
+        Some((_, policy)) => Ok(policy),
+    }
+}
+
+fn check_witnesses(policy: &Policy, action: &Action, policies: &[Policy]) -> Result<(), GenesisError> {
+    let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
+    if action.witnesses.len() > MAX_WITNESSES {
+        return Err(refused("it has more than 8 witnesses"));
+    }
+    for (place, name) in action.witnesses.iter().enumerate() {
+        let unknown = || GenesisError::UnknownWitness { policy: policy.name.clone(), witness: name.clone() };
+        let witness = policies.iter().find(|other| other.name == *name).ok_or_else(unknown)?;
+        check_witness(policy, witness).map_err(refused)?;
+        if action.witnesses[..place].contains(name) {
+            return Err(refused("a witness appears twice"));
+        }
+    }
+    Ok(())
+}
+
+/// Whether one policy can be another's witness.
+///
+/// # Errors
+/// Why not.
+pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static str> {
+    if witness.name == policy.name {
+        return Err("a policy cannot be its own witness");
+    }
+    match witness.condition {
+        Condition::Capacity(_) => Err("a capacity model is found in every window: it witnesses nothing"),
+        Condition::Threshold { .. }
+        | Condition::Absence { .. }
+        | Condition::Conservation { .. }
+        | Condition::Detection { .. }
+        | Condition::Expression { .. } => Ok(()),
+    }
+}
+
+/// Whether an action asks for the approvals that its risk needs, and leaves time for them.
+fn check_approvals(action: &Action, parameters: &Parameters) -> Result<(), &'static str> {
+    let Approvals { needed, within, .. } = action.controls.approvals;
+    if needed < action.risk.fewest_approvals() {
+        return Err("a plan needs at least 1 approval at medium risk, and 2 at high");
+    }
+    if !usize::try_from(needed).is_ok_and(|needed| needed <= MAX_OPERATORS) {
+        return Err("there are at most 64 operators to approve a plan");
+    }
+    match (needed, within) {
+        (0, _) if action.controls.approvals == Approvals::NONE => Ok(()),
+        (0, _) => Err("approvals of which none is needed say nothing"),
+        (_, Millis::ZERO) => Err("approvals need some time"),
+        (_, _) if action.expiry < within.plus(parameters.activation_limit) => Err(
+            "expiry must be at least the time for approvals and activation_limit: agents refuse expired plans",
+        ),
+        (_, _) => Ok(()),
+    }
+}
+
+fn check_condition(condition: &Condition) -> Result<(), &'static str> {
+    match condition {
+        Condition::Threshold { side: Side::Above, enter, leave, .. } if leave > enter => {
+            Err("leave must be at most enter, because the symptom is above")
+        }
+        Condition::Threshold { side: Side::Below, enter, leave, .. } if leave < enter => {
+            Err("leave must be at least enter, because the symptom is below")
+        }
+        Condition::Threshold { enter, leave, .. }
+            if [enter, leave].iter().any(|bound| Measure::exactly(**bound, "").is_none()) =>
+        {
+            Err("enter and leave must be numbers that a plan can carry: of at most 18 digits")
+        }
+        Condition::Absence { after_milli_intervals } if *after_milli_intervals < 1000 => {
+            Err("absence must be at least 1 interval (1000 thousandths)")
+        }
+        Condition::Capacity(capacity) if !(1..=1000).contains(&capacity.utilization_milli) => {
+            Err("utilization must be more than 0 and at most 1")
+        }
+        Condition::Capacity(capacity) if capacity.drain == Millis::ZERO => {
+            Err("drain must be more than 0: no pool empties a queue at once")
+        }
+        Condition::Capacity(capacity)
+            if [capacity.drain, capacity.lead, capacity.smooth, capacity.keep].iter().max()
+                > Some(&REMEMBERED) =>
+        {
+            Err("drain, lead, smooth and keep are at most 1 hour")
+        }
+        Condition::Threshold { .. }
+        | Condition::Absence { .. }
+        | Condition::Conservation { .. }
+        | Condition::Capacity(_)
+        | Condition::Detection { .. } => Ok(()),
+        Condition::Expression { expression, .. } => expression.check().map_err(|error| error.why),
+    }
+}
+
+/// What a detector over a series needs besides a series.
+///
+/// # Errors
+/// What does not go together.
+pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
+    let Condition::Detection { detection, hold } = &policy.condition else { return Ok(()) };
+    if detection.is_of_one_value() && *hold > Millis::ZERO {
+        return Err("what is found in one value does not last: no hold time");
+    }
+    let counts = policy.indicator.statistic == Statistic::Increase;
+    match detection.as_ref() {
+        Detection::BurnRate { objective, .. }
+            if *objective <= Quantity::ZERO || *objective >= Quantity::ONE =>
+        {
+            Err("an objective is a share above 0 and below 1, such as 0.999")
+        }
+        Detection::BurnRate { .. } if !counts => Err("errors are counted: the statistic must be increase"),
+        Detection::Stall { .. } if !counts => Err("completions are counted: the statistic must be increase"),
+        Detection::Frozen if counts => {
+            Err("a steady increase is the same each time: what is `frozen` is a level; use `stalls_while`")
+        }
+        Detection::Limit { within, .. } if *within == Millis::ZERO || *within > LONGEST_FORECAST => {
+            Err("a limit is reached within more than 0 and at most 30 days")
+        }
+        Detection::Novelty
+        | Detection::Holt
+        | Detection::Range
+        | Detection::LevelShift
+        | Detection::BurnRate { .. }
+        | Detection::Limit { .. }
+        | Detection::Stall { .. }
+        | Detection::Outlier
+        | Detection::Frozen
+        | Detection::Tuned { sensitivity: Sensitivity::Low | Sensitivity::High, .. } => Ok(()),
+        Detection::Tuned { sensitivity: Sensitivity::Normal, .. } => {
+            Err("a normal sensitivity is not written")
+        }
+    }
+}
+
+/// Whether a cluster of these rules knows what the policy says.
+fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
+    let is_newer = match &policy.condition {
+        Condition::Detection { detection, .. } => {
+            matches!(**detection, Detection::Outlier | Detection::Frozen | Detection::Tuned { .. })
+        }
+        Condition::Threshold { .. }
+        | Condition::Absence { .. }
+        | Condition::Conservation { .. }
+        | Condition::Capacity(_)
+        | Condition::Expression { .. } => false,
+    };
+    if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
+        return Err("this cluster has rules 1, which know no `for_each` and no `over`");
+    }
+    if is_newer && !rules.has_tunable_detectors() {
+        return Err("this cluster has rules 1, which know no `outlier`, `frozen` or `sensitivity`");
+    }
+    Ok(())
+}
+
+/// A capacity model counts arrivals, and only scaling can follow from it; nothing else says how far to scale.
+///
+/// # Errors
+/// What does not go together.
+pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
+    let is_model = matches!(policy.condition, Condition::Capacity(_));
+    if is_model && policy.indicator.statistic != Statistic::Increase {
+        return Err("a capacity model counts arrivals: the statistic must be increase");
+    }
+    match policy.action.as_ref().map(|action| action.change) {
+        Some(Change::Scale) if !is_model => Err("scale needs a capacity model as its condition"),
+        Some(Change::Scale) | None => Ok(()),
+        Some(_) if is_model => Err("only scale can follow from a capacity model"),
+        Some(_) => Ok(()),
+    }
+}
+
+/// What a conservation check needs besides its condition's own bounds.
+fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'static str> {
+    let Condition::Conservation { outflow, stock, tolerance, over } = &policy.condition else {
+        return Ok(());
+    };
+    let Indicator { selector: inflow, statistic, combine } = &policy.indicator;
+    if (*statistic, *combine) != (Statistic::Increase, Combine::Sum) {
+        return Err("the indicator of a conservation check is the sum of increases");
+    }
+    if inflow.source.is_none() || [outflow, stock].iter().any(|part| part.source != inflow.source) {
+        return Err("a conservation check is over the series of one source");
+    }
+    if policy.action.is_some() {
+        return Err("a conservation check has no action: it cannot say what is wrong");
+    }
+    if *tolerance < Quantity::ZERO {
+        return Err("tolerance must not be below zero");
+    }
+    let longest = parameters.window.times(MAX_CONSERVATION_WINDOWS);
+    if *over < parameters.window || *over > longest {
+        return Err("over must be 1 to 512 windows");
+    }
+    Ok(())
+}
+
+fn check_controls(controls: &Controls, kind: &TargetKind) -> Result<(), &'static str> {
+    let Controls { max_step, plans_per_hour, changing_milli, up, down, .. } = controls;
+    let moves_no_number = (max_step, up, down) == (&None, &Direction::OPEN, &Direction::OPEN);
+    if changing_milli.is_some_and(|share| !(1..=1000).contains(&share)) {
+        return Err("changing_at_once is more than 0 and at most 1");
+    }
+    if *plans_per_hour == Some(0) || up.slots_per_hour == Some(0) || down.slots_per_hour == Some(0) {
+        return Err("a limit per hour is at least 1; leave it out for none, or pause the policy");
+    }
+    if up.after_reversal > REMEMBERED || down.after_reversal > REMEMBERED {
+        return Err("a wait after the other direction is at most 1 hour");
+    }
+    match kind {
+        TargetKind::Pool { max_step: largest, .. } | TargetKind::Number { max_step: largest, .. }
+            if up.dead_band.max(down.dead_band) > max_step.unwrap_or(*largest) =>
+        {
+            Err("dead_band must be at most the largest step: no plan could be made")
+        }
+        TargetKind::Pool { .. } | TargetKind::Number { .. } if controls.max_step == Some(0) => {
+            Err("the policy's max_step must be at least 1; pause both directions instead")
+        }
+        TargetKind::Pool { .. } | TargetKind::Number { .. } => Ok(()),
+        TargetKind::Switch { .. }
+        | TargetKind::Tasks { .. }
+        | TargetKind::Choice { .. }
+        | TargetKind::Notice
+        | TargetKind::Removed
+            if moves_no_number =>
+        {
+            Ok(())
+        }
+        TargetKind::Switch { .. }
+        | TargetKind::Tasks { .. }
+        | TargetKind::Choice { .. }
+        | TargetKind::Notice
+        | TargetKind::Removed => {
+            Err("max_step, up and down are of slots and numbers, and the target has none")
+        }
+    }
+}
+
+/// A fallback says a state, for a policy that can be blind.
+///
+/// # Errors
+/// What does not go together.
+pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
+    let Some(fallback) = policy.action.as_ref().and_then(|action| action.controls.fallback) else {
+        return Ok(());
+    };
+    if fallback.after == Millis::ZERO {
+        return Err("a fallback needs a time above 0");
+    }
+    match (&policy.condition, fallback.change) {
+        (Condition::Absence { .. }, _) => {
+            Err("a policy that finds silence has no fallback: missing input is what it acts on")
+        }
+        (_, Change::SetSlots(_) | Change::Pause | Change::Resume | Change::Choose(_)) => Ok(()),
+        (_, Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify) => {
+            Err("a fallback says a state: set_slots, set, choose, pause or resume")
+        }
+    }
+}
+
+fn check_action(action: &Action, kind: &TargetKind) -> Result<(), &'static str> {
+    if action.cooldown > REMEMBERED {
+        return Err("cooldown must be at most 1 hour");
+    }
+    if !(Millis::new(1)..=LONGEST_EXPIRY).contains(&action.expiry) {
+        return Err("expiry must be more than 0 and at most 24 hours");
+    }
+    if action.verify_within == Millis::ZERO {
+        return Err("verify_within must be more than 0");
+    }
+    check_controls(&action.controls, kind)?;
+    if let Some(fallback) = action.controls.fallback {
+        check_change(fallback.change, action.on_stale, kind)?;
+    }
+    check_change(action.change, action.on_stale, kind)
+}
+
+fn check_change(change: Change, on_stale: OnStale, kind: &TargetKind) -> Result<(), &'static str> {
+    match (change, kind) {
+        (Change::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
+            Err("adding 0 changes nothing")
+        }
+        (
+            Change::SetSlots(value),
+            TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. },
+        ) if !(*min..=*max).contains(&value) => {
+            Err("what the policy sets lies outside the target's min and max")
+        }
+        (Change::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
+            Err("what the policy chooses is not one of the target's values")
+        }
+        (Change::Retry | Change::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)
+            if on_stale == OnStale::Rollback =>
+        {
+            Err("a retry or a notice cannot be taken back, so on_stale must be hold")
+        }
+        (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
+        | (Change::Scale, TargetKind::Pool { .. })
+        | (Change::Pause | Change::Resume, TargetKind::Switch { .. })
+        | (Change::Retry, TargetKind::Tasks { .. })
+        | (Change::Choose(_), TargetKind::Choice { .. })
+        | (Change::Notify, TargetKind::Notice) => Ok(()),
+        (Change::AddSlots(_) | Change::SetSlots(_), _) => {
+            Err("only a pool or a number is added to or set, and the target is neither")
+        }
+        (Change::Scale, _) => Err("only a pool is scaled, and the target is none"),
+        (Change::Pause | Change::Resume, _) => {
+            Err("only a switch is paused or resumed, and the target is none")
+        }
+        (Change::Retry, _) => Err("only tasks are retried, and the target has none"),
+        (Change::Choose(_), _) => Err("only a choice is chosen from, and the target is none"),
+        (Change::Notify, _) => Err("only a notice tells people, and the target is none"),
+    }
+}

@@ -1,0 +1,20 @@
+//! The signed documents (root, plan, head, receipt, advice) and the certificates that make them count.
+//!
+//! A root commits to a genesis, so the genesis and the policies, findings and observations that it refers to are defined here too.
+//! This crate and `quorate-execute` are enough to verify a plan. Neither performs I/O.
+
+pub mod advice;
+pub mod certified;
+pub mod finding;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fixtures;
+pub mod genesis;
+pub mod head;
+pub mod observation;
+pub mod plan;
+pub mod policy;
+pub mod reading;
+pub mod receipt;
+pub mod root;
+pub mod rules;

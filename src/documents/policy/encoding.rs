@@ -1,0 +1,71 @@
+//! The bytes of policies and targets. What rules 2 add stands in front, behind an empty name, which no valid one has.
+//!
+//! Invariant: a value has one encoding, and one that uses nothing of rules 2 has that of rules 1.
+
+use borsh::{BorshDeserialize, BorshSerialize, io};
+
+use super::{Labels, Mode, Policy, Target};
+use quorate_types::TargetId;
+
+/// An empty name, then a byte that neither a policy's indicator nor a target's kind begins with.
+const EXTENDED: (&str, u8) = ("", u8::MAX);
+
+fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// Reads the additions, which are `plain` where none are written, and the name. Gives the reader of what follows.
+fn read_front<T: BorshDeserialize + PartialEq, R: io::Read>(
+    reader: &mut R,
+    plain: T,
+) -> io::Result<(T, String, impl io::Read)> {
+    let (mut name, next) = <(String, u8)>::deserialize_reader(reader)?;
+    let (mut additions, mut begun) = (plain, std::io::Cursor::new([next]));
+    if (name.as_str(), next) == EXTENDED {
+        let written = T::deserialize_reader(reader)?;
+        if written == additions {
+            return Err(invalid("the extended form adds nothing"));
+        }
+        (additions, name) = (written, String::deserialize_reader(reader)?);
+        begun.set_position(1);
+    }
+    Ok((additions, name, io::Read::chain(begun, reader)))
+}
+
+impl BorshSerialize for Policy {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self { name, indicator, condition, action, for_each, over } = self;
+        if for_each.is_some() || over.is_some() {
+            (EXTENDED, for_each, over).serialize(writer)?;
+        }
+        (name, indicator, condition, action).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Policy {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let ((for_each, over), name, mut reader) = read_front(reader, (None, None))?;
+        let (indicator, condition, action) = BorshDeserialize::deserialize_reader(&mut reader)?;
+        Ok(Self { name, indicator, condition, action, for_each, over })
+    }
+}
+
+impl BorshSerialize for Target {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self { id, kind, cooldown, plans_per_hour, owner, agent, seen, labels, mode } = self;
+        if !labels.is_empty() || *mode != Mode::Act {
+            (EXTENDED, labels, mode).serialize(writer)?;
+        }
+        (id, kind, cooldown, plans_per_hour, owner, agent, seen).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Target {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
+        let ((labels, mode), name, mut reader) = read_front(reader, (Labels::new(), Mode::Act))?;
+        let id = TargetId::new(name).map_err(invalid)?;
+        let (kind, cooldown, plans_per_hour, owner, agent, seen) =
+            BorshDeserialize::deserialize_reader(&mut reader)?;
+        Ok(Self { id, kind, cooldown, plans_per_hour, owner, agent, seen, labels, mode })
+    }
+}

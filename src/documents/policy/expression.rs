@@ -1,0 +1,389 @@
+//! Expressions: conditions over several series and other policies' findings, as the genesis commits them.
+//!
+//! The steps stand in the order in which they are taken, each after its operands, so that reading and evaluating them takes
+//! no recursion whatever the bytes say. `config` reads text into them. Invariant: an [`Expression`] that passes
+//! [`Expression::check`] has one type at each step, and one text that gives the very same steps.
+
+mod evaluate;
+mod range;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+pub use evaluate::{Truth, Value};
+pub use range::Range;
+
+use crate::plan::Measure;
+use quorate_types::Quantity;
+
+/// The most series that one expression reads: each is merged from every report of every window.
+pub const MAX_INPUTS: usize = 8;
+/// The most steps: what stands in some ten lines, and more than a person follows.
+pub const MAX_STEPS: usize = 128;
+/// The longest text: some ten lines.
+pub const MAX_TEXT_BYTES: usize = 1000;
+/// The longest name of a series or a policy in an expression.
+const MAX_NAME_BYTES: usize = 64;
+
+/// How two numbers are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Comparison {
+    /// `<`
+    Less,
+    /// `<=`
+    AtMost,
+    /// `>`
+    More,
+    /// `>=`
+    AtLeast,
+    /// `==`
+    Equal,
+    /// `!=`
+    Unequal,
+}
+
+/// One step. It takes its operands from the steps before it and leaves one value.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Step {
+    /// A number that is written down.
+    Number(Quantity),
+    /// What the series at this place among the names says.
+    Input(u8),
+    /// Whether the policy of this name finds its symptom in the same window.
+    Found(String),
+    /// A number with the other sign.
+    Negate,
+    /// A number without its sign.
+    Absolute,
+    /// The sum of two numbers.
+    Add,
+    /// The first number less the second.
+    Subtract,
+    /// The product of two numbers.
+    Multiply,
+    /// The first number divided by the second.
+    Divide,
+    /// The smallest of so many numbers.
+    Min(u8),
+    /// The largest of so many numbers.
+    Max(u8),
+    /// How two numbers compare.
+    Compare(Comparison),
+    /// Whether so many conditions all hold.
+    All(u8),
+    /// Whether any of so many conditions holds.
+    Any(u8),
+    /// Whether a condition does not hold.
+    Not,
+    /// The second operand where the first holds, otherwise the third.
+    Choose,
+}
+
+/// A checked expression over named series.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Expression {
+    /// What the series are called in it, in the order in which they are first read.
+    names: Vec<String>,
+    steps: Vec<Step>,
+}
+
+/// Why steps are not an expression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub struct ExpressionError {
+    /// The step at which it shows.
+    pub at: usize,
+    /// What is wrong with it.
+    pub why: &'static str,
+}
+
+/// The type of a step's value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ValueType {
+    Number,
+    Condition,
+}
+
+impl Expression {
+    /// An expression of these steps over these series.
+    ///
+    /// # Errors
+    /// [`ExpressionError`] names the first step that is wrong.
+    pub fn new(names: Vec<String>, steps: Vec<Step>) -> Result<Self, ExpressionError> {
+        let expression = Self { names, steps };
+        expression.check()?;
+        Ok(expression)
+    }
+
+    /// What the series are called, in the order in which they are first read.
+    #[must_use]
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// The steps, in order. The last one is the expression itself.
+    #[must_use]
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
+    /// The policies whose findings it asks for, with the steps that do.
+    pub fn asked(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.steps.iter().enumerate().filter_map(|(place, step)| {
+            let Step::Found(policy) = step else { return None };
+            Some((place, policy.as_str()))
+        })
+    }
+
+    /// The same names, for an instance to put its siblings' in their place.
+    pub(crate) fn asked_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.steps
+            .iter_mut()
+            .filter_map(|step| if let Step::Found(policy) = step { Some(policy) } else { None })
+    }
+
+    /// Checks all that evaluating and writing it rely on.
+    ///
+    /// # Errors
+    /// [`ExpressionError`] names the first step that is wrong.
+    pub fn check(&self) -> Result<(), ExpressionError> {
+        let whole = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
+        if self.steps.len() > MAX_STEPS {
+            return Err(whole("an expression has at most 128 parts; let another policy find some of them"));
+        }
+        if self.names.len() > MAX_INPUTS {
+            return Err(whole("an expression reads at most 8 series"));
+        }
+        for (place, name) in self.names.iter().enumerate() {
+            if !is_name(name) || self.names[..place].contains(name) {
+                return Err(whole("a series' name in it has letters, digits and `_`, and stands once"));
+            }
+        }
+        let mut operands: Vec<(usize, ValueType)> = Vec::new();
+        let mut first_reads = 0;
+        for (at, step) in self.steps.iter().enumerate() {
+            if let Step::Input(input) = step {
+                let input = usize::from(*input);
+                if input > first_reads || input >= self.names.len() {
+                    return Err(ExpressionError { at, why: "it reads a series that it has no name for" });
+                }
+                first_reads = first_reads.max(input + 1);
+            }
+            let taken = operands.len().checked_sub(step.operands());
+            let taken = taken.ok_or(ExpressionError { at, why: "it has too few operands" })?;
+            let kind = self.kind(at, &operands[taken..])?;
+            operands.truncate(taken);
+            operands.push((at, kind));
+        }
+        match operands[..] {
+            [(_, ValueType::Condition)] if self.text().len() > MAX_TEXT_BYTES => {
+                Err(whole("an expression has at most 1000 characters; let another policy find a part of it"))
+            }
+            [(_, ValueType::Condition)] if first_reads == self.names.len() => self.check_constants(),
+            [(_, ValueType::Condition)] => Err(whole("a series is named and not read")),
+            [(at, ValueType::Number)] => Err(ExpressionError { at, why: NOT_A_CONDITION }),
+            _ => Err(whole("it is not one expression")),
+        }
+    }
+
+    /// The type of a step over these operands, each with the step that gives it.
+    fn kind(&self, at: usize, operands: &[(usize, ValueType)]) -> Result<ValueType, ExpressionError> {
+        let refused = |why| Err(ExpressionError { at, why });
+        let all_are = |kind: ValueType, operands: &[(usize, ValueType)]| {
+            let why = match kind {
+                ValueType::Number => NOT_A_NUMBER,
+                ValueType::Condition => NOT_A_CONDITION,
+            };
+            let wrong = operands.iter().find(|(_, other)| *other != kind);
+            wrong.map_or(Ok(()), |(at, _)| Err(ExpressionError { at: *at, why }))
+        };
+        let nests = |same: &Step| operands.iter().any(|(operand, _)| is_same(&self.steps[*operand], same));
+        match &self.steps[at] {
+            Step::Number(number) if Measure::exactly(*number, "").is_none() => {
+                refused("a number has at most 18 digits")
+            }
+            Step::Number(_) | Step::Input(_) => Ok(ValueType::Number),
+            Step::Found(policy) if !is_policy(policy) => refused("this is not a policy's name"),
+            Step::Found(_) => Ok(ValueType::Condition),
+            Step::Min(0 | 1) | Step::Max(0 | 1) => {
+                refused("`min` and `max` choose among two numbers or more")
+            }
+            Step::All(0 | 1) | Step::Any(0 | 1) => refused("it joins fewer than two conditions"),
+            Step::Negate if matches!(self.steps[operands[0].0], Step::Number(_)) => {
+                refused("a negative number is one step")
+            }
+            Step::Negate
+            | Step::Absolute
+            | Step::Add
+            | Step::Subtract
+            | Step::Multiply
+            | Step::Divide
+            | Step::Min(_)
+            | Step::Max(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Number),
+            Step::Compare(_) => all_are(ValueType::Number, operands).map(|()| ValueType::Condition),
+            step @ (Step::All(_) | Step::Any(_)) if nests(step) => {
+                refused("conditions that are joined alike are one step")
+            }
+            Step::All(_) | Step::Any(_) | Step::Not => {
+                all_are(ValueType::Condition, operands).map(|()| ValueType::Condition)
+            }
+            Step::Choose => {
+                all_are(ValueType::Condition, &operands[..1])?;
+                let kind = operands[1].1;
+                all_are(kind, &operands[2..]).map(|()| kind)
+            }
+        }
+    }
+
+    /// Refuses comparisons that say nothing, and divisions that can only fail.
+    fn check_constants(&self) -> Result<(), ExpressionError> {
+        // Whatever series may say: larger values leave no room to add two of them.
+        let anything =
+            Range::between(Quantity::from_nanos(-(10_i128.pow(37))), Quantity::from_nanos(10_i128.pow(37)));
+        let inputs = vec![Some(anything); self.names.len()];
+        let values = self.evaluate(&inputs, |_| Some(Truth::Some));
+        for (at, (step, value)) in self.steps.iter().zip(&values).enumerate() {
+            let why = match (step, value) {
+                (Step::Compare(_), Value::Condition(Truth::Every)) => "this holds whatever the series say",
+                (Step::Compare(_), Value::Condition(Truth::None)) => {
+                    "this never holds, whatever the series say"
+                }
+                // The divisor is the step just before.
+                (Step::Divide, _) if values[at - 1] == Value::Number(Range::exactly(Quantity::ZERO)) => {
+                    "this divides by zero"
+                }
+                (_, _) => continue,
+            };
+            return Err(ExpressionError { at, why });
+        }
+        Ok(())
+    }
+
+    /// Its text.
+    #[must_use]
+    pub fn text(&self) -> String {
+        self.texts(|input| self.names[input].clone()).pop().unwrap_or_default()
+    }
+
+    /// The text of each step with its operands, where the series are written like this.
+    #[must_use]
+    pub fn texts(&self, input: impl Fn(usize) -> String) -> Vec<String> {
+        let mut texts: Vec<(String, Binding)> = Vec::new();
+        let mut operands: Vec<usize> = Vec::new();
+        for step in &self.steps {
+            let taken = operands.split_off(operands.len() - step.operands());
+            let taken: Vec<&(String, Binding)> = taken.iter().map(|operand| &texts[*operand]).collect();
+            let text = step.text(&taken, &input);
+            operands.push(texts.len());
+            texts.push(text);
+        }
+        texts.into_iter().map(|(text, _)| text).collect()
+    }
+}
+
+const NOT_A_NUMBER: &str = "a number is needed here, and this is a condition";
+const NOT_A_CONDITION: &str = "a condition is needed here, and this is a number";
+
+/// Whether a series may be called so in an expression.
+#[must_use]
+pub fn is_name(name: &str) -> bool {
+    let letter = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
+    let first = name.bytes().next().is_some_and(letter);
+    first && name.len() <= MAX_NAME_BYTES && name.bytes().all(|byte| letter(byte) || byte.is_ascii_digit())
+}
+
+fn is_policy(name: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte);
+    (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed)
+}
+
+const fn is_same(one: &Step, other: &Step) -> bool {
+    matches!((one, other), (Step::All(_), Step::All(_)) | (Step::Any(_), Step::Any(_)))
+}
+
+/// How tightly a text holds together, loosest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Binding {
+    Choice,
+    Any,
+    All,
+    Comparison,
+    Sum,
+    Product,
+    Sign,
+    Whole,
+}
+
+impl Step {
+    /// How many values it takes.
+    fn operands(&self) -> usize {
+        match self {
+            Self::Number(_) | Self::Input(_) | Self::Found(_) => 0,
+            Self::Negate | Self::Absolute | Self::Not => 1,
+            Self::Add | Self::Subtract | Self::Multiply | Self::Divide | Self::Compare(_) => 2,
+            Self::Choose => 3,
+            Self::Min(count) | Self::Max(count) | Self::All(count) | Self::Any(count) => usize::from(*count),
+        }
+    }
+
+    fn text(&self, operands: &[&(String, Binding)], input: &impl Fn(usize) -> String) -> (String, Binding) {
+        // An operand in parentheses, unless it binds at least so tightly.
+        let within = |operand: usize, least: Binding| {
+            let (text, binding) = operands[operand];
+            if *binding < least { format!("({text})") } else { text.clone() }
+        };
+        let joined = |sign: &str, binding: Binding, tighter: Binding| {
+            let operands: Vec<String> = (0..operands.len()).map(|operand| within(operand, tighter)).collect();
+            (operands.join(sign), binding)
+        };
+        // Equal operators are taken from the left.
+        let pair = |sign: &str, binding: Binding, tighter: Binding| {
+            (format!("{} {sign} {}", within(0, binding), within(1, tighter)), binding)
+        };
+        let call = |name: &str| {
+            let operands: Vec<&str> = operands.iter().map(|(text, _)| text.as_str()).collect();
+            (format!("{name}({})", operands.join(", ")), Binding::Whole)
+        };
+        match self {
+            Self::Number(number) if *number < Quantity::ZERO => (number.to_string(), Binding::Sign),
+            Self::Number(number) => (number.to_string(), Binding::Whole),
+            Self::Input(place) => (input(usize::from(*place)), Binding::Whole),
+            Self::Found(policy) => (format!("found('{policy}')"), Binding::Whole),
+            Self::Negate => (format!("-{}", within(0, Binding::Whole)), Binding::Sign),
+            Self::Not => (format!("!{}", within(0, Binding::Whole)), Binding::Sign),
+            Self::Absolute => call("abs"),
+            Self::Min(_) => call("min"),
+            Self::Max(_) => call("max"),
+            Self::Add => pair("+", Binding::Sum, Binding::Product),
+            Self::Subtract => pair("-", Binding::Sum, Binding::Product),
+            Self::Multiply => pair("*", Binding::Product, Binding::Sign),
+            Self::Divide => pair("/", Binding::Product, Binding::Sign),
+            Self::Compare(comparison) => {
+                let sign = match comparison {
+                    Comparison::Less => "<",
+                    Comparison::AtMost => "<=",
+                    Comparison::More => ">",
+                    Comparison::AtLeast => ">=",
+                    Comparison::Equal => "==",
+                    Comparison::Unequal => "!=",
+                };
+                (
+                    format!("{} {sign} {}", within(0, Binding::Sum), within(1, Binding::Sum)),
+                    Binding::Comparison,
+                )
+            }
+            Self::All(_) => joined(" && ", Binding::All, Binding::Comparison),
+            Self::Any(_) => joined(" || ", Binding::Any, Binding::All),
+            Self::Choose => {
+                let [condition, then] = [0, 1].map(|operand| within(operand, Binding::Any));
+                // Choices are taken from the right.
+                let otherwise = within(2, Binding::Choice);
+                (format!("{condition} ? {then} : {otherwise}"), Binding::Choice)
+            }
+        }
+    }
+}

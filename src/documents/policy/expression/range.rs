@@ -1,0 +1,146 @@
+//! Arithmetic over intervals of fixed-point numbers (ANA-X2). It knows no series and no conditions. Invariant: what it gives holds
+//! the exact result of every choice of points in its operands; what does not fit 128 bits has no result.
+
+use std::fmt;
+
+use crate::finding::Interval;
+use quorate_types::Quantity;
+
+/// A number that is known to lie between two others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    low: Quantity,
+    high: Quantity,
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.low == self.high {
+            write!(f, "{}", self.low)
+        } else {
+            write!(f, "{}..{}", self.low, self.high)
+        }
+    }
+}
+
+impl From<Interval> for Range {
+    fn from(interval: Interval) -> Self {
+        Self::between(interval.low, interval.high)
+    }
+}
+
+const UNIT: i128 = Quantity::ONE.as_nanos();
+
+impl Range {
+    /// This number and no other.
+    #[must_use]
+    pub const fn exactly(number: Quantity) -> Self {
+        Self { low: number, high: number }
+    }
+
+    /// All numbers from one to the other, whichever is less.
+    #[must_use]
+    pub fn between(one: Quantity, other: Quantity) -> Self {
+        Self { low: one.min(other), high: one.max(other) }
+    }
+
+    /// The smallest number.
+    #[must_use]
+    pub const fn low(self) -> Quantity {
+        self.low
+    }
+
+    /// The largest number.
+    #[must_use]
+    pub const fn high(self) -> Quantity {
+        self.high
+    }
+
+    const fn of(low: i128, high: i128) -> Self {
+        Self { low: Quantity::from_nanos(low), high: Quantity::from_nanos(high) }
+    }
+
+    const fn ends(self) -> (i128, i128) {
+        (self.low.as_nanos(), self.high.as_nanos())
+    }
+
+    pub(super) fn negated(self) -> Option<Self> {
+        let (low, high) = self.ends();
+        Some(Self::of(high.checked_neg()?, low.checked_neg()?))
+    }
+
+    pub(super) fn absolute(self) -> Option<Self> {
+        let (low, high) = self.ends();
+        let (one, other) = (low.checked_abs()?, high.checked_abs()?);
+        let nearest = if low <= 0 && high >= 0 { 0 } else { one.min(other) };
+        Some(Self::of(nearest, one.max(other)))
+    }
+
+    pub(super) fn plus(self, other: Self) -> Option<Self> {
+        let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
+        Some(Self::of(low.checked_add(other_low)?, high.checked_add(other_high)?))
+    }
+
+    pub(super) fn minus(self, other: Self) -> Option<Self> {
+        self.plus(other.negated()?)
+    }
+
+    pub(super) fn times(self, other: Self) -> Option<Self> {
+        self.corners(other, |one, other| {
+            // The whole part of one factor leaves an exact product; only the rest is rounded.
+            let (whole, rest) = (one / UNIT, one % UNIT);
+            let rest = rest.checked_mul(other)?;
+            let whole = whole.checked_mul(other)?;
+            Some((whole.checked_add(floor(rest, UNIT)?)?, whole.checked_add(ceiling(rest, UNIT)?)?))
+        })
+    }
+
+    /// Nothing where the divisor may be zero.
+    pub(super) fn divided_by(self, other: Self) -> Option<Self> {
+        let (low, high) = other.ends();
+        if low <= 0 && high >= 0 {
+            return None;
+        }
+        self.corners(other, |one, other| {
+            let whole = one.checked_div(other)?.checked_mul(UNIT)?;
+            let rest = one.checked_rem(other)?.checked_mul(UNIT)?;
+            Some((whole.checked_add(floor(rest, other)?)?, whole.checked_add(ceiling(rest, other)?)?))
+        })
+    }
+
+    pub(super) fn smaller(self, other: Self) -> Self {
+        Self { low: self.low.min(other.low), high: self.high.min(other.high) }
+    }
+
+    pub(super) fn larger(self, other: Self) -> Self {
+        Self { low: self.low.max(other.low), high: self.high.max(other.high) }
+    }
+
+    /// The smallest range that holds both.
+    pub(super) fn joined(self, other: Self) -> Self {
+        Self { low: self.low.min(other.low), high: self.high.max(other.high) }
+    }
+
+    /// An operation whose extremes lie at the operands' ends, given as its results rounded down and up.
+    fn corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
+        let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
+        let mut range: Option<(i128, i128)> = None;
+        for (one, other) in [(low, other_low), (low, other_high), (high, other_low), (high, other_high)] {
+            let (down, up) = of(one, other)?;
+            range = Some(range.map_or((down, up), |(low, high)| (low.min(down), high.max(up))));
+        }
+        range.map(|(low, high)| Self::of(low, high))
+    }
+}
+
+fn floor(number: i128, divisor: i128) -> Option<i128> {
+    let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
+    let is_above = rest != 0 && (rest < 0) != (divisor < 0);
+    quotient.checked_sub(i128::from(is_above))
+}
+
+fn ceiling(number: i128, divisor: i128) -> Option<i128> {
+    let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
+    let is_below = rest != 0 && (rest < 0) == (divisor < 0);
+    quotient.checked_add(i128::from(is_below))
+}

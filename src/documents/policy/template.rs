@@ -1,0 +1,291 @@
+//! A policy with `for_each` is a template: which targets it covers, and its instance for one of them.
+//!
+//! It knows no genesis. Invariant: an instance depends on its own target alone, so it stays the same policy, with all that was
+//! learned of it, while other targets come and go.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use serde::Deserialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::{Deref, DerefMut},
+    sync::Arc,
+};
+
+use super::{Condition, Detection, Policy, Selector, Target};
+use crate::observation::AttributeValue;
+use quorate_types::{Digest, ShortName, TargetId};
+
+/// What a target is called in its engine and its series, such as its `dag_id`. Copies share them: a replica holds each target several
+/// times, and a map takes more memory than all the rest of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Deserialize)]
+#[serde(from = "BTreeMap<String, String>")]
+pub struct Labels(Arc<BTreeMap<String, String>>);
+
+impl Labels {
+    /// None.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+}
+
+impl<T: Into<BTreeMap<String, String>>> From<T> for Labels {
+    fn from(labels: T) -> Self {
+        Self(Arc::new(labels.into()))
+    }
+}
+
+impl Deref for Labels {
+    type Target = BTreeMap<String, String>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Labels {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        Arc::make_mut(&mut self.0)
+    }
+}
+
+/// How a placeholder begins; `}` ends it.
+const PLACEHOLDER: &str = "{target.";
+/// The most exceptions with a `*`: each is tried on every target.
+const MAX_EXCEPTED_PATTERNS: usize = 16;
+
+/// The targets for which a template has instances.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ForEach {
+    /// Their names, where `*` stands for any text.
+    pub target: String,
+    /// Names or patterns of those that are left out.
+    pub except: BTreeSet<String>,
+}
+
+impl ForEach {
+    /// What a template's action names as its target so that each instance acts on its own.
+    pub const OWN_TARGET: &str = ":each:";
+
+    /// Checks the patterns.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let is_pattern = |pattern: &String| TargetId::new(pattern.replace('*', "x")).is_ok();
+        if !self.except.iter().chain([&self.target]).all(is_pattern) {
+            return Err(
+                "`for_each` takes names of targets, where `*` stands for any text: 1 to 128 characters of a-z A-Z 0-9 . _ - / : *",
+            );
+        }
+        if self.excepted_patterns().count() > MAX_EXCEPTED_PATTERNS {
+            return Err("at most 16 exceptions may have a `*`; give the others by name");
+        }
+        Ok(())
+    }
+
+    /// The test of whether a target has an instance.
+    pub fn covers(&self) -> impl Fn(&TargetId) -> bool {
+        let patterns: Vec<&String> = self.excepted_patterns().collect();
+        move |id| {
+            matches(&self.target, id)
+                && !self.except.contains(id.as_str())
+                && !patterns.iter().any(|pattern| matches(pattern, id))
+        }
+    }
+
+    fn excepted_patterns(&self) -> impl Iterator<Item = &String> {
+        self.except.iter().filter(|name| name.contains('*'))
+    }
+}
+
+/// Whether a target has this name, where `*` stands for any text.
+///
+/// The fold calls this for every pattern and target, so it takes linear time. Glob crates that backtrack take quadratic time.
+#[must_use]
+pub fn matches(pattern: &str, id: &TargetId) -> bool {
+    let mut parts = pattern.split('*');
+    let Some(rest) = parts.next().and_then(|first| id.as_str().strip_prefix(first)) else { return false };
+    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    let rest = parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1));
+    rest.is_some_and(|rest| rest.ends_with(last))
+}
+
+/// The name of a template's instance for a target.
+#[must_use]
+pub fn instance_name(template: &str, target: &TargetId) -> String {
+    format!("{template}@{target}")
+}
+
+/// The template and the target in an instance's name.
+#[must_use]
+pub fn split_instance_name(name: &str) -> Option<(&str, &str)> {
+    name.split_once('@')
+}
+
+/// What a notice calls a policy. Agents take 64 characters and no `@`, so a long name loses its middle to a digest.
+#[must_use]
+pub fn notice_name(policy: &str) -> Option<ShortName> {
+    let name = policy.replace('@', ":");
+    ShortName::new(&name).ok().or_else(|| {
+        let (start, end) = (name.get(..20)?, name.get(name.len().checked_sub(32)?..)?);
+        let digest = Digest::of(policy.as_bytes()).to_string();
+        ShortName::new(&format!("{start}..{}..{end}", &digest[..8])).ok()
+    })
+}
+
+/// What `{target.KEY}` stands for: a label, or else a part of the name, as `etl` in `airflow/dag/etl` for `dag` and `dag_id`.
+fn value_of<'a>(key: &str, id: &'a TargetId, labels: &'a Labels) -> Option<&'a str> {
+    let mut parts = id.as_str().split('/');
+    labels.get(key).map(String::as_str).or_else(|| match key {
+        "id" => Some(id.as_str()),
+        "name" => parts.next_back(),
+        _ => {
+            let kind = key.strip_suffix("_id").or(key.strip_suffix("_name")).unwrap_or(key);
+            parts.skip_while(|part| *part != kind).nth(1)
+        }
+    })
+}
+
+impl Selector {
+    /// Whether its name or an attribute has a `{target.KEY}`.
+    #[must_use]
+    pub fn has_placeholder(&self) -> bool {
+        let has = |value: &AttributeValue| matches!(value, AttributeValue::Text(text) if text.contains(PLACEHOLDER));
+        self.name.contains(PLACEHOLDER) || self.attributes.values().any(has)
+    }
+
+    /// Fills in each `{target.KEY}` for a target.
+    ///
+    /// # Errors
+    /// Which placeholder has no value.
+    pub fn fill(&mut self, id: &TargetId, labels: &Labels) -> Result<(), String> {
+        let fill = |text: &str| {
+            let mut parts = text.split(PLACEHOLDER);
+            let mut filled = parts.next().unwrap_or_default().to_owned();
+            for part in parts {
+                let (key, rest) = part.split_once('}').ok_or("a placeholder lacks its `}`")?;
+                let missing = || format!("the target has no label `{key}` to fill in");
+                filled.extend([value_of(key, id, labels).ok_or_else(missing)?, rest]);
+            }
+            Ok::<_, String>(filled)
+        };
+        let attributes = self.attributes.iter().map(|(name, value)| match value {
+            AttributeValue::Text(text) => Ok((name.clone(), AttributeValue::Text(fill(text)?))),
+            AttributeValue::Other(_) | AttributeValue::Bool(_) | AttributeValue::Integer(_) => {
+                Ok((name.clone(), value.clone()))
+            }
+        });
+        (self.attributes, self.name) = (attributes.collect::<Result<_, String>>()?, fill(&self.name)?);
+        Ok(())
+    }
+}
+
+impl Policy {
+    /// Whether it is a template whose instances each act on their own target.
+    #[must_use]
+    pub fn acts_on_each(&self) -> bool {
+        let own = self.action.as_ref().filter(|action| action.target.as_str() == ForEach::OWN_TARGET);
+        self.for_each.is_some() && own.is_some()
+    }
+
+    /// The policies whose findings it needs: its witnesses, and those that its expression asks.
+    pub fn relies_on(&self) -> impl Iterator<Item = &str> {
+        let asked = if let Condition::Expression { expression, .. } = &self.condition {
+            Some(expression.asked().map(|(_, name)| name))
+        } else {
+            None
+        };
+        let witnesses = self.action.iter().flat_map(|action| &action.witnesses).map(String::as_str);
+        witnesses.chain(asked.into_iter().flatten())
+    }
+
+    /// This template's instance for a target. Where it relies on one of the `templates`, it means the instance for the same target.
+    ///
+    /// # Errors
+    /// Which placeholder has no value.
+    pub fn instance(&self, target: &Target, templates: &BTreeSet<&str>) -> Result<Self, String> {
+        let mut instance = Self {
+            name: instance_name(&self.name, &target.id),
+            indicator: self.indicator.clone(),
+            condition: self.condition.clone(),
+            action: self.action.clone(),
+            for_each: None,
+            over: self.over,
+        };
+        let rename = |name: &mut String| {
+            if templates.contains(name.as_str()) {
+                *name = instance_name(name, &target.id);
+            }
+        };
+        if let Some(action) = &mut instance.action {
+            action.witnesses.iter_mut().for_each(rename);
+            if self.acts_on_each() {
+                action.target = target.id.clone();
+            }
+        }
+        let mut read = vec![&mut instance.indicator];
+        match &mut instance.condition {
+            Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Conservation { .. } => {}
+            Condition::Capacity(model) => {
+                read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
+            }
+            Condition::Detection { detection, .. } => {
+                if let Detection::BurnRate { of: other, .. } | Detection::Stall { backlog: other } =
+                    detection.as_mut()
+                {
+                    read.push(other);
+                }
+            }
+            Condition::Expression { expression, others, .. } => {
+                expression.asked_mut().for_each(rename);
+                read.extend(others);
+            }
+        }
+        read.into_iter().try_for_each(|indicator| indicator.selector.fill(&target.id, &target.labels))?;
+        Ok(instance)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Labels, matches, notice_name, value_of};
+    use quorate_types::TargetId;
+
+    fn etl() -> TargetId {
+        TargetId::new("airflow/dag/etl").expect("a valid name")
+    }
+
+    #[test]
+    fn a_star_stands_for_any_text() {
+        for pattern in ["*", "airflow/*", "airflow/dag/etl", "airflow/dag/etl*", "*/dag/*", "a**l", "*l*l"] {
+            assert!(matches(pattern, &etl()), "{pattern}");
+        }
+        for pattern in ["airflow/dag", "dag/*", "*/pool/*", "airflow/dag/et*tl", "*l*l*l"] {
+            assert!(!matches(pattern, &etl()), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_placeholder_is_a_label_or_else_a_part_of_the_name() {
+        let labels = Labels::from([("dag".to_owned(), "ETL".to_owned())]);
+        let rows = [
+            ("dag", Some("ETL")),
+            ("dag_id", Some("etl")),
+            ("name", Some("etl")),
+            ("id", Some("airflow/dag/etl")),
+            ("pool", None),
+            ("etl", None),
+        ];
+        for (key, value) in rows {
+            assert_eq!(value_of(key, &etl(), &labels), value, "{key}");
+        }
+    }
+
+    #[test]
+    fn notices_tell_long_instances_apart() {
+        assert_eq!(notice_name("late@dag/a").expect("it is short").as_str(), "late:dag/a");
+        let long = |middle| notice_name(&format!("late@{0}{middle}{0}", "x".repeat(50))).expect("it is cut");
+        assert_ne!(long('a'), long('b'));
+    }
+}

@@ -1,0 +1,726 @@
+//! The root: who the replicas, the owners and the operators of an epoch are. It is the agents' trust anchor.
+//!
+//! What operators ask for is not here. Invariant: one key has one role, and everybody belongs to an owner.
+
+mod following;
+mod parameters;
+mod recovery;
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    genesis::{Genesis, MAX_OPERATORS},
+    policy::{Approvals, OwnersApproval, Policy, TargetKind},
+};
+use quorate_types::{
+    Committee, CommitteeError, Digest, Envelope, EnvelopeError, Epoch, KeyError, KeyId, Origin, Protocol,
+    PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, from_strict_json, on_off, pae,
+};
+
+pub use following::{Before, Roots, is_address};
+pub use parameters::EpochParameters;
+pub use recovery::Recovery;
+
+/// The DSSE type of a root.
+pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";
+
+/// The longest name of an operator, in bytes: it stands in plans' accounts, logs and status lines.
+const MAX_OPERATOR_NAME_BYTES: usize = 64;
+
+/// A replica in a root.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RootReplica {
+    /// SHA-256 of the raw public key.
+    pub keyid: Digest,
+    /// The raw public key, 64 lower-case hexadecimal characters.
+    pub ed25519: Digest,
+    /// Which owner runs it.
+    pub owner: String,
+    /// Where the others reach it, as `host:port`. The first root has none: there the replicas' own files say it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+}
+
+/// An owner in a root, with the key it keeps offline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RootOwner {
+    /// The owner's name.
+    pub name: String,
+    /// The raw public key, 64 lower-case hexadecimal characters.
+    pub ed25519: Digest,
+}
+
+/// An operator in a root: a person or a duty whose signed requests count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RootOperator {
+    /// The operator's name.
+    pub name: String,
+    /// The raw public key, 64 lower-case hexadecimal characters.
+    pub ed25519: Digest,
+    /// For which owner it acts.
+    pub owner: String,
+}
+
+/// A root's body.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Root {
+    /// The format's version: 1 for the first root, 2 for those that follow.
+    pub v: u32,
+    /// SHA-256 of the first root's body; zeros in the first root itself, which cannot hold its own digest.
+    pub cluster: Digest,
+    /// The epoch that it begins.
+    pub epoch: Epoch,
+    /// The committee, in order.
+    pub replicas: Vec<RootReplica>,
+    /// The owners.
+    pub owners: Vec<RootOwner>,
+    /// The operators.
+    pub operators: Vec<RootOperator>,
+    /// How many owners must sign a root.
+    pub owner_threshold: u32,
+    /// Digest of the genesis: parameters, targets with their invariants, and first policies.
+    pub genesis: Digest,
+    /// Not to be trusted later.
+    pub not_after: UnixMillis,
+    /// SHA-256 of the previous root's body; zeros in the first.
+    pub prev: Digest,
+    /// By which [rules](crate::rules) its epoch goes. The first root has none: there the genesis says it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<u32>,
+    /// By which protocol its committee agrees.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub protocol: Protocol,
+    /// What it changes of the parameters.
+    #[serde(default, skip_serializing_if = "EpochParameters::is_empty")]
+    pub parameters: EpochParameters,
+    /// Where the epoch begins, when the one before it has lost its quorum; otherwise its replicas certify that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
+    /// Whether it begins its epoch only once the threat level recommends its protocol (rule COND-T3).
+    #[serde(default, with = "on_off", skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
+}
+
+fn is_usual(protocol: &Protocol) -> bool {
+    *protocol == Protocol::default()
+}
+
+impl Root {
+    /// The bytes that owners sign.
+    ///
+    /// # Panics
+    /// Never: the fields are integers and strings.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("integers and strings are valid JSON")
+    }
+
+    /// Adds an owner's signature to those that an earlier envelope of the same root has.
+    ///
+    /// # Errors
+    /// [`RootError`] when the key is not an owner's, or the envelope is not of this root or has a wrong signature.
+    pub fn sign(&self, earlier: Option<&Envelope>, key: &SecretKey) -> Result<Envelope, RootError> {
+        self.sign_as_one_of(&self.first_owners()?, earlier, key)
+    }
+
+    fn sign_as_one_of(
+        &self,
+        owners: &[PublicKey],
+        earlier: Option<&Envelope>,
+        key: &SecretKey,
+    ) -> Result<Envelope, RootError> {
+        let (body, public) = (self.to_bytes(), key.public());
+        if !owners.contains(&public) {
+            return Err(RootError::NotAnOwner);
+        }
+        let mut signatures = Vec::new();
+        if let Some(earlier) = earlier {
+            if earlier.unverified_body() != body {
+                return Err(RootError::OtherRoot);
+            }
+            earlier.verify(ROOT_TYPE, owners, 1)?;
+            signatures
+                .extend(earlier.signatures().iter().filter(|(signer, _)| *signer != public.id()).copied());
+        }
+        signatures.push((public.id(), key.sign(&pae(ROOT_TYPE, &body))));
+        Ok(Envelope::new(ROOT_TYPE, body, signatures))
+    }
+
+    /// The owners whose signatures in this envelope verify, in the root's order.
+    pub fn signed_by<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
+        let signed = pae(ROOT_TYPE, envelope.unverified_body());
+        let has_signed = move |owner: &&RootOwner| {
+            let key = PublicKey::from_bytes(owner.ed25519.as_bytes());
+            key.is_ok_and(|key| {
+                let mut own = envelope.signatures().iter().filter(|(signer, _)| *signer == key.id());
+                own.any(|(_, signature)| key.verify(&signed, signature).is_ok())
+            })
+        };
+        self.owners.iter().filter(has_signed).map(|owner| owner.name.as_str())
+    }
+
+    /// Checks a first root before anybody signs it, and the genesis that it commits to: all that a verified one must be.
+    ///
+    /// # Errors
+    /// [`UnsignedRootError`] names the first thing that is wrong.
+    pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
+        let (keys, operators) = self.members(&self.first_owners()?)?;
+        Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
+        Ok(self.check_genesis(&operators, genesis)?)
+    }
+
+    /// The owners' keys of a first root.
+    fn first_owners(&self) -> Result<Vec<PublicKey>, RootError> {
+        let refused = |why: &str| Err(RootError::Body(why.to_owned()));
+        if self.v != 1 || self.epoch != Epoch::new(1) {
+            return refused("a first root has v 1 and epoch 1");
+        }
+        if self.cluster != Digest::ZERO || self.prev != Digest::ZERO {
+            return refused("a first root has zeros as cluster and prev");
+        }
+        let is_first = self.rules.is_none()
+            && is_usual(&self.protocol)
+            && self.parameters.is_empty()
+            && self.recovery.is_none()
+            && !self.standby;
+        if self.replicas.iter().any(|replica| replica.address.is_some()) || !is_first {
+            return refused(
+                "a first root has neither addresses nor rules nor a protocol nor parameters, and follows nothing",
+            );
+        }
+        self.owner_keys()
+    }
+
+    /// The owners' keys, with a possible threshold.
+    fn owner_keys(&self) -> Result<Vec<PublicKey>, RootError> {
+        let owners = admit(self.owners.iter().map(|owner| (owner.name.as_str(), owner.ed25519)))?;
+        if !(1..=owners.len()).contains(&(self.owner_threshold as usize)) {
+            return Err(RootError::Body(
+                "owner_threshold must be between 1 and the number of owners".to_owned(),
+            ));
+        }
+        Ok(owners)
+    }
+
+    /// The replicas' keys and the operators, each in one role and of an owner.
+    fn members(&self, owners: &[PublicKey]) -> Result<(Vec<PublicKey>, Operators), RootError> {
+        let keys = admit(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
+        let named = self.operators.iter().map(|operator| (operator.name.as_str(), operator.ed25519));
+        let operator_keys = admit(named)?;
+        check_roles(self, owners, &keys, &operator_keys)?;
+        check_operators(self)?;
+        let operators = self.operators.iter().zip(operator_keys).map(|(operator, key)| Operator {
+            name: operator.name.clone(),
+            key,
+            owner: operator.owner.clone(),
+        });
+        let operators = Operators::new(operators, owners, self.owner_threshold as usize);
+        Ok((keys, operators.with_replicas_of(self.replicas.iter().map(|replica| replica.owner.clone()))))
+    }
+
+    fn check_genesis(&self, operators: &Operators, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        let (got, expected) = (genesis.digest(), self.genesis);
+        if got != expected {
+            return Err(GenesisMismatch::Digest { got, expected });
+        }
+        self.check_targets(genesis)?;
+        operators.check_approvals(genesis, &genesis.policies)
+    }
+
+    /// Everybody to whom something of the genesis belongs is an owner, and no agent has a key of another role.
+    fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
+        let taken: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
+            .chain(self.replicas.iter().map(|replica| replica.ed25519))
+            .chain(self.operators.iter().map(|operator| operator.ed25519))
+            .collect();
+        let held = genesis.targets.iter().filter(|target| target.kind != TargetKind::Removed);
+        let targets = held.clone().map(|target| (format!("target {}", target.id), &target.owner));
+        let sources = genesis.sources.iter().map(|source| (format!("source {}", source.id), &source.owner));
+        if let Some((what, owner)) =
+            targets.chain(sources).find(|(_, owner)| !owners.contains(&owner.as_str()))
+        {
+            return Err(GenesisMismatch::UnknownOwner {
+                what,
+                owner: owner.clone(),
+                known: owners.join(", "),
+            });
+        }
+        for target in held {
+            if taken.contains(&Digest::from_bytes(target.agent.to_bytes())) {
+                return Err(GenesisMismatch::AgentKeyTaken { target: target.id.clone() });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An operator whose key is admitted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operator {
+    /// The operator's name.
+    pub name: String,
+    /// The key that signs its requests.
+    pub key: PublicKey,
+    /// For which owner it acts.
+    pub owner: String,
+}
+
+/// The operators of an epoch, by their keys, and the keys of the owners for whom they act.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Operators {
+    operators: BTreeMap<KeyId, Operator>,
+    owners: BTreeMap<KeyId, PublicKey>,
+    owners_needed: usize,
+    /// Who runs each replica, by place.
+    replica_owners: Vec<String>,
+}
+
+impl Operators {
+    /// These operators, who act for the owners with these keys, so many of whom decide.
+    #[must_use]
+    pub fn new(
+        operators: impl IntoIterator<Item = Operator>,
+        owners: &[PublicKey],
+        owners_needed: usize,
+    ) -> Self {
+        let operators = operators.into_iter().map(|operator| (operator.key.id(), operator)).collect();
+        Self {
+            operators,
+            owners: owners.iter().map(|key| (key.id(), *key)).collect(),
+            owners_needed,
+            replica_owners: Vec::new(),
+        }
+    }
+
+    /// The same, where these owners run the replicas, in the order of their places.
+    #[must_use]
+    pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
+        Self { replica_owners: owners.into_iter().collect(), ..self }
+    }
+
+    /// Who runs a replica.
+    #[must_use]
+    pub fn owner_of(&self, replica: ReplicaIndex) -> Option<&str> {
+        self.replica_owners.get(replica.as_usize()).map(String::as_str)
+    }
+
+    /// For how many different owners operators must have signed what was first the owners' own to decide.
+    #[must_use]
+    pub const fn owners_needed(&self) -> usize {
+        self.owners_needed
+    }
+
+    /// Whether operators of enough owners can approve the plans of these policies for the genesis' targets.
+    ///
+    /// # Errors
+    /// [`GenesisMismatch::TooFewOperators`] names the first policy whose plans nobody could ever approve.
+    pub fn check_approvals(&self, genesis: &Genesis, policies: &[Policy]) -> Result<(), GenesisMismatch> {
+        let acting: BTreeSet<&str> =
+            self.operators.values().map(|operator| operator.owner.as_str()).collect();
+        for policy in policies {
+            let Some(action) = &policy.action else { continue };
+            let Approvals { needed, of_owner, within: _ } = action.controls.approvals;
+            let required = match of_owner {
+                OwnersApproval::Optional => None,
+                OwnersApproval::Required => {
+                    genesis.target(&action.target).map(|target| target.owner.as_str())
+                }
+            };
+            let has_owner = required.is_none_or(|owner| acting.contains(owner));
+            if usize::try_from(needed).is_ok_and(|needed| needed <= acting.len()) && has_owner {
+                continue;
+            }
+            return Err(GenesisMismatch::TooFewOperators {
+                policy: policy.name.clone(),
+                needed,
+                owner: required.map_or_else(String::new, |owner| format!(", {owner} among them")),
+                known: acting.into_iter().collect::<Vec<_>>().join(", "),
+            });
+        }
+        Ok(())
+    }
+
+    /// The operator with this key.
+    #[must_use]
+    pub fn by_key(&self, key: KeyId) -> Option<&Operator> {
+        self.operators.get(&key)
+    }
+
+    /// All of them, in the order of their keys' identifiers.
+    pub fn iter(&self) -> impl Iterator<Item = (KeyId, &Operator)> {
+        self.operators.iter().map(|(id, operator)| (*id, operator))
+    }
+
+    /// Whether the key is an operator's or an owner's.
+    #[must_use]
+    pub fn has_role(&self, key: &PublicKey) -> bool {
+        self.by_key(key.id()).is_some() || self.is_owner(key.id())
+    }
+
+    /// Whether it is an owner's key, with which roots are signed.
+    #[must_use]
+    pub fn is_owner(&self, key: KeyId) -> bool {
+        self.owners.contains_key(&key)
+    }
+}
+
+/// A root whose owners' signatures have been checked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifiedRoot {
+    root: Root,
+    committee: Committee,
+    operators: Operators,
+    envelope: Envelope,
+}
+
+/// Why a root is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RootError {
+    /// The envelope is refused.
+    #[error("root: {0}")]
+    Envelope(#[from] EnvelopeError),
+    /// The body is not a root.
+    #[error("root: the body is malformed: {0}")]
+    Body(String),
+    /// A key is not admissible.
+    #[error("root: the key of {who}: {error}")]
+    Key {
+        /// Whose key.
+        who: String,
+        /// Why not.
+        error: KeyError,
+    },
+    /// The committee is not possible.
+    #[error("root: {0}")]
+    Committee(#[from] CommitteeError),
+    /// Only owners sign roots.
+    #[error("the key is not one of the root's owners'")]
+    NotAnOwner,
+    /// It does not follow the root that is known.
+    #[error("root: it begins epoch {got}, and the next one is {expected}: no epoch may be left out")]
+    NotTheNextEpoch {
+        /// Its epoch.
+        got: Epoch,
+        /// The next.
+        expected: Epoch,
+    },
+    /// It was made for another cluster, or after another root.
+    #[error("root: it follows another root than the one in force: propose it again")]
+    OtherPredecessor,
+    /// Too few of the owners who decide have signed.
+    #[error("root: {got} of {whose} owners have signed, and {needed} must")]
+    TooFewOwners {
+        /// Those of which root.
+        whose: &'static str,
+        /// How many have.
+        got: usize,
+        /// How many must.
+        needed: usize,
+    },
+    /// What was signed before has other bytes.
+    #[error(
+        "the signatures so far are for another root: the draft has changed since, so all owners must sign anew"
+    )]
+    OtherRoot,
+}
+
+/// Why a root is not worth signing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UnsignedRootError {
+    /// The root itself.
+    #[error(transparent)]
+    Root(#[from] RootError),
+    /// The genesis does not fit it.
+    #[error("the genesis: {0}")]
+    Genesis(#[from] GenesisMismatch),
+}
+
+impl VerifiedRoot {
+    /// Verifies the first root of a cluster, which is trusted because it was handed over by hand: its own
+    /// owners must have signed it, at least their threshold.
+    ///
+    /// # Errors
+    /// [`RootError`] says what is wrong.
+    pub fn first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
+        let envelope = Envelope::from_json(envelope_bytes)?;
+        let root: Root = from_strict_json(envelope.unverified_body())
+            .map_err(|error| RootError::Body(error.to_string()))?;
+        let owners = root.first_owners()?;
+        envelope.verify(ROOT_TYPE, &owners, root.owner_threshold as usize)?;
+        let (keys, operators) = root.members(&owners)?;
+        let cluster = Digest::of(envelope.unverified_body());
+        let committee = Committee::new(cluster, root.epoch, keys)?;
+        Ok(Self { root, committee, operators, envelope })
+    }
+
+    /// The root's body.
+    #[must_use]
+    pub const fn root(&self) -> &Root {
+        &self.root
+    }
+
+    /// The committee that the root appoints.
+    #[must_use]
+    pub const fn committee(&self) -> &Committee {
+        &self.committee
+    }
+
+    /// The operators that the root names.
+    #[must_use]
+    pub const fn operators(&self) -> &Operators {
+        &self.operators
+    }
+
+    /// The envelope it came in.
+    #[must_use]
+    pub const fn envelope(&self) -> &Envelope {
+        &self.envelope
+    }
+
+    /// The same root, whose epoch begins there.
+    #[must_use]
+    pub fn beginning_at(self, origin: Origin) -> Self {
+        Self { committee: self.committee.beginning_at(origin), ..self }
+    }
+
+    /// Checks a genesis against the root: it is the one that the root commits to, every target and every bound source
+    /// belongs to an owner of the root, no agent has a key of another role, and there are operators enough to approve.
+    ///
+    /// # Errors
+    /// [`GenesisMismatch`] names the first thing that does not fit.
+    pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        self.root.check_genesis(&self.operators, genesis)
+    }
+
+    /// As [`Self::check_genesis`], for what is in force after changes.
+    ///
+    /// # Errors
+    /// [`GenesisMismatch`] names the first thing that does not fit.
+    pub fn check_in_force(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
+        self.root.check_targets(genesis)?;
+        self.operators.check_approvals(genesis, &genesis.policies)
+    }
+}
+
+/// How a genesis does not fit its root.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GenesisMismatch {
+    /// It is another genesis.
+    #[error("its digest is {got}, but the root commits to {expected}; use the file that was signed")]
+    Digest {
+        /// Its digest.
+        got: Digest,
+        /// The root's.
+        expected: Digest,
+    },
+    /// A target belongs to nobody in the root.
+    #[error("{what} belongs to {owner:?}, which is not an owner of the root; its owners are: {known}")]
+    UnknownOwner {
+        /// Which target or source.
+        what: String,
+        /// The owner that it names.
+        owner: String,
+        /// The owners of the root.
+        known: String,
+    },
+    /// There are too few operators to approve a policy's plans.
+    #[error(
+        "policy {policy:?} needs approvals of {needed} owners' operators{owner}, and the root's operators act for: {known}"
+    )]
+    TooFewOperators {
+        /// Which policy.
+        policy: String,
+        /// How many must approve.
+        needed: u32,
+        /// Whose must be among them, if anybody's.
+        owner: String,
+        /// The owners who have an operator.
+        known: String,
+    },
+    /// An agent's key has another role.
+    #[error("target {target}: its agent has the key of a replica, an owner or an operator; give it its own")]
+    AgentKeyTaken {
+        /// Which target.
+        target: TargetId,
+    },
+}
+
+/// One key has one role, one name is one owner, and every replica is run by an owner of this root.
+fn check_roles(
+    root: &Root,
+    owners: &[PublicKey],
+    replicas: &[PublicKey],
+    operators: &[PublicKey],
+) -> Result<(), RootError> {
+    let refused = |what: String| Err(RootError::Body(what));
+    let names: BTreeSet<&str> = root.owners.iter().map(|owner| owner.name.as_str()).collect();
+    if names.len() != root.owners.len() {
+        return refused("two owners have the same name".to_owned());
+    }
+    let keys: BTreeSet<&PublicKey> = owners.iter().chain(replicas).chain(operators).collect();
+    if keys.len() != owners.len() + replicas.len() + operators.len() {
+        return refused("a key stands twice".to_owned());
+    }
+    for (replica, key) in root.replicas.iter().zip(replicas) {
+        if replica.keyid != key.id() {
+            return refused(format!("keyid {} is not its key's", replica.keyid));
+        }
+        if !names.contains(replica.owner.as_str()) {
+            return refused(format!("replica {} does not belong to any of the owners", replica.keyid));
+        }
+    }
+    Ok(())
+}
+
+/// Operators have distinct, plain names, and each acts for an owner of this root.
+fn check_operators(root: &Root) -> Result<(), RootError> {
+    let refused = |what: String| Err(RootError::Body(what));
+    if root.operators.len() > MAX_OPERATORS {
+        return refused(format!("{} operators; at most {MAX_OPERATORS} are allowed", root.operators.len()));
+    }
+    let mut names = BTreeSet::new();
+    for operator in &root.operators {
+        let name = operator.name.as_str();
+        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
+        if !(1..=MAX_OPERATOR_NAME_BYTES).contains(&name.len()) || !name.bytes().all(plain) {
+            return refused(format!(
+                "operator {name:?}: a name has 1 to {MAX_OPERATOR_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @"
+            ));
+        }
+        if !names.insert(name) {
+            return refused(format!("two operators are named {name}"));
+        }
+        if !root.owners.iter().any(|owner| owner.name == operator.owner) {
+            return refused(format!("operator {name} does not act for any of the owners"));
+        }
+    }
+    Ok(())
+}
+
+fn admit<'a>(keys: impl Iterator<Item = (&'a str, Digest)>) -> Result<Vec<PublicKey>, RootError> {
+    keys.map(|(who, key)| {
+        PublicKey::from_bytes(key.as_bytes()).map_err(|error| RootError::Key { who: who.to_owned(), error })
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ROOT_TYPE, Root, RootError, RootOperator, VerifiedRoot};
+    use crate::fixtures::{operator_keys, owner_keys, replica_keys, root, seal};
+    use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey};
+
+    fn first(root: &Root) -> Result<VerifiedRoot, RootError> {
+        VerifiedRoot::first(&seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]))
+    }
+
+    #[test]
+    fn the_first_root_makes_the_cluster_and_its_committee() {
+        let verified = first(&root()).expect("the root is well made");
+        assert_eq!(verified.committee().cluster(), Digest::of(&root().to_bytes()));
+        assert_eq!(verified.committee().epoch(), Epoch::new(1));
+        assert_eq!(verified.committee().size().replicas(), 4);
+        assert_eq!(verified.root(), &root());
+        let key = operator_keys()[1].public();
+        let operator = verified.operators().by_key(key.id()).expect("it stands in the root");
+        assert_eq!((operator.name.as_str(), operator.owner.as_str(), operator.key), ("bea", "owner-1", key));
+    }
+
+    #[test]
+    fn fewer_owners_than_the_threshold_make_no_root() {
+        let envelope = seal(ROOT_TYPE, root().to_bytes(), &owner_keys()[..2]);
+        assert_eq!(
+            VerifiedRoot::first(&envelope),
+            Err(RootError::Envelope(EnvelopeError::TooFewSignatures { got: 2, needed: 3 }))
+        );
+    }
+
+    #[test]
+    fn replicas_cannot_sign_a_root_for_the_owners() {
+        let envelope = seal(ROOT_TYPE, root().to_bytes(), &replica_keys());
+        assert!(matches!(
+            VerifiedRoot::first(&envelope),
+            Err(RootError::Envelope(EnvelopeError::UnknownKey(_)))
+        ));
+    }
+
+    #[test]
+    fn a_root_that_contradicts_itself_is_refused_though_signed() {
+        type Change = fn(&mut Root);
+        let cases: [(&str, Change); 21] = [
+            ("another version", |root| root.v = 2),
+            ("another epoch", |root| root.epoch = Epoch::new(2)),
+            ("a cluster", |root| root.cluster = Digest::of(b"x")),
+            ("a predecessor", |root| root.prev = Digest::of(b"x")),
+            ("no threshold", |root| root.owner_threshold = 0),
+            ("a threshold above the owners", |root| root.owner_threshold = 5),
+            ("a repeated owner's name", |root| root.owners[1].name = root.owners[0].name.clone()),
+            ("a repeated owner's key", |root| root.owners[3].ed25519 = root.owners[0].ed25519),
+            ("a repeated replica", |root| root.replicas[1] = root.replicas[0].clone()),
+            ("a replica with an owner's key", |root| {
+                root.replicas[0].ed25519 = root.owners[0].ed25519;
+                root.replicas[0].keyid = Digest::of(root.owners[0].ed25519.as_bytes());
+            }),
+            ("a replica of nobody", |root| root.replicas[0].owner = "stranger".to_owned()),
+            ("a wrong keyid", |root| root.replicas[0].keyid = Digest::of(b"x")),
+            ("a key of small order", |root| root.replicas[0].ed25519 = Digest::ZERO),
+            ("no replicas", |root| root.replicas.clear()),
+            ("a repeated operator's name", |root| {
+                root.operators[1].name = root.operators[0].name.clone();
+            }),
+            ("a repeated operator's key", |root| {
+                root.operators[1].ed25519 = root.operators[0].ed25519;
+            }),
+            ("an operator with an owner's key", |root| root.operators[0].ed25519 = root.owners[2].ed25519),
+            ("an operator with a replica's key", |root| root.operators[0].ed25519 = root.replicas[2].ed25519),
+            ("an operator of nobody", |root| root.operators[0].owner = "stranger".to_owned()),
+            ("an operator without a name", |root| root.operators[0].name.clear()),
+            ("too many operators", |root| {
+                for seed in 100..100 + 65 {
+                    let key = SecretKey::from_seed(&[seed; 32]).public();
+                    root.operators.push(RootOperator {
+                        name: format!("operator-{seed}"),
+                        ed25519: Digest::from_bytes(key.to_bytes()),
+                        owner: root.owners[0].name.clone(),
+                    });
+                }
+            }),
+        ];
+        for (what, change) in cases {
+            let mut changed = root();
+            change(&mut changed);
+            assert!(first(&changed).is_err(), "{what}");
+        }
+    }
+
+    #[test]
+    fn owners_sign_one_after_the_other_and_nobody_signs_for_them_or_for_another_root() {
+        let (root, owners) = (root(), owner_keys());
+        let mut envelope = None;
+        for owner in [&owners[2], &owners[0], &owners[2], &owners[1]] {
+            envelope = Some(root.sign(envelope.as_ref(), owner).expect("it is an owner"));
+        }
+        let envelope = envelope.expect("three have signed");
+        assert_eq!(VerifiedRoot::first(&envelope.to_json()).map(|verified| verified.root), Ok(root.clone()));
+        assert_eq!(root.signed_by(&envelope).collect::<Vec<_>>(), ["owner-0", "owner-1", "owner-2"]);
+        assert_eq!(root.sign(None, &replica_keys()[0]), Err(RootError::NotAnOwner));
+        let other = Root { owner_threshold: 2, ..root };
+        assert_eq!(other.sign(Some(&envelope), &owners[3]), Err(RootError::OtherRoot));
+    }
+
+    #[test]
+    fn no_single_changed_byte_of_a_root_passes() {
+        let envelope = seal(ROOT_TYPE, root().to_bytes(), &owner_keys()[..3]);
+        for place in 0..envelope.len() {
+            let mut changed = envelope.clone();
+            changed[place] ^= 1;
+            assert!(VerifiedRoot::first(&changed).is_err(), "byte {place}");
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The rules by which a cluster folds, analyses and plans, by their number.
+//!
+//! A cluster keeps its rules until a root brings newer ones (FOLD-N7): programs of different age that run in one cluster, or read its
+//! journal and its evidence, must make the same of the same bytes. So what a sample means, and what a detector or a policy
+//! makes of it, asks for the rules in force wherever they differ. Invariant: under rules 1 every byte that is signed,
+//! hashed or stored is the one that their first programs write.
+//!
+//! Each difference in behaviour is a method of [`Rules`], such as [`Rules::reports_carry_a_selection`]. Other modules call
+//! these methods and never name a version, so new rules inherit every capability of the rules before them.
+//!
+//! # What may change
+//!
+//! The encodings of parameters, targets, sources and policies are those of rules 1, and golden tests hold them. Later rules may add
+//! variants at the end of an enum, which [`Genesis::check`](crate::genesis::Genesis::check) must refuse under rules 1, and
+//! whatever they like behind their own number.
+
+use borsh::{BorshDeserialize, BorshSerialize, io};
+use std::fmt;
+
+/// The rules of a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rules {
+    /// Those of clusters whose genesis has no number.
+    #[default]
+    One,
+    /// Those of new clusters.
+    Two,
+}
+
+/// The prefix of a number. An unnumbered genesis starts with its window length, which is never zero.
+const NEVER_UNNUMBERED: [u8; 8] = [0; 8];
+
+impl Rules {
+    /// What new clusters are founded with.
+    pub const NEWEST: Self = Self::Two;
+
+    /// The rules to assume when an encoding or a response has no number.
+    pub const OLDEST: Self = Self::One;
+
+    /// The rules by which a selection matches series. They are fixed, so that an upgrade cannot change what a selection contains.
+    pub const OLDEST_WITH_SELECTION: Self = Self::Two;
+
+    /// Their number.
+    #[must_use]
+    pub const fn number(self) -> u32 {
+        match self {
+            Self::One => 1,
+            Self::Two => 2,
+        }
+    }
+
+    /// The rules with this number, if this program knows them.
+    #[must_use]
+    pub const fn numbered(number: u32) -> Option<Self> {
+        match number {
+            1 => Some(Self::One),
+            2 => Some(Self::Two),
+            _ => None,
+        }
+    }
+
+    /// Returns the format version of the fold's encoded state, which must be distinct for each version of the rules.
+    ///
+    /// `cycle::tests` pins the digest of a sample state: when the digest changes, so must this number. The format of
+    /// rules 1 is released and never changes.
+    pub const fn state_version(self) -> u32 {
+        match self {
+            Self::One => 10,
+            Self::Two => 17,
+        }
+    }
+
+    /// Reads the number that something begins with, if it has one, and gives the reader of what follows.
+    pub fn read<R: io::Read>(reader: &mut R) -> io::Result<(Self, impl io::Read)> {
+        let first = <[u8; 8]>::deserialize_reader(reader)?;
+        let mut begun = std::io::Cursor::new(first);
+        let mut rules = Self::OLDEST;
+        if first == NEVER_UNNUMBERED {
+            let number = u32::deserialize_reader(reader)?;
+            let unknown = || {
+                let why = format!("it is of rules {number}, which this version of quorate does not know");
+                io::Error::new(io::ErrorKind::InvalidData, why)
+            };
+            rules = Self::numbered(number).filter(|rules| rules.is_numbered()).ok_or_else(unknown)?;
+            begun.set_position(first.len() as u64);
+        }
+        Ok((rules, io::Read::chain(begun, reader)))
+    }
+}
+
+/// Defines one predicate per row. It is true for the rules with the given number and for all later ones.
+macro_rules! capabilities {
+    ($($(#[$doc:meta])+ $name:ident since $number:literal;)+) => {
+        impl Rules {
+            $(
+                $(#[$doc])+
+                #[inline]
+                #[must_use]
+                pub const fn $name(self) -> bool {
+                    self.number() >= $number
+                }
+            )+
+
+            #[cfg(test)]
+            fn capabilities(self) -> Vec<(&'static str, bool)> {
+                vec![$((stringify!($name), self.$name())),+]
+            }
+        }
+    };
+}
+
+capabilities! {
+    // Formats
+
+    /// The genesis and evidence bundles start with eight zero bytes and the rules' number, and policy files state it.
+    is_numbered since 2;
+    /// Consensus may send outlines and write checksums to its journal, which the oldest releases cannot read.
+    allows_outlines_and_checksums since 2;
+    /// The database stores large windows as arrays and has a size limit by default.
+    packs_large_windows since 2;
+
+    // Ingestion
+
+    /// The monitor accepts lineage events.
+    accepts_lineage since 2;
+    /// Remote write learns the types of metrics from Prometheus' metadata.
+    reads_prometheus_metadata since 2;
+    /// Remote write drops the labels that distinguish a pair of Prometheus servers, so both feed one series (REMOTE-6).
+    drops_prometheus_replica_labels since 2;
+    /// A counter that falls slightly has not restarted. Otherwise every fall is a restart.
+    tolerates_small_counter_drops since 2;
+    /// The default grace is long enough for Prometheus to send a sample, instead of a fraction of the window.
+    has_fixed_default_grace since 2;
+    /// The tolerated clock skew has an upper limit. Otherwise it is the whole grace.
+    caps_clock_tolerance since 2;
+
+    // Reports
+
+    /// A report names the sources it missed samples of and counts for all others. Otherwise any miss voids it.
+    reports_name_missed_sources since 2;
+    /// A report names the sources that a relay has not confirmed, instead of treating them as silent (MERGE-11).
+    reports_name_unheard_sources since 2;
+    /// A sample refused for too many samples or sources counts as missed.
+    counts_overflow_as_missed since 2;
+    /// A report carries only a selection of the series, and the state stores the recent selections (MERGE-12).
+    reports_carry_a_selection since 2;
+    /// Sources that policies name get space in a report first. Otherwise all sources take turns.
+    reports_put_named_sources_first since 2;
+    /// Sources share a full report by number of series as well as by bytes.
+    report_quotas_count_series since 2;
+    /// A selector matches attributes of different types that print alike, such as `429` and `"429"` (MERGE-10).
+    selectors_compare_as_text since 2;
+
+    // Analysis
+
+    /// Policies may use `for_each` and `over`.
+    policies_have_for_each_and_over since 2;
+    /// `outlier`, `frozen` and `sensitivity` exist, and the tunable detectors also serve `novelty`, `holt` and `range`.
+    has_tunable_detectors since 2;
+    /// Each source and each detector instance has its own hourly budget for a kind of finding, instead of all sharing one.
+    budgets_findings_per_source since 2;
+    /// Hold times run up to the last measurement, so a held value does not extend them (ANA-T2).
+    holds_by_measured_time since 2;
+    /// A capacity model learns no rate from its first samples, and drops the rate when arrivals stop (ANA-C2, ANA-C9).
+    tracks_last_arrival since 2;
+    /// A capacity model forecasts at most twice the current rate (ANA-C3).
+    caps_forecast_rise since 2;
+    /// A capacity model asks for at least one slot while jobs wait (ANA-C8).
+    keeps_a_slot_for_backlog since 2;
+    /// A capacity model keeps what it learned when its settings change but its series do not (ANA-W7).
+    keeps_retuned_capacity_models since 2;
+
+    // The fold
+
+    /// Operators can change targets, sources and times (FOLD-O17), so the state stores them, followed by the `over` counts.
+    reconfigures_within_an_epoch since 2;
+    /// Targets may have labels and a `mode`.
+    targets_have_labels_and_mode since 2;
+    /// One request can change the agent keys of many targets.
+    changes_agents_in_bulk since 2;
+    /// A policy change is refused if a policy's step exceeds what its target allows.
+    checks_policy_steps since 2;
+    /// A plan is refused if its target's limits have changed or the target is in shadow mode (FOLD-F6).
+    checks_plan_limits since 2;
+    /// A copy of a target's newest plan is refused before its signatures are verified (FOLD-P2).
+    refuses_duplicate_plans_first since 2;
+    /// A block yields at most one head per shard, instead of one for each change (FOLD-H3).
+    derives_heads_per_block since 2;
+    /// Evidence of a proposal on a false certificate names the signature that is false (FOLD-V5).
+    evidence_names_the_false_signature since 2;
+    /// Replicas sign conduct statements, the state stores their conduct, and operators can send conduct requests.
+    tracks_conduct since 2;
+    /// A root that keeps the rules in force can be ordered without a quorum of replicas accepting it first.
+    orders_roots_without_acceptance since 2;
+    /// The next root may change the parameters.
+    roots_change_parameters since 2;
+}
+
+/// What a numbered encoding begins with: nothing under rules 1.
+impl BorshSerialize for Rules {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        if self.is_numbered() { (NEVER_UNNUMBERED, self.number()).serialize(writer) } else { Ok(()) }
+    }
+}
+
+impl fmt::Display for Rules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rules {}", self.number())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borsh::BorshDeserialize as _;
+
+    use super::Rules;
+
+    #[test]
+    fn rules_1_have_no_capability_and_rules_2_have_each() {
+        for (rules, expected) in [(Rules::One, false), (Rules::Two, true)] {
+            for (name, has) in rules.capabilities() {
+                assert_eq!(has, expected, "{name} under {rules}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_begins_with_a_window_is_of_rules_1_and_read_from_its_first_byte() {
+        let bytes = borsh::to_vec(&(Rules::One, 10_000_u64, 7_u8)).expect("in memory");
+        assert_eq!(bytes.len(), 9, "rules 1 write no number");
+        let mut reader = bytes.as_slice();
+        let (rules, mut rest) = Rules::read(&mut reader).expect("it is long enough");
+        assert_eq!((rules, <(u64, u8)>::deserialize_reader(&mut rest).ok()), (Rules::One, Some((10_000, 7))));
+    }
+
+    #[test]
+    fn later_rules_stand_behind_eight_zero_bytes() {
+        let bytes = borsh::to_vec(&(Rules::Two, 10_000_u64)).expect("in memory");
+        assert_eq!(bytes[..12], [0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0]);
+        let mut reader = bytes.as_slice();
+        let (rules, mut rest) = Rules::read(&mut reader).expect("they are known");
+        assert_eq!((rules, u64::deserialize_reader(&mut rest).ok()), (Rules::Two, Some(10_000)));
+    }
+
+    #[test]
+    fn rules_that_nobody_knows_are_refused_and_so_is_a_number_that_rules_1_never_write() {
+        for number in [0, 1, 3, u32::MAX] {
+            let bytes = borsh::to_vec(&(0_u64, number)).expect("in memory");
+            assert!(Rules::read(&mut bytes.as_slice()).is_err(), "{number}");
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! What consensus orders, in the words of the control loop. Consensus itself sees two byte strings.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use std::{cell::OnceCell, sync::Arc};
+
+use crate::conduct::ConductStatement;
+use quorate_documents::observation::{SignedReport, SignedTick, WindowSummary};
+use quorate_types::{Digest, Evidence};
+
+/// A command of the control loop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ControlCommand {
+    /// One replica's report on one window.
+    Report {
+        /// Who reports, and its signature.
+        report: SignedReport,
+        /// What it saw.
+        summary: Arc<WindowSummary>,
+    },
+    /// One replica's signed time.
+    Tick(SignedTick),
+    /// A plan's envelope with a quorum of signatures.
+    Certified {
+        /// The envelope's JSON.
+        envelope: Vec<u8>,
+    },
+    /// An agent's receipt.
+    Receipt {
+        /// The envelope's JSON.
+        envelope: Vec<u8>,
+    },
+    /// What an operator asks for.
+    OperatorRequest {
+        /// The envelope's JSON.
+        envelope: Vec<u8>,
+    },
+    /// What shows that a replica broke a rule.
+    Evidence(Evidence),
+    /// The same of a proposal on a certificate that does not verify, and which of its signatures does not (rules 2).
+    EvidenceAt {
+        /// The evidence.
+        evidence: Evidence,
+        /// The signature's place, see [`false_signature`](crate::evidence::false_signature).
+        place: u16,
+    },
+    /// The root that begins the next epoch. Programs that do not know it pass over it, see rule FOLD-N6.
+    Root {
+        /// The envelope's JSON.
+        envelope: Vec<u8>,
+    },
+    /// What one replica has counted of its peers (rules 2).
+    Conduct(ConductStatement),
+}
+
+/// A command as consensus carries it: a head of its own and a body that equal commands of one block share.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EncodedCommand {
+    /// The submitter's part.
+    pub head: Vec<u8>,
+    /// The part that may be shared: a report's summary. Empty for other commands.
+    pub body: Vec<u8>,
+}
+
+/// A body as the commands of one block share it: read once, however many commands name it. A leader may name megabytes in
+/// thousands of them.
+#[derive(Clone, Debug)]
+pub struct SharedBody<'a> {
+    bytes: &'a [u8],
+    digest: Digest,
+    summary: OnceCell<Option<Arc<WindowSummary>>>,
+}
+
+impl<'a> SharedBody<'a> {
+    /// These bytes, whose digest is computed here.
+    #[must_use]
+    pub fn of(bytes: &'a [u8]) -> Self {
+        Self::known(bytes, Digest::of(bytes))
+    }
+
+    /// These bytes with their digest, for which the caller answers.
+    #[must_use]
+    pub const fn known(bytes: &'a [u8], digest: Digest) -> Self {
+        Self { bytes, digest, summary: OnceCell::new() }
+    }
+
+    /// How many bytes it has.
+    #[must_use]
+    pub const fn size_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// SHA-256 of the bytes.
+    #[must_use]
+    pub const fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    /// Spares the reading of a body that is known already. The caller answers for it that the summary is that of these bytes.
+    pub fn share(&self, summary: &Arc<WindowSummary>) {
+        self.summary.get_or_init(|| Some(Arc::clone(summary)));
+    }
+
+    fn summary(&self) -> Option<Arc<WindowSummary>> {
+        self.summary.get_or_init(|| borsh::from_slice(self.bytes).ok().map(Arc::new)).clone()
+    }
+}
+
+/// Bytes that are not a command.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the command's {part} is malformed")]
+pub struct MalformedCommand {
+    part: &'static str,
+}
+
+#[derive(BorshSerialize, BorshDeserialize)]
+enum CommandHead {
+    Report(SignedReport),
+    Tick(SignedTick),
+    Certified(Vec<u8>),
+    Receipt(Vec<u8>),
+    OperatorRequest(Vec<u8>),
+    Evidence(Evidence),
+    EvidenceAt(Evidence, u16),
+    Root(Vec<u8>),
+    Conduct(ConductStatement),
+}
+
+impl ControlCommand {
+    /// The bytes that consensus carries.
+    ///
+    /// # Panics
+    /// Never: writing to memory does not fail.
+    #[must_use]
+    pub fn encode(self) -> EncodedCommand {
+        let (head, body) = match self {
+            Self::Report { report, summary } => (
+                CommandHead::Report(report),
+                borsh::to_vec(&*summary).expect("writing to memory does not fail"),
+            ),
+            Self::Tick(tick) => (CommandHead::Tick(tick), Vec::new()),
+            Self::Certified { envelope } => (CommandHead::Certified(envelope), Vec::new()),
+            Self::Receipt { envelope } => (CommandHead::Receipt(envelope), Vec::new()),
+            Self::OperatorRequest { envelope } => (CommandHead::OperatorRequest(envelope), Vec::new()),
+            Self::Evidence(evidence) => (CommandHead::Evidence(evidence), Vec::new()),
+            Self::EvidenceAt { evidence, place } => (CommandHead::EvidenceAt(evidence, place), Vec::new()),
+            Self::Root { envelope } => (CommandHead::Root(envelope), Vec::new()),
+            Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
+        };
+        EncodedCommand { head: borsh::to_vec(&head).expect("writing to memory does not fail"), body }
+    }
+
+    /// The signed report in a command's head, when it is a report; its body is not looked at.
+    #[must_use]
+    pub fn report_in(head: &[u8]) -> Option<SignedReport> {
+        match borsh::from_slice(head) {
+            Ok(CommandHead::Report(report)) => Some(report),
+            Ok(
+                CommandHead::Tick(_)
+                | CommandHead::Certified(_)
+                | CommandHead::Receipt(_)
+                | CommandHead::OperatorRequest(_)
+                | CommandHead::Evidence(_)
+                | CommandHead::EvidenceAt(..)
+                | CommandHead::Root(_)
+                | CommandHead::Conduct(_),
+            )
+            | Err(_) => None,
+        }
+    }
+
+    /// The command in these bytes. Bytes that encode it in a second way are refused.
+    ///
+    /// # Errors
+    /// [`MalformedCommand`] when the head or the body is not what [`Self::encode`] writes.
+    pub fn decode(head: &[u8], body: &SharedBody<'_>) -> Result<Self, MalformedCommand> {
+        let malformed = |part| MalformedCommand { part };
+        let head: CommandHead = borsh::from_slice(head).map_err(|_| malformed("head"))?;
+        let command = match head {
+            CommandHead::Report(report) => {
+                let summary = body.summary().ok_or(malformed("body"))?;
+                return Ok(Self::Report { report, summary });
+            }
+            CommandHead::Tick(tick) => Self::Tick(tick),
+            CommandHead::Certified(envelope) => Self::Certified { envelope },
+            CommandHead::Receipt(envelope) => Self::Receipt { envelope },
+            CommandHead::OperatorRequest(envelope) => Self::OperatorRequest { envelope },
+            CommandHead::Evidence(evidence) => Self::Evidence(evidence),
+            CommandHead::EvidenceAt(evidence, place) => Self::EvidenceAt { evidence, place },
+            CommandHead::Root(envelope) => Self::Root { envelope },
+            CommandHead::Conduct(statement) => Self::Conduct(statement),
+        };
+        if body.size_bytes() == 0 { Ok(command) } else { Err(malformed("body")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::{ControlCommand, SharedBody};
+    use quorate_documents::{
+        fixtures::{committee, replica_keys},
+        observation::{Missed, ReportHeader, WindowSummary},
+    };
+    use quorate_types::{Digest, ReplicaIndex, UnixMillis, WindowIndex};
+
+    fn report(replica: u16) -> super::EncodedCommand {
+        let summary = WindowSummary::default();
+        let header = ReportHeader {
+            replica: ReplicaIndex::new(replica),
+            window: WindowIndex::new(7),
+            selection: None,
+            missed: Missed::Nothing,
+            signed_at: UnixMillis::new(80_000),
+            body: Digest::of_value(&summary),
+        };
+        let report = header.sign(&committee().domain(0), &replica_keys()[usize::from(replica)]);
+        ControlCommand::Report { report, summary: summary.into() }.encode()
+    }
+
+    #[test]
+    fn a_body_that_many_commands_share_is_decoded_once() {
+        let (one, other) = (report(0), report(1));
+        assert_eq!(one.body, other.body);
+        let body = SharedBody::of(&one.body);
+        let summary = |head: &[u8]| match ControlCommand::decode(head, &body) {
+            Ok(ControlCommand::Report { summary, .. }) => summary,
+            other => panic!("{other:?}"),
+        };
+        assert!(Arc::ptr_eq(&summary(&one.head), &summary(&other.head)));
+    }
+}

@@ -1,0 +1,126 @@
+//! The policies that an operator asks for, as its request carries them: what stays of those in force stands by its place, the
+//! rest is whole.
+//!
+//! So one document of 64 KiB is enough for any change that people make, however many policies there are. It judges no
+//! policy. Invariant: a list has one text, the base64 of its canonical bytes.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use borsh::{BorshDeserialize, BorshSerialize};
+use serde::{Deserialize, Serialize};
+
+use quorate_documents::{genesis::MAX_POLICIES, policy::Policy};
+
+/// The policies wanted, in the order in which they are to be tried.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(try_from = "String", into = "String")]
+pub struct PolicyList(Vec<Item>);
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+enum Item {
+    /// The one at this place among those in force.
+    Kept(u16),
+    /// One that is not in force.
+    New(Box<Policy>),
+}
+
+/// Why a text is not a list of policies.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("policies: {0}")]
+pub struct PolicyListError(String);
+
+impl PolicyList {
+    /// What makes the wanted policies of those in force.
+    #[must_use]
+    pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
+        let item = |policy: &Policy| {
+            let place = in_force.iter().position(|known| known == policy);
+            let place = place.and_then(|place| u16::try_from(place).ok());
+            place.map_or_else(|| Item::New(Box::new(policy.clone())), Item::Kept)
+        };
+        Self(wanted.iter().map(item).collect())
+    }
+
+    /// The policies wanted; `None` when it keeps one that is not there.
+    #[must_use]
+    pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
+        let policy = |item: &Item| match item {
+            Item::Kept(place) => in_force.get(usize::from(*place)).cloned(),
+            Item::New(policy) => Some(Policy::clone(policy)),
+        };
+        self.0.iter().map(policy).collect()
+    }
+
+    /// How many it keeps, and how many are new.
+    #[must_use]
+    pub fn counts(&self) -> (usize, usize) {
+        let kept = self.0.iter().filter(|item| matches!(item, Item::Kept(_))).count();
+        (kept, self.0.len() - kept)
+    }
+}
+
+impl From<PolicyList> for String {
+    fn from(list: PolicyList) -> Self {
+        STANDARD.encode(borsh::to_vec(&list.0).expect("writing to memory does not fail"))
+    }
+}
+
+impl TryFrom<String> for PolicyList {
+    type Error = PolicyListError;
+
+    fn try_from(text: String) -> Result<Self, PolicyListError> {
+        let bytes = STANDARD.decode(text).map_err(|error| PolicyListError(error.to_string()))?;
+        let items: Vec<Item> =
+            borsh::from_slice(&bytes).map_err(|error| PolicyListError(error.to_string()))?;
+        // One place may be named over and over in three bytes each, and every one becomes a whole policy.
+        if items.len() > MAX_POLICIES {
+            let why = format!("{} of them; at most {MAX_POLICIES} are allowed", items.len());
+            return Err(PolicyListError(why));
+        }
+        Ok(Self(items))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
+
+    use super::{Item, PolicyList};
+    use quorate_documents::{
+        fixtures::finding_policy,
+        genesis::{MAX_POLICIES, policies_digest},
+    };
+
+    #[test]
+    fn a_list_gives_the_wanted_policies_back_in_their_order() {
+        let [one, two, three] = ["one", "two", "three"].map(finding_policy);
+        let in_force = [one.clone(), two.clone()];
+        for wanted in [vec![], vec![two.clone(), one.clone()], vec![three, one, two]] {
+            let list = PolicyList::between(&in_force, &wanted);
+            let text = String::from(list.clone());
+            assert_eq!(PolicyList::try_from(text), Ok(list.clone()));
+            assert_eq!(list.policies(&in_force), Some(wanted));
+        }
+        assert_eq!(PolicyList::between(&in_force, &in_force).counts(), (2, 0));
+        assert_ne!(policies_digest(&in_force), policies_digest(&in_force[..1]));
+    }
+
+    #[test]
+    fn what_keeps_a_policy_that_is_not_there_gives_none() {
+        let in_force = [finding_policy("one")];
+        assert_eq!(PolicyList(vec![Item::Kept(1)]).policies(&in_force), None);
+    }
+
+    #[test]
+    fn a_list_that_is_too_long_or_in_another_form_is_refused() {
+        let long = PolicyList((0..=MAX_POLICIES).map(|_| Item::Kept(0)).collect());
+        let and_more = {
+            let mut bytes = borsh::to_vec(&vec![Item::Kept(0)]).expect("in memory");
+            bytes.push(0);
+            STANDARD.encode(bytes)
+        };
+        for text in [String::from(long), and_more, "AAAA".to_owned(), "no base64".to_owned()] {
+            assert!(PolicyList::try_from(text.clone()).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! The targets that an operator asks for beside policies, as its request carries them: those that are new, removed or have other
+//! limits, whole. All others stay as they are.
+//!
+//! It knows no operator and judges no limit by itself. Invariant: a target keeps its place, and it becomes another thing, another
+//! owner's or another agent's only after it was removed.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use borsh::BorshDeserialize as _;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_documents::policy::{Labels, Mode, Target, TargetKind};
+use quorate_types::{Digest, TargetId};
+
+/// Which targets take the place of which.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub struct TargetChange {
+    /// The digest of what the signer saw in their places.
+    pub before: Digest,
+    /// Those that are new, removed or have other limits.
+    pub targets: TargetList,
+}
+
+/// New and changed targets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(try_from = "String", into = "String")]
+pub struct TargetList(Vec<Target>);
+
+/// Why a text is not a list of targets.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("targets: {0}")]
+pub struct TargetListError(String);
+
+/// Who must have signed for a change of targets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OwnersAsked {
+    /// The owners of targets that are new or removed, or with which more may be done than before.
+    pub of_wider: BTreeSet<String>,
+    /// The owners of those with which only less may be done.
+    pub of_narrower: BTreeSet<String>,
+}
+
+impl TargetChange {
+    /// What makes the wanted targets of those in force; `None` when nothing has to.
+    #[must_use]
+    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
+        let targets = TargetList::between(in_force, wanted)?;
+        Some(Self { before: targets.before(in_force), targets })
+    }
+}
+
+impl TargetList {
+    /// What makes the wanted targets of those in force; `None` when nothing has to.
+    #[must_use]
+    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
+        let (known, stay) = (places(in_force), places(wanted));
+        let is_gone = |known: &&Target| known.kind != TargetKind::Removed && !stay.contains_key(&known.id);
+        let differs =
+            |target: &&Target| known.get(&target.id).is_none_or(|place| in_force[*place] != **target);
+        let differing = wanted.iter().filter(differs).cloned();
+        let differing: Vec<Target> = differing.chain(in_force.iter().filter(is_gone).map(removed)).collect();
+        (!differing.is_empty()).then_some(Self(differing))
+    }
+
+    /// The targets wanted: those in force in their places, then the new ones by name.
+    ///
+    /// # Errors
+    /// Why a target cannot be what it is to be.
+    pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
+        let (mut wanted, mut new) = (in_force.to_vec(), Vec::new());
+        let places = places(in_force);
+        for target in &self.0 {
+            match places.get(&target.id).map(|place| &mut wanted[*place]) {
+                Some(known) if target.kind == TargetKind::Removed => *known = removed(known),
+                Some(known) if known.kind == TargetKind::Removed || is_same_thing(known, target) => {
+                    *known = target.clone();
+                }
+                Some(_) => {
+                    return Err(format!(
+                        "target {} can get other limits, but not another kind, unit, owner or first agent; remove it first",
+                        target.id
+                    ));
+                }
+                None if target.kind == TargetKind::Removed => {
+                    return Err(format!("there is no target {}", target.id));
+                }
+                None => new.push(target.clone()),
+            }
+        }
+        new.sort_unstable_by(|one, other| one.id.cmp(&other.id));
+        wanted.append(&mut new);
+        Ok(wanted)
+    }
+
+    /// The digest of what the targets in force have in the places of these: other targets may change meanwhile.
+    #[must_use]
+    pub fn before(&self, in_force: &[Target]) -> Digest {
+        let before: Vec<Option<&Target>> =
+            self.replaced(in_force).into_iter().map(|(before, _)| before).collect();
+        Digest::of_value(&before)
+    }
+
+    /// Each of these, by name, with what it takes the place of.
+    #[must_use]
+    pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
+        let places = places(in_force);
+        let before = |target: &Target| places.get(&target.id).map(|place| &in_force[*place]);
+        let mut replaced: Vec<_> = self.0.iter().map(|target| (before(target), target)).collect();
+        replaced.sort_unstable_by(|(_, one), (_, other)| one.id.cmp(&other.id));
+        replaced
+    }
+
+    /// Whose operators must have signed for it.
+    #[must_use]
+    pub fn owners(&self, in_force: &[Target]) -> OwnersAsked {
+        let mut asked = OwnersAsked::default();
+        for (before, target) in self.replaced(in_force) {
+            let is_there = |target: &Target| target.kind != TargetKind::Removed;
+            // A removal needs the target's owner, whomever the request names.
+            let owner = &before.filter(|before| is_there(before)).unwrap_or(target).owner;
+            let before = before.filter(|before| is_there(before) && is_there(target));
+            let is_narrower = before.is_some_and(|before| is_within(target, before));
+            let owners = if is_narrower { &mut asked.of_narrower } else { &mut asked.of_wider };
+            owners.insert(owner.clone());
+        }
+        asked
+    }
+
+    /// The targets that it names.
+    pub fn iter(&self) -> impl Iterator<Item = &Target> {
+        self.0.iter()
+    }
+}
+
+fn places(targets: &[Target]) -> BTreeMap<&TargetId, usize> {
+    targets.iter().map(|target| &target.id).zip(0..).collect()
+}
+
+/// What is left of a target that was removed.
+fn removed(target: &Target) -> Target {
+    Target { kind: TargetKind::Removed, seen: Vec::new(), labels: Labels::new(), ..target.clone() }
+}
+
+/// Whether one can take the other's place.
+fn is_same_thing(one: &Target, other: &Target) -> bool {
+    let is_alike = match (&one.kind, &other.kind) {
+        (TargetKind::Number { unit, .. }, TargetKind::Number { unit: other, .. }) => unit == other,
+        (TargetKind::Pool { .. }, TargetKind::Pool { .. })
+        | (TargetKind::Switch { .. }, TargetKind::Switch { .. })
+        | (TargetKind::Tasks { .. }, TargetKind::Tasks { .. })
+        | (TargetKind::Choice { .. }, TargetKind::Choice { .. })
+        | (TargetKind::Notice, TargetKind::Notice) => true,
+        (
+            TargetKind::Pool { .. }
+            | TargetKind::Switch { .. }
+            | TargetKind::Tasks { .. }
+            | TargetKind::Number { .. }
+            | TargetKind::Choice { .. }
+            | TargetKind::Notice
+            | TargetKind::Removed,
+            _,
+        ) => false,
+    };
+    is_alike && one.owner == other.owner && one.agent == other.agent
+}
+
+/// Whether nothing may be done with the one that may not be done with the other.
+fn is_within(one: &Target, other: &Target) -> bool {
+    let limits = |kind: &TargetKind| match kind {
+        TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {
+            Some((*min, *max, *max_step))
+        }
+        TargetKind::Switch { .. }
+        | TargetKind::Tasks { .. }
+        | TargetKind::Choice { .. }
+        | TargetKind::Notice
+        | TargetKind::Removed => None,
+    };
+    let is_narrower = match (&one.kind, &other.kind) {
+        (TargetKind::Tasks { most, within }, TargetKind::Tasks { most: others_most, within: others }) => {
+            most <= others_most && within <= others
+        }
+        (TargetKind::Choice { values, .. }, TargetKind::Choice { values: others, .. }) => {
+            values.iter().all(|value| others.contains(value))
+        }
+        (one, other) => limits(one)
+            .zip(limits(other))
+            .is_none_or(|(one, other)| one.0 >= other.0 && one.1 <= other.1 && one.2 <= other.2),
+    };
+    is_narrower
+        && one.cooldown >= other.cooldown
+        && one.plans_per_hour <= other.plans_per_hour
+        && one.seen == other.seen
+        && one.labels == other.labels
+        && (one.mode == Mode::Shadow || other.mode == Mode::Act)
+}
+
+impl From<TargetList> for String {
+    fn from(list: TargetList) -> Self {
+        STANDARD.encode(borsh::to_vec(&list.0).expect("writing to memory does not fail"))
+    }
+}
+
+impl TryFrom<String> for TargetList {
+    type Error = TargetListError;
+
+    fn try_from(text: String) -> Result<Self, TargetListError> {
+        let bytes = STANDARD.decode(text).map_err(|error| TargetListError(error.to_string()))?;
+        let targets =
+            <Vec<Target>>::try_from_slice(&bytes).map_err(|error| TargetListError(error.to_string()))?;
+        Ok(Self(targets))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{OwnersAsked, TargetList};
+    use quorate_documents::{
+        fixtures::agent_key,
+        policy::{Target, TargetKind},
+    };
+    use quorate_types::{Millis, TargetId};
+
+    fn pool(name: &str, owner: &str, max: u32) -> Target {
+        Target {
+            id: TargetId::new(name).expect("a valid name"),
+            kind: TargetKind::Pool { initial: 3, min: 1, max, max_step: 4 },
+            cooldown: Millis::from_secs(60),
+            plans_per_hour: 4,
+            owner: owner.to_owned(),
+            agent: agent_key().public(),
+            seen: Vec::new(),
+            labels: Default::default(),
+            mode: super::Mode::Act,
+        }
+    }
+
+    #[test]
+    fn targets_keep_their_places_and_new_ones_come_after_them() {
+        let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
+        let wanted =
+            [pool("z", "bolt", 20), pool("b", "core", 5), pool("m", "acme", 12), pool("a", "acme", 5)];
+        let list = TargetList::between(&in_force, &wanted).expect("three differ");
+        let list = TargetList::try_from(String::from(list)).expect("it was written");
+        let targets = list.targets(&in_force).expect("they are the same things");
+        let names: Vec<&str> = targets.iter().map(|target| target.id.as_str()).collect();
+        assert_eq!(names, ["m", "z", "a", "b"]);
+        assert_ne!(list.before(&in_force), list.before(&targets));
+        assert_eq!(list.before(&in_force[..1]), list.before(&[pool("m", "acme", 9)]), "others may change");
+        assert_eq!(TargetList::between(&targets, &wanted), None);
+        assert_eq!(list.owners(&in_force).of_wider, ["acme", "bolt", "core"].map(str::to_owned).into());
+    }
+
+    #[test]
+    fn a_target_that_is_removed_leaves_its_place_and_may_come_back_as_another() {
+        let in_force = [pool("m", "acme", 12), pool("z", "bolt", 12)];
+        let list = TargetList::between(&in_force, &in_force[1..]).expect("one is gone");
+        assert_eq!(list.owners(&in_force).of_wider, ["acme".to_owned()].into());
+        let misnamed = TargetList(vec![super::removed(&pool("m", "bolt", 12))]);
+        assert_eq!(misnamed.owners(&in_force), list.owners(&in_force));
+        let without = list.targets(&in_force).expect("it was there");
+        assert_eq!((&without[0].kind, &without[1]), (&TargetKind::Removed, &in_force[1]));
+        assert_eq!(TargetList::between(&without, &in_force[1..]), None, "it is gone already");
+        assert!(list.targets(&in_force[1..]).is_err_and(|why| why.contains("no target m")));
+        let back = [pool("m", "core", 3), in_force[1].clone()];
+        let list = TargetList::between(&without, &back).expect("it is back");
+        assert_eq!(list.owners(&without).of_wider, ["core".to_owned()].into());
+        assert_eq!(list.targets(&without).as_deref(), Ok(&back[..]));
+    }
+
+    #[test]
+    fn whoever_is_asked_follows_from_whether_more_or_less_may_be_done() {
+        let before = pool("m", "acme", 12);
+        type Change = fn(&mut Target);
+        let rows: [(Change, bool); 10] = [
+            (|target| target.mode = super::Mode::Shadow, true),
+            (|target| target.labels = [("pool".to_owned(), "other".to_owned())].into(), false),
+            (|target| target.kind = TargetKind::Pool { initial: 3, min: 2, max: 9, max_step: 1 }, true),
+            (|target| target.kind = TargetKind::Pool { initial: 3, min: 0, max: 9, max_step: 1 }, false),
+            (|target| target.kind = TargetKind::Pool { initial: 3, min: 1, max: 12, max_step: 5 }, false),
+            (|target| target.cooldown = Millis::from_secs(90), true),
+            (|target| target.cooldown = Millis::from_secs(30), false),
+            (|target| target.plans_per_hour = 3, true),
+            (|target| target.plans_per_hour = 5, false),
+            (|target| target.kind = TargetKind::Pool { initial: 9, min: 1, max: 12, max_step: 4 }, true),
+        ];
+        for (change, is_narrower) in rows {
+            let mut after = before.clone();
+            change(&mut after);
+            let list = TargetList::between(std::slice::from_ref(&before), &[after]).expect("it differs");
+            let OwnersAsked { of_wider, of_narrower } = list.owners(std::slice::from_ref(&before));
+            assert_eq!(
+                (of_wider.is_empty(), of_narrower.len()),
+                (is_narrower, usize::from(is_narrower)),
+                "{list:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_target_becomes_another_thing_or_another_ones() {
+        let before = [pool("m", "acme", 12)];
+        let other_kind = Target { kind: TargetKind::Notice, ..before[0].clone() };
+        for after in [other_kind, pool("m", "bolt", 12)] {
+            let list = TargetList::between(&before, &[after]).expect("it differs");
+            assert!(list.targets(&before).is_err_and(|why| why.contains("not another kind")), "{list:?}");
+        }
+        assert!(TargetList::try_from("AAAA".to_owned()).is_err());
+    }
+}

@@ -1,0 +1,5 @@
+//! Agreed telemetry: which series reports carry, how reports merge into a window, and the snapshot that decisions read.
+
+pub mod merge;
+pub mod selection;
+pub mod snapshot;

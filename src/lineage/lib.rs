@@ -1,0 +1,43 @@
+//! Races and waiting circles between workflows, found in OpenLineage events.
+//!
+//! It reads no clock and no file, and knows nothing of reports or policies. `docs/hazards.md` has the rules in words.
+//! Invariants: what is found depends on the set of events, not on their order, and no SQL text outlives decoding.
+//!
+//! | part | is |
+//! |---|---|
+//! | `json`, `decode`, `event` | from a body to the few facts that matter |
+//! | `sql`, `rows` | what statements do to which rows of which tables |
+//! | `run`, `order` | when each run ran, and which runs the task graph orders |
+//! | `access`, `races` | which accesses harm each other, and the runs that made them at the same time |
+//! | `circles` | tasks and slots that wait for each other |
+//! | `locks` | happens-before over a program's own locks and accesses |
+//! | `hazard`, `flaws` | what is found, and what is wrong with the events |
+//! | `offline`, `live` | a whole recording at once; a stream, window by window, in bounded memory |
+
+mod access;
+mod circles;
+mod decode;
+mod event;
+mod flaws;
+mod hazard;
+mod json;
+mod live;
+mod locks;
+mod offline;
+mod order;
+mod races;
+mod rows;
+mod run;
+mod sql;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use decode::{BadBody, BadEvent, decode};
+pub use event::{Dataset, Event};
+pub use flaws::{Flaw, Flawed, Flaws};
+pub use hazard::{Confidence, Hazard, HazardKind, Moment, Party};
+pub use live::{Gauge, Inbox, LAG, Measured, Tracker, Untimely};
+pub use offline::{Examined, examine};

@@ -1,0 +1,358 @@
+//! The telemetry door: OTLP, Prometheus remote write, plain samples and lineage over HTTP, each at its path.
+//!
+//! A body is read on its connection's task, decoded apart (`door/decoding.rs`), and queued for the task that owns
+//! the monitor. An answer waits for that task no longer than [`ANSWER_PATIENCE`]: an engine's short-lived
+//! processes hold their slots until they are answered. The answers (`door/answer.rs`) follow what clients do with
+//! them; traces and logs are taken and dropped, because engines send them to the same base address. All forms share
+//! the bounds, the queue and the counters.
+//! Invariant: memory is bounded before and after decompression, whatever a client sends.
+
+pub mod answer;
+pub mod decoding;
+pub mod reading;
+
+use axum::{
+    Json, Router,
+    body::Body,
+    extract::State,
+    http::{Extensions, HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use self::{
+    answer::{OVERLOADED, Told, overloaded, refusal, status_of, success},
+    decoding::{Decoding, Encoded, NotDecoded},
+    reading::Unread,
+};
+use crate::{
+    body::{DecodeError, MAX_BODY_BYTES},
+    form::{Form, Protocol},
+    otlp::DROPPED_PATHS,
+    places::Places,
+    relays::{HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer, MAX_RELAY_BYTES},
+    task::{LastTold, MonitorHandle},
+};
+use quorate_monitor::{Batch, Ingested};
+use quorate_types::{Millis, SourceId};
+
+pub use crate::places::SpeaksFor;
+
+pub use self::{decoding::QUICK_BYTES, reading::BODY_TIMEOUT};
+
+const LOG_TARGET: &str = "quorate::monitor::door";
+
+/// The most bytes of one speaker's bodies that are in memory before they are decoded: sixteen of the largest.
+pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
+
+/// How long an answer waits to be told which points the monitor refuses. Past it the request is answered as
+/// taken, which it is; what does not count then stands only in the metrics and the log.
+pub const ANSWER_PATIENCE: Duration = Duration::from_millis(5);
+
+/// How far back the samples of a request lie that is turned away unread: one export interval of a fast engine.
+const TURNED_AWAY_SPAN: Millis = Millis::from_secs(10);
+
+/// How many requests the door answered, by what it said.
+#[derive(Debug, Default)]
+pub struct DoorCounters {
+    taken: AtomicU64,
+    dropped: AtomicU64,
+    refused: AtomicU64,
+    overloaded: AtomicU64,
+}
+
+impl DoorCounters {
+    /// Requests whose points were counted, wholly or in part.
+    #[must_use]
+    pub fn taken(&self) -> u64 {
+        self.taken.load(Relaxed)
+    }
+
+    /// Traces and logs, which are not looked at.
+    #[must_use]
+    pub fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+
+    /// Requests that are not what their path takes, or too large.
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    /// Requests that came when too much waited already.
+    #[must_use]
+    pub fn overloaded(&self) -> u64 {
+        self.overloaded.load(Relaxed)
+    }
+}
+
+#[derive(Clone)]
+struct Door {
+    monitor: MonitorHandle,
+    patience: Duration,
+    room: Places,
+    decoding: Decoding,
+    counters: Arc<DoorCounters>,
+    told_refused: Arc<LastTold>,
+    told_overloaded: Arc<LastTold>,
+}
+
+/// The door's routes in front of a monitor, and its counters.
+pub fn routes(monitor: MonitorHandle) -> (Router, Arc<DoorCounters>) {
+    patient_routes(monitor, ANSWER_PATIENCE)
+}
+
+/// The same with another patience than [`ANSWER_PATIENCE`].
+pub fn patient_routes(monitor: MonitorHandle, patience: Duration) -> (Router, Arc<DoorCounters>) {
+    let door = Door::new(monitor, patience);
+    let counters = Arc::clone(&door.counters);
+    (routes_of(door), counters)
+}
+
+fn routes_of(door: Door) -> Router {
+    let mut routes = Router::new();
+    for protocol in Protocol::ALL {
+        let take = async move |State(door): State<Door>, headers: HeaderMap, by: Extensions, body: Body| {
+            let answer = door.take(protocol, &headers, &by, body).await;
+            door.note(&answer);
+            answer.into_response()
+        };
+        routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
+    }
+    let all = DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_signal)));
+    all.route(HEARTBEATS_PATH, post(hear)).with_state(door)
+}
+
+/// A relay's heartbeat. It waits for nothing: what the relay was answered before is queued for the monitor.
+async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response {
+    let refused = |status, why: &str| refusal(Some(Form::Samples), status, why);
+    let (body, _room) = match reading::read(body, Some(&door.room.of(by.get()))).await {
+        Ok(read) => read,
+        Err(unread) => {
+            let (status, why) = answer_to(&unread);
+            return refused(status, &why);
+        }
+    };
+    if body.len() > QUICK_BYTES {
+        let why = format!("a heartbeat has at most {QUICK_BYTES} bytes");
+        return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
+    }
+    match serde_json::from_slice::<Heartbeat>(&body) {
+        Ok(heartbeat) if heartbeat.relay.len() > MAX_RELAY_BYTES => {
+            refused(StatusCode::BAD_REQUEST, &format!("a relay's name has at most {MAX_RELAY_BYTES} bytes"))
+        }
+        Ok(heartbeat) => {
+            let again_in_ms = door.monitor.hear(&heartbeat, by.get()).as_millis();
+            let mut over_quota = door.monitor.counters().over_quota().as_ref().clone();
+            let may_know = |source: &SourceId| by.get().is_none_or(|SpeaksFor(own)| own.contains(source));
+            over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && may_know(source));
+            Json(HeartbeatAnswer { again_in_ms, over_quota }).into_response()
+        }
+        Err(error) => refused(StatusCode::BAD_REQUEST, &format!("this is not a heartbeat: {error}")),
+    }
+}
+
+async fn drop_signal(State(door): State<Door>, headers: HeaderMap, body: Body) -> Response {
+    door.counters.dropped.fetch_add(1, Relaxed);
+    answer_dropped(&headers, body).await
+}
+
+/// Reads traces or logs to their end and answers. Whether they can be read makes no difference: they are dropped.
+pub async fn answer_dropped(headers: &HeaderMap, body: Body) -> Response {
+    reading::skip(body).await;
+    match Protocol::Otlp.form(content_type(headers)) {
+        Ok(form) => success(form, &Told::Queued(Ingested::default())),
+        Err(error) => refusal(None, status_of(&error), &error.to_string()),
+    }
+}
+
+/// What to answer when there is no body.
+pub fn answer_to(unread: &Unread) -> (StatusCode, String) {
+    match unread {
+        Unread::TooLarge => {
+            let error = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
+            (StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
+        }
+        Unread::NoRoom => (StatusCode::SERVICE_UNAVAILABLE, OVERLOADED.to_owned()),
+        Unread::Broken(why) => (StatusCode::BAD_REQUEST, format!("the body cannot be read: {why}")),
+        Unread::TooSlow => {
+            let seconds = BODY_TIMEOUT.as_secs();
+            (StatusCode::REQUEST_TIMEOUT, format!("the body did not arrive within {seconds} s"))
+        }
+    }
+}
+
+impl SpeaksFor {
+    /// Refuses a request with a point of another source. Nothing of it is taken: a client that mixes sources is set up wrongly.
+    ///
+    /// # Errors
+    /// What to tell the client.
+    pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
+        let Some(Self(sources)) = extensions.get() else { return Ok(()) };
+        let Some(other) = batch.other_source(sources) else { return Ok(()) };
+        let known: Vec<&str> = sources.iter().map(SourceId::as_str).collect();
+        let why = format!(
+            "the request has points of source {other}, and its token speaks for {}: nothing of it is taken",
+            known.join(", ")
+        );
+        // The token is good and the body is not: a relay that were told 403 would wait for another token with it.
+        Err((StatusCode::UNPROCESSABLE_ENTITY, why))
+    }
+}
+
+enum IngestAnswer {
+    Taken(Form, Told),
+    Refused { form: Option<Form>, status: StatusCode, why: String },
+    Overloaded(Form),
+}
+
+impl Door {
+    fn new(monitor: MonitorHandle, patience: Duration) -> Self {
+        Self {
+            patience,
+            room: reading::room(MAX_BODIES_BYTES),
+            decoding: Decoding::new(monitor.rules()),
+            monitor,
+            counters: Arc::default(),
+            told_refused: Arc::default(),
+            told_overloaded: Arc::default(),
+        }
+    }
+
+    async fn take(
+        &self,
+        protocol: Protocol,
+        headers: &HeaderMap,
+        by: &Extensions,
+        body: Body,
+    ) -> IngestAnswer {
+        let encoding = content_encoding(headers);
+        let form = protocol.form(content_type(headers));
+        let refused = |status, why| IngestAnswer::Refused { form: form.clone().ok(), status, why };
+        let speaker = by.get();
+        let read = reading::read(body, Some(&self.room.of(speaker))).await;
+        let form = match &form {
+            Ok(form) => *form,
+            Err(error) => return refused(status_of(error), error.to_string()),
+        };
+        let (body, room) = match read {
+            Ok(read) => read,
+            Err(Unread::NoRoom) => return self.turn_away(form, speaker),
+            Err(unread @ (Unread::TooLarge | Unread::Broken(_) | Unread::TooSlow)) => {
+                let (status, why) = answer_to(&unread);
+                return refused(status, why);
+            }
+        };
+        let content_encoding = encoding.map(str::to_owned);
+        let encoded = Encoded { body, form, content_encoding, room: room.map(Arc::new) };
+        let batch = match self.decoding.decode(encoded, speaker).await {
+            Ok(batch) => batch,
+            Err(NotDecoded::Overloaded) => return self.turn_away(form, speaker),
+            Err(NotDecoded::Refused(error)) => return refused(status_of(&error), error.to_string()),
+        };
+        if let Err((status, why)) = SpeaksFor::check(by, &batch) {
+            return refused(status, why);
+        }
+        if form == Form::Lineage {
+            return self.take_events(batch, speaker);
+        }
+        let as_decoded = Ingested::as_decoded(&batch);
+        let over_quota = batch.over_quota(&self.monitor.counters().over_quota());
+        let Ok(counted) = self.monitor.queue(batch, speaker) else {
+            return IngestAnswer::Overloaded(form);
+        };
+        match tokio::time::timeout(self.patience, counted).await {
+            Ok(Ok(ingested)) => IngestAnswer::Taken(form, Told::Counted(Ingested { over_quota, ..ingested })),
+            // The monitor ended with the queue.
+            Ok(Err(_)) => IngestAnswer::Overloaded(form),
+            Err(_) => IngestAnswer::Taken(form, Told::Queued(Ingested { over_quota, ..as_decoded })),
+        }
+    }
+
+    fn take_events(&self, mut batch: Batch, speaker: Option<&SpeaksFor>) -> IngestAnswer {
+        if !self.monitor.rules().accepts_lineage() {
+            let why = "lineage needs rules 2, and this cluster has rules 1: see docs/upgrade.md".to_owned();
+            return IngestAnswer::Refused {
+                form: Some(Form::Lineage),
+                status: StatusCode::UNPROCESSABLE_ENTITY,
+                why,
+            };
+        }
+        let Some(accepted) = self.monitor.lineage.take(&mut batch, self.monitor.now()) else {
+            return self.turn_away(Form::Lineage, speaker);
+        };
+        let ingested = Ingested { accepted, ..Ingested::as_decoded(&batch) };
+        if !ingested.rejected.is_empty() {
+            // Only refusals are left, for the monitor's counters. The client is told either way.
+            drop(self.monitor.queue(batch, speaker));
+        }
+        IngestAnswer::Taken(Form::Lineage, Told::Counted(ingested))
+    }
+
+    /// What is in a body that nobody decodes is not known, but for the sources that its token names; other replicas may have it.
+    fn turn_away(&self, form: Form, speaker: Option<&SpeaksFor>) -> IngestAnswer {
+        let now = self.monitor.now();
+        if form == Form::Lineage {
+            self.monitor.lineage.turn_away(now);
+        } else {
+            self.monitor.note_missed(speaker, now.minus(TURNED_AWAY_SPAN), now);
+        }
+        IngestAnswer::Overloaded(form)
+    }
+
+    fn note(&self, answer: &IngestAnswer) {
+        let counter = match answer {
+            IngestAnswer::Taken(..) => &self.counters.taken,
+            IngestAnswer::Refused { status, why, .. } => {
+                if self.told_refused.is_due(self.monitor.now()) {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        status = status.as_u16(), why, "a telemetry request is refused"
+                    );
+                }
+                &self.counters.refused
+            }
+            IngestAnswer::Overloaded(_) => {
+                if self.told_overloaded.is_due(self.monitor.now()) {
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "more telemetry comes than can be taken; requests are turned away"
+                    );
+                }
+                &self.counters.overloaded
+            }
+        };
+        counter.fetch_add(1, Relaxed);
+    }
+}
+
+impl IntoResponse for IngestAnswer {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Taken(form, told) => success(form, &told),
+            Self::Refused { form, status, why } => refusal(form, status, &why),
+            Self::Overloaded(form) => overloaded(form),
+        }
+    }
+}
+
+/// What `Content-Type` names; one that is not text is none.
+pub fn content_type(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok())
+}
+
+/// The encodings named; one that is not text is passed on as unknown.
+pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::CONTENT_ENCODING).map(|value| value.to_str().unwrap_or("?"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,18 @@
+//! Telemetry ingest: the HTTP endpoint, a decoder for each format, and the task that owns the monitor.
+//!
+//! [`door`] receives a request, [`form`] selects its decoder, and [`task`] passes the decoded batch to the monitor.
+//! [`recording`] reads requests that were saved earlier. Nothing here judges what it receives.
+
+pub mod body;
+pub mod door;
+pub mod form;
+pub mod lineage;
+pub mod otlp;
+pub mod places;
+mod plain_json;
+pub mod recording;
+pub mod relays;
+mod remote_write;
+pub mod task;
+pub mod totals;
+mod turned_away;

@@ -1,0 +1,243 @@
+//! Lineage at the monitor: events come in at the door, and gauges of the source `lineage` go into each window just before it closes.
+//!
+//! The rules are in [`quorate_lineage`]; here is what only a replica knows: its clock, its relays, its restarts. The door locks only the
+//! inbox, so it never waits for a window's analysis. Invariant: a window has this replica's hazard series only if it missed no event
+//! that they depend on.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::{
+    body::{DecodeError, Encoding, decompress},
+    relays::Relays,
+};
+use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey};
+use quorate_lineage::{BadEvent, Flaws, Gauge, Inbox, LAG, Tracker, Untimely};
+use quorate_monitor::{Batch, LINEAGE_SOURCE, Measure, MetricKind, Monitor, Reason, Sample, UnixNanos};
+use quorate_types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex};
+
+const LOG_TARGET: &str = "quorate::monitor::lineage";
+
+/// What a saved state begins with. A digest of the rest follows.
+const MAGIC: &[u8] = b"quorate lineage 1\n";
+
+pub(crate) fn source() -> SourceId {
+    SourceId::new(LINEAGE_SOURCE).expect("it is a valid name")
+}
+
+/// The events of a body of at most so many bytes after decompression.
+pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -> Result<Batch, DecodeError> {
+    let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
+    let malformed = |why| DecodeError::Malformed { expected: "an OpenLineage event or a list of them", why };
+    let events = quorate_lineage::decode(&plain).map_err(|error| malformed(error.to_string()))?;
+    if let [Err(error)] = events[..] {
+        return Err(malformed(error.to_string()));
+    }
+    let mut batch = Batch::default();
+    for (number, event) in (1..).zip(events) {
+        match event {
+            Ok(event) => batch.events.extend(event),
+            Err(error) => {
+                let reason = match error {
+                    BadEvent::Time => Reason::NoTime,
+                    BadEvent::Type => Reason::UnknownKind,
+                    BadEvent::Name(_) => Reason::BadName,
+                    BadEvent::List(_) => Reason::IdentityTooLarge,
+                };
+                batch.refuse(Some(&source()), reason, 1, || format!("event {number}: {error}"));
+            }
+        }
+    }
+    Ok(batch)
+}
+
+/// A replica's lineage. Copies share it.
+#[derive(Clone, Debug, Default)]
+pub struct Lineage {
+    arrivals: Arc<Mutex<Arrivals>>,
+    analysis: Arc<Mutex<Analysis>>,
+}
+
+#[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
+struct Arrivals {
+    inbox: Inbox,
+    /// When events last could not come in. That is a loss unless a relay brings them again.
+    turned_away_at: Option<UnixMillis>,
+}
+
+#[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
+struct Analysis {
+    tracker: Tracker,
+    /// Up to when relays have said that they delivered everything.
+    delivered_until: Option<UnixMillis>,
+    /// What the log was told last.
+    #[borsh(skip)]
+    flaws: Flaws,
+    #[borsh(skip)]
+    was_partial: bool,
+}
+
+/// When a state is saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Saved {
+    /// While the door takes events, which a crash would lose.
+    Running,
+    /// After the door has closed.
+    Stopped,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic elsewhere leaves at worst some events uncounted.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Lineage {
+    /// Goes on from what [`Self::save`] gave; `None` when the bytes are damaged or of another version.
+    #[must_use]
+    pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
+        let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
+        let state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
+        let (saved, mut analysis, mut arrivals): (Saved, Analysis, Arrivals) =
+            borsh::from_slice(state).ok()?;
+        match saved {
+            Saved::Running => analysis.tracker.miss(now),
+            Saved::Stopped => arrivals.turned_away_at = Some(now),
+        }
+        Some(Self { arrivals: Arc::new(arrivals.into()), analysis: Arc::new(analysis.into()) })
+    }
+
+    /// All that it knows; `None` before the first event.
+    ///
+    /// # Panics
+    /// Never: writing to memory does not fail.
+    #[must_use]
+    pub fn save(&self, saved: Saved) -> Option<Vec<u8>> {
+        let state = {
+            let (analysis, arrivals) = (lock(&self.analysis), lock(&self.arrivals));
+            let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
+            has_events.then(|| {
+                borsh::to_vec(&(saved, &*analysis, &*arrivals)).expect("writing to memory does not fail")
+            })?
+        };
+        Some([MAGIC, Digest::of(&state).as_bytes(), &state].concat())
+    }
+
+    /// Takes the events out of a batch, and counts those that it refuses in the batch. Returns how many count; `None` without room.
+    pub(crate) fn take(&self, batch: &mut Batch, now: UnixMillis) -> Option<u64> {
+        let inbox = &mut lock(&self.arrivals).inbox;
+        let mut accepted = inbox.has_room(&batch.events).then_some(0)?;
+        for event in std::mem::take(&mut batch.events) {
+            match inbox.add(event, now) {
+                Ok(()) => accepted += 1,
+                Err(why @ Untimely::Late(_)) => {
+                    batch.refuse(Some(&source()), Reason::Late, 1, || why.to_string());
+                }
+                Err(why @ Untimely::Future(_)) => {
+                    batch.refuse(Some(&source()), Reason::Future, 1, || why.to_string());
+                }
+            }
+        }
+        Some(accepted)
+    }
+
+    pub(crate) fn turn_away(&self, now: UnixMillis) {
+        lock(&self.arrivals).turned_away_at = Some(now);
+    }
+
+    /// Gives the monitor the gauges of a window that is about to close. Returns whether lineage is partial in it.
+    pub(crate) fn feed(&self, monitor: &mut Monitor, window: WindowIndex, relays: &Relays) -> bool {
+        if window < monitor.oldest_open() {
+            return false;
+        }
+        let (start, close) = (window.start(monitor.window()), window.close(monitor.window()));
+        let mut analysis = lock(&self.analysis);
+        let mut arrivals = lock(&self.arrivals);
+        let events = arrivals.inbox.take_before(close.minus(LAG));
+        let is_behind =
+            analysis.note_losses(&mut arrivals.turned_away_at, relays.delivered(&source()), close);
+        drop(arrivals);
+        let mut measured = analysis.tracker.advance(events, close.minus(LAG));
+        if !analysis.tracker.has_events() {
+            return false;
+        }
+        let is_partial = measured.is_partial || is_behind;
+        analysis.tell(measured.flaws, is_partial);
+        if is_partial {
+            measured.gauges.clear();
+        }
+        for hazard in &measured.witnesses {
+            let witness = hazard.to_string().replace("\n  ", "; ");
+            tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage shows a hazard");
+        }
+        measured.gauges.push(Gauge {
+            name: "lineage.partial",
+            attributes: Vec::new(),
+            value: is_partial.into(),
+        });
+        monitor.keep_share(&source());
+        monitor.ingest(&points(measured.gauges, start), close);
+        is_partial
+    }
+}
+
+impl Analysis {
+    /// Tells the tracker of events that are lost. Returns whether others may still be on their way.
+    fn note_losses(
+        &mut self,
+        turned_away_at: &mut Option<UnixMillis>,
+        delivered: Option<(UnixMillis, UnixMillis)>,
+        close: UnixMillis,
+    ) -> bool {
+        let Some((since, until)) = delivered else {
+            // After a restart, relays have that long to make themselves known.
+            if let Some(at) = turned_away_at.take_if(|at| at.plus(LAG) < close) {
+                self.tracker.miss(at);
+            }
+            return turned_away_at.is_some();
+        };
+        *turned_away_at = None;
+        if self.delivered_until.is_some_and(|before| before < since) {
+            self.tracker.miss(since);
+        }
+        self.delivered_until = Some(until.max(since));
+        until < close
+    }
+
+    fn tell(&mut self, flaws: Flaws, is_partial: bool) {
+        for flawed in flaws.iter().filter(|flawed| self.flaws.count(flawed.flaw) == 0) {
+            tracing::warn!(target: LOG_TARGET, %flawed, "lineage events have a flaw");
+        }
+        match (self.was_partial, is_partial) {
+            (false, true) => tracing::warn!(
+                target: LOG_TARGET,
+                "lineage events may be missing; this replica reports no hazard series meanwhile"
+            ),
+            (true, false) => tracing::info!(target: LOG_TARGET, "lineage is complete again"),
+            (false, false) | (true, true) => {}
+        }
+        (self.flaws, self.was_partial) = (flaws, is_partial);
+    }
+}
+
+fn points(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
+    let mut batch = Batch::default();
+    for Gauge { name, attributes, value } in gauges {
+        let attributes = attributes
+            .into_iter()
+            .map(|(key, value)| (key.to_owned(), AttributeValue::Text(value)))
+            .collect();
+        let series = SeriesKey {
+            source: source(),
+            name: name.to_owned(),
+            attributes,
+            resource: Attributes::default(),
+        };
+        let measure = Measure::Level(Quantity::from_i64(value.try_into().unwrap_or(i64::MAX)));
+        let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(at));
+        batch.push(&series, Sample { kind: MetricKind::Gauge, start, time, measure });
+    }
+    batch
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,150 @@
+//! Lineage from the door to closed windows, across restarts and losses.
+
+use axum::{
+    body::Body,
+    http::{Request, StatusCode, header, request::Builder},
+};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tower::ServiceExt as _;
+
+use super::{Lineage, Saved, decode, source};
+use crate::{
+    body::MAX_BODY_BYTES,
+    door::{self, SpeaksFor},
+    relays::{CarriedSource, Delivered, Heartbeat, Relays},
+    task::{self, MonitorHandle},
+};
+use quorate_documents::{genesis::Parameters, observation::SeriesSummary, rules::Rules};
+use quorate_lineage::testing::{REBUILD, at, end, event, start};
+use quorate_monitor::{Closed, Monitor, MonitorParameters};
+use quorate_runtime::http::{openapi_check::described, server::LINEAGE_PATHS};
+use quorate_types::{Millis, WindowIndex};
+
+const WINDOW: Millis = Millis::from_secs(10);
+
+fn monitor(rules: Rules) -> Monitor {
+    Monitor::new(MonitorParameters::of(rules, &Parameters::for_window(WINDOW)), at(0))
+}
+
+/// A monitor whose clock stands at second 15.
+fn spawn(rules: Rules) -> MonitorHandle {
+    let (monitor, _) = task::spawn(monitor(rules), || at(15));
+    monitor.name([source()].into());
+    monitor
+}
+
+async fn post(monitor: &MonitorHandle, body: &Value, token: Option<SpeaksFor>) -> (StatusCode, Value) {
+    let path = LINEAGE_PATHS[usize::from(body.is_array())];
+    let request = Request::post(path).header(header::CONTENT_TYPE, "application/json");
+    let request = token.into_iter().fold(request, Builder::extension);
+    let request = request.body(Body::from(body.to_string())).expect("the request is valid");
+    let response = door::routes(monitor.clone()).0.oneshot(request).await.expect("routes do not fail");
+    let (head, body) = described("POST", path, response).await.into_parts();
+    assert!(!head.headers.contains_key(header::RETRY_AFTER));
+    let body = axum::body::to_bytes(body, usize::MAX).await.expect("the body is there");
+    (head.status, serde_json::from_slice(&body).expect("it is JSON"))
+}
+
+const fn ending_at(second: u64) -> WindowIndex {
+    WindowIndex::containing(at(second - 1), WINDOW)
+}
+
+fn writers(closed: &Closed) -> Option<i64> {
+    let (_, summary) = closed.summary.series.iter().find(|(key, _)| key.name == "lineage.writers_at_once")?;
+    if let SeriesSummary::Level { last, .. } = summary { last.to_i64() } else { None }
+}
+
+#[tokio::test]
+async fn events_count_ten_seconds_after_their_time_and_give_the_same_bytes_in_any_order() {
+    let events = [start(1, "a", REBUILD), start(11, "b", REBUILD), end(14, "a"), end(15, "b")];
+    let (one, other) = (spawn(Rules::NEWEST), spawn(Rules::NEWEST));
+    assert_eq!(
+        post(&one, &json!(events), None).await,
+        (StatusCode::OK, json!({"accepted": 4, "rejected": {}}))
+    );
+    let arrivals: [(u64, &[usize], _); 4] =
+        [(10, &[3], None), (20, &[2, 0, 3], Some(0)), (30, &[1, 0], Some(2)), (40, &[1], Some(0))];
+    for (second, arriving, expected) in arrivals {
+        for place in arriving {
+            post(&other, &events[*place], None).await;
+        }
+        let closed = one.close(ending_at(second)).await.expect("it is open");
+        assert_eq!(writers(&closed), expected, "at {second} s");
+        assert_eq!(other.close(ending_at(second)).await, Ok(closed));
+    }
+}
+
+#[tokio::test]
+async fn the_door_says_what_it_refuses() {
+    let (monitor, good) = (spawn(Rules::NEWEST), start(1, "a", REBUILD));
+    let (_, told) = post(&monitor, &json!([good, 7, end(3_615, "b")]), None).await;
+    assert_eq!((&told["accepted"], &told["rejected"]), (&json!(1), &json!({"no_time": 1, "future": 1})));
+    monitor.close(ending_at(10)).await.expect("it is open");
+    assert_eq!(monitor.counters().sources().by_source[&source()].refused_points(), 2);
+
+    let sized = |bytes: usize| start(1, "a", &"x".repeat(bytes - start(1, "a", "").to_string().len()));
+    for (body, status) in [(json!({}), 400), (sized(MAX_BODY_BYTES), 200), (sized(MAX_BODY_BYTES + 1), 413)] {
+        assert_eq!(post(&monitor, &body, None).await.0, status);
+    }
+    assert_eq!(post(&monitor, &good, Some(SpeaksFor(Arc::default()))).await.0, 422);
+    assert_eq!(post(&monitor, &good, Some(SpeaksFor(Arc::new([source()].into())))).await.0, 200);
+    assert_eq!(post(&spawn(Rules::One), &good, None).await.0, 422);
+}
+
+#[tokio::test]
+async fn overload_is_answered_429_and_leaves_lineage_alone_partial_until_open_runs_have_ended() {
+    let monitor = spawn(Rules::NEWEST);
+    post(&monitor, &json!([start(1, "a", REBUILD), end(45, "a")]), None).await;
+    // Each waits for a mebibyte of names.
+    let mut heavy = event(2, "OTHER", "s");
+    let task = json!({"task_id": "s", "external_dag_id": "d".repeat(1_024), "external_task_ids": "t,".repeat(1_024)});
+    heavy["run"]["facets"] = json!({"airflow": {"task": task}});
+    for (runs, status) in [(0..40, 400), (0..30, 200), (30..60, 200), (60..70, 429)] {
+        let events = runs.map(|run| {
+            heavy["run"]["runId"] = json!(run);
+            heavy.clone()
+        });
+        assert_eq!(post(&monitor, &events.collect(), None).await.0, status);
+    }
+    for (second, expected) in [(20, None), (30, None), (40, None), (50, None), (60, Some(0))] {
+        let mut closed = monitor.close(ending_at(second)).await.expect("it is open");
+        assert_eq!(
+            (writers(&closed), closed.unseen.unheard.remove(&source())),
+            (expected, expected.is_none())
+        );
+        assert!(closed.unseen.is_empty());
+    }
+}
+
+#[test]
+fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
+    let close = |lineage: &Lineage, second: u64, event: Value, relay_since: Option<u64>| {
+        let (mut monitor, relays) = (monitor(Rules::NEWEST), Relays::default());
+        if let Some(since) = relay_since {
+            let delivered = Delivered { since_ms: 1_000 * (second - since), until_ms: 0 };
+            let sources = [(source(), CarriedSource { carried_ms: 0, delivered })].into();
+            relays.hear(&Heartbeat { relay: "r".to_owned(), delivered, sources }, None, |_| true, at(second));
+        }
+        let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES).expect("it is an event");
+        assert_eq!(lineage.take(&mut batch, at(second)), Some(1));
+        lineage.feed(&mut monitor, ending_at(second), &relays);
+        writers(&monitor.close(ending_at(second)).expect("it is open"))
+    };
+    let rows = [
+        (Saved::Stopped, Some(0), Some(2), "the relay kept what came meanwhile"),
+        (Saved::Stopped, Some(22), None, "the relay lost something"),
+        (Saved::Stopped, None, None, "nobody kept what came meanwhile"),
+        (Saved::Running, Some(0), None, "it crashed"),
+    ];
+    for (saved, relay_since, expected, why) in rows {
+        let before = Lineage::default();
+        assert_eq!(close(&before, 20, start(1, "a", REBUILD), Some(0)), Some(0));
+        let bytes = before.save(saved).expect("there are events");
+        assert!(!String::from_utf8_lossy(&bytes).contains("Private"));
+        assert!(Lineage::restore(&bytes[..bytes.len() - 1], at(25)).is_none());
+        let after = Lineage::restore(&bytes, at(25)).expect("it is whole");
+        assert_eq!(close(&after, 40, start(28, "b", REBUILD), relay_since), expected, "{why}");
+        assert_eq!(close(&after, 50, end(35, "a"), relay_since), Some(2), "{why}");
+    }
+}

@@ -1,0 +1,570 @@
+//! What Prometheus really sends, what a reference encoder makes, and every wrong body with its place and reason.
+
+use proptest::prelude::*;
+use prost::Message as _;
+use std::collections::BTreeMap;
+
+use super::{Context, MetricTypes, STALE, check_type, decode};
+use crate::{
+    body::{DecodeError, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES},
+    recording,
+};
+use quorate_documents::{
+    observation::{AttributeValue, SeriesKey, SeriesSummary},
+    rules::Rules,
+};
+use quorate_monitor::{
+    Amount, Batch, Measure, MetricKind, Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, Sample,
+    ShareLimits, Temporality, UnixNanos,
+};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+
+/// The messages as `prompb` defines them, encoded by another library.
+mod reference {
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct WriteRequest {
+        #[prost(message, repeated, tag = "1")]
+        pub(super) timeseries: Vec<TimeSeries>,
+        #[prost(message, repeated, tag = "3")]
+        pub(super) metadata: Vec<Metadata>,
+    }
+
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct TimeSeries {
+        #[prost(message, repeated, tag = "1")]
+        pub(super) labels: Vec<Label>,
+        #[prost(message, repeated, tag = "2")]
+        pub(super) samples: Vec<Sample>,
+        #[prost(message, repeated, tag = "3")]
+        pub(super) exemplars: Vec<Other>,
+        #[prost(message, repeated, tag = "4")]
+        pub(super) histograms: Vec<Other>,
+    }
+
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct Label {
+        #[prost(string, tag = "1")]
+        pub(super) name: String,
+        #[prost(string, tag = "2")]
+        pub(super) value: String,
+    }
+
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct Sample {
+        #[prost(double, tag = "1")]
+        pub(super) value: f64,
+        #[prost(int64, tag = "2")]
+        pub(super) timestamp: i64,
+    }
+
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct Metadata {
+        #[prost(int32, tag = "1")]
+        pub(super) kind: i32,
+        #[prost(string, tag = "2")]
+        pub(super) name: String,
+        #[prost(string, tag = "4")]
+        pub(super) help: String,
+    }
+
+    /// A message that nobody here looks into.
+    #[derive(Clone, PartialEq, prost::Message)]
+    pub(super) struct Other {
+        #[prost(string, tag = "2")]
+        pub(super) text: String,
+    }
+}
+
+fn snapped(plain: &[u8]) -> Vec<u8> {
+    snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written")
+}
+
+fn series(labels: &[(&str, &str)], samples: &[(f64, i64)]) -> reference::TimeSeries {
+    let label = |(name, value): &(&str, &str)| reference::Label {
+        name: (*name).to_owned(),
+        value: (*value).to_owned(),
+    };
+    let sample = |(value, timestamp): &(f64, i64)| reference::Sample { value: *value, timestamp: *timestamp };
+    reference::TimeSeries {
+        labels: labels.iter().map(label).collect(),
+        samples: samples.iter().map(sample).collect(),
+        ..reference::TimeSeries::default()
+    }
+}
+
+fn body(timeseries: Vec<reference::TimeSeries>) -> Vec<u8> {
+    reference::WriteRequest { timeseries, metadata: Vec::new() }.encode_to_vec()
+}
+
+fn decoded(plain: &[u8]) -> Result<Batch, DecodeError> {
+    decode(&snapped(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &Context::default())
+}
+
+fn points(batch: &Batch) -> Vec<(SeriesKey, Sample)> {
+    batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
+}
+
+fn key(source: &str, name: &str, attributes: &[(&str, &str)]) -> SeriesKey {
+    let attribute =
+        |(name, value): &(&str, &str)| ((*name).to_owned(), AttributeValue::Text((*value).to_owned()));
+    SeriesKey {
+        source: SourceId::new(source).expect("it is a valid name"),
+        name: name.to_owned(),
+        attributes: attributes.iter().map(attribute).collect(),
+        resource: Default::default(),
+    }
+}
+
+fn rising(value: Quantity) -> Measure {
+    Measure::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
+}
+
+fn sample(kind: MetricKind, millis: u64, measure: Measure) -> Sample {
+    Sample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(millis * 1_000_000), measure }
+}
+
+#[test]
+fn labels_and_names_become_source_attributes_and_kinds() {
+    let runs = [("__name__", "runs_total"), ("dag", "load"), ("instance", "a:1"), ("job", "etl")];
+    let plain = body(vec![
+        series(&runs, &[(7.0, 5), (9.5, 6)]),
+        series(&[("__name__", "depth"), ("job", "etl"), ("pool", "p")], &[(-2.5, 7)]),
+        series(&[("__name__", "depth")], &[(f64::from_bits(STALE), 8)]),
+        series(&[("__name__", "wait_bucket"), ("job", "etl"), ("le", "+Inf")], &[(3.0, 9)]),
+    ]);
+    let batch = decoded(&plain).expect("it is well-formed");
+    let number = |tenths: i128| Quantity::from_nanos(tenths * 100_000_000);
+    let runs = key("etl", "runs_total", &[("dag", "load"), ("instance", "a:1")]);
+    let expected = [
+        (runs.clone(), sample(MetricKind::RisingSum, 5, rising(number(70)))),
+        (runs, sample(MetricKind::RisingSum, 6, rising(number(95)))),
+        (key("etl", "depth", &[("pool", "p")]), sample(MetricKind::Gauge, 7, Measure::Level(number(-25)))),
+        (key("unknown_service", "depth", &[]), sample(MetricKind::Gauge, 8, Measure::Ended)),
+        (key("etl", "wait_bucket", &[("le", "+Inf")]), sample(MetricKind::RisingSum, 9, rising(number(30)))),
+    ];
+    assert_eq!(points(&batch), expected);
+    assert!(batch.refused().is_empty());
+    for point in batch.points() {
+        assert_eq!(point.identity, borsh::to_vec(&point.series_key()).expect("memory can be written"));
+    }
+}
+
+#[test]
+fn a_point_that_cannot_be_counted_is_refused_alone_and_says_why() {
+    let many: Vec<(String, String)> = (0..65).map(|n| (format!("l{n:02}"), "v".to_owned())).collect();
+    let many: Vec<(&str, &str)> = std::iter::once(("__name__", "m"))
+        .chain(many.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        .collect();
+    let one = |name, samples| series(&[("__name__", name)], samples);
+    let native = reference::TimeSeries {
+        histograms: vec![reference::Other::default(); 2],
+        exemplars: vec![reference::Other { text: "not looked at".to_owned() }],
+        ..one("h", &[])
+    };
+    let long = "x".repeat(5_000);
+    let table = [
+        (one("m", &[(f64::NAN, 1)]), Reason::NotFinite, 1),
+        (one("m", &[(f64::INFINITY, 1), (f64::NEG_INFINITY, 2)]), Reason::NotFinite, 2),
+        (one("m", &[(1e300, 1)]), Reason::OutOfRange, 1),
+        (one("m_total", &[(-1.0, 1)]), Reason::Negative, 1),
+        (one("m", &[(1.0, 0), (1.0, -5)]), Reason::NoTime, 2),
+        (series(&[("job", "etl")], &[(1.0, 1)]), Reason::BadName, 1),
+        (series(&[("__name__", "m"), ("job", "two words")], &[(1.0, 1)]), Reason::BadSource, 1),
+        (series(&many, &[(1.0, 1)]), Reason::TooManyAttributes, 1),
+        (series(&[("__name__", "m"), ("l", &long)], &[(1.0, 1)]), Reason::IdentityTooLarge, 1),
+        (native, Reason::UnknownKind, 2),
+    ];
+    for (wrong, reason, refused) in table {
+        let batch = decoded(&body(vec![wrong, one("good", &[(1.0, 1)])])).expect("it is well-formed");
+        assert_eq!(batch.refused(), &BTreeMap::from([(reason, refused)]));
+        assert_eq!(points(&batch).len(), 1, "{reason}: the good one counts");
+    }
+}
+
+#[test]
+fn metadata_tells_counters_and_gauges_apart_whatever_their_names() {
+    let told = |kind, name: &str| reference::Metadata {
+        kind,
+        name: name.to_owned(),
+        help: "of no use here".to_owned(),
+    };
+    let metadata = vec![
+        told(1, "airflow_ti_finish"),
+        told(2, "pool_slots_total"),
+        told(3, "wait"),
+        told(1, "runs_total"),
+    ];
+    let metadata = reference::WriteRequest { timeseries: Vec::new(), metadata }.encode_to_vec();
+    let samples = body(vec![
+        series(&[("__name__", "airflow_ti_finish")], &[(7.0, 1)]),
+        series(&[("__name__", "pool_slots_total")], &[(7.0, 1)]),
+        series(&[("__name__", "runs_total"), ("prometheus_replica", "b")], &[(7.0, 1)]),
+    ]);
+    let types = MetricTypes::default();
+    let kinds = |rules, types: &MetricTypes| {
+        let context = Context { rules, types: types.of(None) };
+        let decoded = |plain| decode(&snapped(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
+        types.learn(None, &decoded(&metadata).expect("it is well-formed").metric_types);
+        let batch = decoded(&samples).expect("it is well-formed");
+        points(&batch)
+            .into_iter()
+            .map(|(key, sample)| (sample.kind, key.attributes.len()))
+            .collect::<Vec<_>>()
+    };
+    let (gauge, rising) = (MetricKind::Gauge, MetricKind::RisingSum);
+    assert_eq!(kinds(Rules::One, &types), [(gauge, 0), (rising, 0), (rising, 1)]);
+    assert_eq!(kinds(Rules::One, &types), [(gauge, 0), (rising, 0), (rising, 1)], "rules 1 learn nothing");
+    assert_eq!(kinds(Rules::Two, &types), [(gauge, 0), (rising, 0), (rising, 0)], "nothing is known yet");
+    assert_eq!(kinds(Rules::Two, &types), [(rising, 0), (gauge, 0), (rising, 0)]);
+}
+
+/// The bodies follow these exporters' sources: Vector writes metadata behind the samples, and labels and series in the order of
+/// their first sample; the collector writes series in no order, a metric for the resource, and metadata as a request of its own.
+#[test]
+fn what_the_collector_and_vector_write_adds_up() {
+    let told = |kind, name: &str| reference::Metadata { kind, name: name.to_owned(), help: name.to_owned() };
+    let vector = |time: i32| {
+        let (value, time) = (f64::from(time), i64::from(time));
+        let timeseries = vec![
+            series(&[("__name__", "etl_jobs"), ("host", "a"), ("state", "done")], &[(value, time)]),
+            series(&[("__name__", "etl_slots"), ("host", "a")], &[(4.0, time)]),
+            series(&[("__name__", "etl_wait_bucket"), ("host", "a"), ("le", "0.5")], &[(value, time)]),
+            series(&[("__name__", "etl_wait_max"), ("host", "a")], &[(0.25, time)]),
+        ];
+        let metadata = vec![told(1, "etl_jobs"), told(2, "etl_slots"), told(4, "etl_wait")];
+        reference::WriteRequest { timeseries, metadata }
+    };
+    let collector = |time: i32| {
+        let (value, time) = (f64::from(time), i64::from(time));
+        let (job, instance) = (("job", "shop/etl"), ("instance", "7f"));
+        let exemplars = vec![reference::Other { text: "of no use here".to_owned() }];
+        let bucket =
+            series(&[("__name__", "wait_seconds_bucket"), instance, job, ("le", "+Inf")], &[(value, time)]);
+        let timeseries = vec![
+            reference::TimeSeries { exemplars, ..bucket },
+            series(&[("__name__", "target_info"), ("host_name", "a"), instance, job], &[(1.0, time)]),
+            series(&[("__name__", "gone"), instance, job], &[(f64::from_bits(STALE), time)]),
+            series(&[("__name__", "jobs_total"), instance, job, ("state", "done")], &[(value, time)]),
+        ];
+        reference::WriteRequest { timeseries, metadata: Vec::new() }
+    };
+    let about = reference::WriteRequest { timeseries: Vec::new(), metadata: vec![told(1, "jobs_total")] };
+
+    let mut monitor = monitor_since(UnixMillis::new(0));
+    for request in [vector(10), collector(10), about, vector(13), collector(13)] {
+        let taken = monitor
+            .ingest(&decoded(&request.encode_to_vec()).expect("it is well-formed"), UnixMillis::new(0));
+        assert!(taken.rejected.is_empty(), "{:?}", taken.rejected);
+    }
+    let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
+    let rose = SeriesSummary::Increase { increase: Quantity::from_i64(3), samples: 2 };
+    let host = ("host", "a");
+    for (source, name, attributes) in [
+        ("unknown_service", "etl_jobs", &[host, ("state", "done")][..]),
+        ("unknown_service", "etl_wait_bucket", &[host, ("le", "0.5")]),
+        ("shop/etl", "jobs_total", &[("instance", "7f"), ("state", "done")]),
+        ("shop/etl", "wait_seconds_bucket", &[("instance", "7f"), ("le", "+Inf")]),
+    ] {
+        assert_eq!(closed.get(&key(source, name, attributes)), Some(&rose), "{name} of {source}");
+    }
+    for (name, attributes) in [("etl_slots", &[host][..]), ("etl_wait_max", &[host])] {
+        let level = closed.get(&key("unknown_service", name, attributes));
+        assert!(matches!(level, Some(SeriesSummary::Level { samples: 2, .. })), "{name}: {level:?}");
+    }
+    assert_eq!(closed.len(), 7, "target_info is one, too, and what has ended is none: {:?}", closed.keys());
+}
+
+#[test]
+fn labels_are_taken_as_prometheus_takes_them() {
+    let flawed = |labels: &[(&str, &str)]| {
+        body(vec![series(labels, &[(1.0, 1)]), series(&[("__name__", "m")], &[(1.0, 1)])])
+    };
+    let own = key("etl", "m", &[("a", "1"), ("b", "2")]);
+    let taken = flawed(&[("b", "2"), ("empty", ""), ("job", "etl"), ("__name__", "m"), ("a", "1")]);
+    assert_eq!(points(&decoded(&taken).expect("it is well-formed"))[0].0, own);
+    let mut not_text = flawed(&[("__name__", "m"), ("a", "12")]);
+    let place = not_text.windows(2).position(|two| two == b"12").expect("it is there");
+    not_text[place] = 0xff;
+    for refused in [
+        flawed(&[("__name__", "m"), ("a", "1"), ("a", "2")]),
+        flawed(&[("__name__", "m"), ("", "1")]),
+        not_text,
+    ] {
+        let batch = decoded(&refused).expect("one series alone is flawed");
+        assert_eq!(batch.refused(), &BTreeMap::from([(Reason::BadAttribute, 1)]));
+        assert_eq!(points(&batch).len(), 1, "the other one counts");
+    }
+}
+
+#[test]
+fn short_labels_are_read_as_all_others_whatever_byte_is_changed() {
+    let read = |series: &[u8]| {
+        let mut plain = Vec::new();
+        prost::encoding::bytes::encode(1, &series.to_vec(), &mut plain);
+        decoded(&plain).ok().map(|batch| (points(&batch), batch.refused().clone()))
+    };
+    // An unknown field in front turns the fast path off.
+    let compare =
+        |series: &[u8]| assert_eq!(read(series), read(&[&b"\x78\x00"[..], series].concat()), "{series:?}");
+    let with = |value: &str| {
+        series(&[("__name__", "m"), ("a", value), ("b", "1"), ("job", "etl"), ("é", "ü")], &[(1.0, 1)])
+            .encode_to_vec()
+    };
+    for length in 0..300 {
+        let whole = with(&"x".repeat(length));
+        assert_eq!(read(&whole).map(|(points, _)| points.len()), Some(1));
+        compare(&whole);
+    }
+    let whole = with("é");
+    for at in 0..whole.len() {
+        compare(&whole[..at]);
+        for byte in 0..=u8::MAX {
+            compare(&[&whole[..at], &[byte], &whole[at + 1..]].concat());
+        }
+    }
+}
+
+#[test]
+fn a_wrong_body_is_refused_with_its_place_the_reason_and_what_is_allowed() {
+    let good = series(&[("__name__", "m")], &[(1.0, 1)]);
+    let start = body(vec![good.clone()]).len();
+    let cut = body(vec![good.clone()])[..start - 1].to_vec();
+    let table = [
+        (
+            b"\x12\x02\x0a\x00".to_vec(),
+            "byte 0 after decompression: it has neither series nor metadata".to_owned(),
+        ),
+        (
+            cut,
+            "byte 0 after decompression: it is cut short; an encoded protobuf message is expected".to_owned(),
+        ),
+        (
+            b"\x10\x01\x0a\x02\x0a\x05".to_vec(),
+            "series 1, byte 4 after decompression: it is cut short; an encoded protobuf message is expected"
+                .to_owned(),
+        ),
+        (
+            b"\x08".to_vec(),
+            "byte 0 after decompression: it is cut short; an encoded protobuf message is expected".to_owned(),
+        ),
+    ];
+    let told = |plain: &[u8]| decoded(plain).expect_err("it is wrong").to_string();
+    let (got, expected): (Vec<String>, Vec<String>) = table
+        .into_iter()
+        .map(|(plain, expected)| {
+            (
+                told(&plain),
+                format!("the body is not a prometheus.WriteRequest of remote write 1.0: {expected}"),
+            )
+        })
+        .unzip();
+    assert_eq!(got, expected);
+}
+
+#[test]
+fn what_is_no_snappy_or_claims_too_much_is_refused_before_it_is_decompressed() {
+    let snappy = Some("snappy");
+    let refused =
+        |body: &[u8], most| decode(body, snappy, most, &Context::default()).expect_err("it is refused");
+    // A header that claims 2^32 - 1 bytes, one of a length that its bytes could hold, and one with a byte too few.
+    let claims = [&[0xff, 0xff, 0xff, 0xff, 0x0f], [0; 100].as_slice()].concat();
+    let error = refused(&claims, MAX_DECOMPRESSED_BYTES).to_string();
+    assert_eq!(
+        error,
+        "the body is not valid snappy: it claims 4294967295 bytes, more than 105 bytes of it can hold"
+    );
+    let large = snapped(&vec![b' '; 300_000]);
+    let expected = DecodeError::TooLarge { most: 299_999, decompressed: true };
+    assert_eq!(refused(&large, 299_999), expected);
+    let expected = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
+    assert_eq!(refused(&vec![0; MAX_BODY_BYTES + 1], MAX_DECOMPRESSED_BYTES), expected);
+    let good = snapped(&body(vec![series(&[("__name__", "m")], &[(1.0, 1)])]));
+    for wrong in [&[][..], &[0xff; 6], &good[..good.len() - 1], b"plain text"] {
+        let error = refused(wrong, MAX_DECOMPRESSED_BYTES);
+        assert!(matches!(error, DecodeError::Compression { encoding: "snappy", .. }), "{error}");
+    }
+    for encoding in [None, Some("gzip"), Some("snappy, gzip")] {
+        let error = decode(&good, encoding, MAX_DECOMPRESSED_BYTES, &Context::default())
+            .expect_err("it is refused")
+            .to_string();
+        assert!(error.ends_with("is not supported; send snappy, the block format"), "{error}");
+    }
+    assert!(decode(&good, Some("Snappy"), MAX_DECOMPRESSED_BYTES, &Context::default()).is_ok());
+}
+
+#[test]
+fn only_the_message_of_version_one_is_taken() {
+    for taken in [
+        "application/x-protobuf",
+        "Application/X-Protobuf",
+        "application/x-protobuf;proto=prometheus.WriteRequest",
+        "application/x-protobuf; charset=x; proto=\"prometheus.WriteRequest\"",
+    ] {
+        assert_eq!(check_type(Some(taken)), Ok(()), "{taken}");
+    }
+    for refused in
+        [None, Some("application/json"), Some("application/x-protobuf;proto=io.prometheus.write.v2.Request")]
+    {
+        let error = check_type(refused).expect_err("it is refused").to_string();
+        assert!(error.ends_with("send application/x-protobuf, remote write 1.0"), "{error}");
+    }
+}
+
+/// One window takes everything.
+fn monitor_since(first: UnixMillis) -> Monitor {
+    let parameters = MonitorParameters {
+        rules: Rules::NEWEST,
+        window: Millis::new(u64::MAX),
+        ahead: Millis::from_secs(60),
+        series_limit: 1_000,
+        samples_per_stream: SAMPLES_PER_STREAM,
+        share: ShareLimits::DEFAULT,
+    };
+    Monitor::new(parameters, first)
+}
+
+/// Prometheus 2.42 scraped a target every five seconds from 1796130663398 on, six times, the last time in vain: the
+/// target had gone. What the target said of itself at `k` seconds is in the table.
+#[test]
+fn what_prometheus_sends_adds_up_to_what_its_target_said() {
+    let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../../tests/data/prometheus-remote-write.gz");
+    let requests = recording::read(&file).expect("the recording is there");
+    assert_eq!(requests.len(), 8);
+    let first = UnixMillis::new(1_796_130_663_097);
+    let mut monitor = monitor_since(first);
+    let mut refused = BTreeMap::new();
+    for request in &requests {
+        assert_eq!(
+            (request.path.as_str(), request.notes["version"].as_str()),
+            ("/api/v1/write", Some("0.1.0"))
+        );
+        check_type(request.content_type.as_deref()).expect("it is of version 1");
+        let encoding = request.content_encoding.as_deref();
+        let batch = decode(&request.body, encoding, MAX_DECOMPRESSED_BYTES, &Context::default());
+        for (reason, points) in
+            monitor.ingest(&batch.expect("Prometheus sends what it should"), first).rejected
+        {
+            *refused.entry(reason).or_insert(0) += points;
+        }
+    }
+    // The target's NaN and its infinity, five times each.
+    assert_eq!(refused, BTreeMap::from([(Reason::NotFinite, 10)]));
+    let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
+    let of = |name: &str, attributes: &[(&str, &str)]| {
+        let instance = ("instance", "127.0.0.1:19901");
+        let attributes: Vec<(&str, &str)> = attributes.iter().copied().chain([instance]).collect();
+        closed.get(&key("nightly-etl", name, &attributes)).cloned()
+    };
+    let rose =
+        |increase: i64| Some(SeriesSummary::Increase { increase: Quantity::from_i64(increase), samples: 5 });
+    // The target counts from k = 8 to k = 28.
+    let success = [("dag", "load"), ("state", "success")];
+    assert_eq!(of("etl_runs_total", &success), rose(20), "7 + k");
+    assert_eq!(of("etl_runs_total", &[("dag", "load"), ("state", "failed")]), rose(2), "k / 10");
+    assert_eq!(of("etl_task_seconds_bucket", &[("le", "0.5")]), rose(20), "k");
+    assert_eq!(of("etl_task_seconds_bucket", &[("le", "5")]), rose(40), "2 k");
+    assert_eq!(of("etl_task_seconds_bucket", &[("le", "+Inf")]), rose(40), "2 k + 1");
+    assert_eq!(of("etl_task_seconds_sum", &[]), rose(30), "1.5 k");
+    assert_eq!(of("etl_task_seconds_count", &[]), rose(40), "2 k + 1");
+    assert_eq!(of("etl_queue_depth", &[("pool", "extract_pool")]), None, "the level ended with its target");
+    let Some(SeriesSummary::Level { last, min, max, samples, .. }) = of("up", &[]) else {
+        panic!("Prometheus says whether its target is up");
+    };
+    assert_eq!((last, min, max, samples), (Quantity::ZERO, Quantity::ZERO, Quantity::ONE, 8));
+    let sources: std::collections::BTreeSet<&str> = closed.keys().map(|key| key.source.as_str()).collect();
+    assert_eq!(sources.into_iter().collect::<Vec<_>>(), ["nightly-etl", "prometheus"]);
+}
+
+/// Series with sorted labels, and samples of any kind.
+fn any_series() -> impl Strategy<Value = (BTreeMap<String, String>, Vec<(f64, i64)>)> {
+    let name = "[a-z]{1,6}(_total|_count|_sum|_bucket)?";
+    let labels = proptest::collection::btree_map("[a-z]{1,4}", "[a-zA-Z0-9 é]{1,6}", 0..6);
+    let value = prop_oneof![
+        4 => -1e6_f64..1e6,
+        1 => Just(f64::from_bits(STALE)),
+        1 => Just(f64::NAN),
+        1 => Just(f64::INFINITY),
+        1 => any::<f64>(),
+    ];
+    let time = prop_oneof![9 => 1_i64..4_000_000_000_000, 1 => any::<i64>()];
+    (proptest::option::weighted(0.9, name), labels, proptest::collection::vec((value, time), 0..5)).prop_map(
+        |(name, mut labels, samples)| {
+            if let Some(name) = name {
+                labels.insert("__name__".to_owned(), name);
+            }
+            (labels, samples)
+        },
+    )
+}
+
+proptest! {
+    /// The rules said again over the reference's structures: each sample is one point or one refusal, in order.
+    #[test]
+    fn whatever_a_reference_encoder_writes_counts_as_the_rules_say(
+        all in proptest::collection::vec(any_series(), 0..5),
+        samples_first in any::<bool>(),
+    ) {
+        let mut plain = Vec::new();
+        let mut expected = Vec::new();
+        let mut refused = 0;
+        for (labels, samples) in &all {
+            let pairs: Vec<(&str, &str)> =
+                labels.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+            let whole = series(&pairs, samples);
+            let (labels_only, samples_only) = (series(&pairs, &[]).encode_to_vec(), series(&[], samples).encode_to_vec());
+            let bytes = if samples_first { [samples_only, labels_only].concat() } else { whole.encode_to_vec() };
+            plain.push(0x0a);
+            prost::encoding::encode_varint(bytes.len() as u64, &mut plain);
+            plain.extend(bytes);
+            let name = labels.get("__name__").map_or("", String::as_str);
+            let source = labels.get("job").map_or("unknown_service", String::as_str);
+            let only_rises = ["_total", "_count", "_sum", "_bucket"].iter().any(|end| name.ends_with(end));
+            for (value, time) in samples {
+                let ended = value.to_bits() == 0x7ff0_0000_0000_0002;
+                let counts = !name.is_empty()
+                    && SourceId::new(source).is_ok()
+                    && *time > 0
+                    && (ended || (value.abs() <= 1e29 && !(only_rises && Quantity::from_f64(*value).is_ok_and(|v| v < Quantity::ZERO))));
+                if !counts {
+                    refused += 1;
+                    continue;
+                }
+                let attributes: Vec<(&str, &str)> =
+                    pairs.iter().copied().filter(|(name, _)| !["__name__", "job"].contains(name)).collect();
+                let kind = if only_rises { MetricKind::RisingSum } else { MetricKind::Gauge };
+                let measure = if ended {
+                    Measure::Ended
+                } else {
+                    let value = Quantity::from_f64(*value).expect("it is in range");
+                    if only_rises { rising(value) } else { Measure::Level(value) }
+                };
+                let time = u64::try_from(*time).expect("it is positive").saturating_mul(1_000_000);
+                let sample = Sample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(time), measure };
+                expected.push((key(source, name, &attributes), sample));
+            }
+        }
+        let batch = decoded(&plain).expect("the reference writes what is well-formed");
+        prop_assert_eq!(points(&batch), expected);
+        prop_assert_eq!(batch.refused().values().sum::<u64>(), refused);
+    }
+
+    #[test]
+    fn any_bytes_are_read_or_refused(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200),
+        at in any::<prop::sample::Index>(),
+        new in any::<u8>(),
+    ) {
+        let _ = decode(&bytes, Some("snappy"), MAX_DECOMPRESSED_BYTES, &Context::default());
+        let _ = decoded(&bytes);
+        let labels = [("__name__", "m_total"), ("dag", "load"), ("job", "etl")];
+        let mut plain = body(vec![series(&labels, &[(1.0, 5)]); 2]);
+        let at = at.index(plain.len());
+        let old = std::mem::replace(&mut plain[at], new);
+        match decoded(&plain) {
+            // A changed tag can turn each of the six labels into a sample, but cannot add a field.
+            Ok(batch) => prop_assert!(points(&batch).len() <= 8, "more points than the body has fields"),
+            Err(error) => prop_assert_ne!(new, old, "the unchanged body was refused: {}", error),
+        }
+    }
+}

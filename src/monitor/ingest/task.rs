@@ -1,0 +1,569 @@
+//! The task that owns the [`Monitor`], and the handle that others hold of it.
+//!
+//! Batches and closings go through one bounded queue, in order, so that a window closes only after the
+//! batches that were queued before. The task decides nothing about what it counts, and says once a minute for
+//! each source what of it does not count. Invariant: what is queued is counted before any later closing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::JoinHandle,
+};
+
+use crate::{
+    lineage::{self, Lineage},
+    places::{Held, Places, SpeaksFor},
+    relays::{Heartbeat, Relays},
+    turned_away::{TurnedAway, Whose},
+};
+use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_monitor::{
+    AlreadyClosed, Batch, Closed, Ingested, Monitor, OverQuotas, Reason, SourceCounts, Tally,
+    UnselectedSeries,
+};
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+
+const LOG_TARGET: &str = "quorate::monitor::task";
+
+/// The most batches of one speaker that wait for the monitor: at some hundred microseconds each, a tenth of a second.
+pub const MAX_QUEUED_BATCHES: usize = 1_024;
+
+/// The most memory that they take together.
+pub const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
+
+/// Room in the queue for closings: more than windows are open.
+const MAX_QUEUED_CLOSINGS: usize = 64;
+
+/// What does not count or finds no room is told of in the log, and then not again for so long.
+const TELL_AGAIN: Millis = Millis::from_secs(60);
+
+/// How many heartbeats of a relay are wanted in a window, and the bounds of the time between two: several come between the end of a
+/// window and its report, so that one may be lost.
+const HEARTBEATS_A_WINDOW: u64 = 20;
+const SHORTEST_BEAT_MS: u64 = 20;
+const LONGEST_BEAT_MS: u64 = 500;
+
+/// Queued memory is counted in units of so many bytes.
+const MEMORY_UNIT: usize = 1_024;
+
+#[derive(Debug)]
+enum Message {
+    Ingest {
+        batch: Box<Batch>,
+        speaker: Option<SpeaksFor>,
+        held: [Held; 2],
+        reply: oneshot::Sender<Ingested>,
+    },
+    Close {
+        window: WindowIndex,
+        reply: oneshot::Sender<Result<Closed, AlreadyClosed>>,
+    },
+}
+
+/// What the monitor counted since it began.
+#[derive(Debug, Default)]
+pub struct MonitorCounters {
+    accepted: AtomicU64,
+    rejected: [AtomicU64; Reason::ALL.len()],
+    overloaded: AtomicU64,
+    series: AtomicU64,
+    streams: AtomicU64,
+    sources: Mutex<Tally>,
+    over_quota: Mutex<Arc<OverQuotas>>,
+    unselected: Mutex<Arc<Vec<UnselectedSeries>>>,
+}
+
+impl MonitorCounters {
+    /// Counters of a monitor that has these sources.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn of(sources: Tally) -> Self {
+        Self { sources: Mutex::new(sources), ..Self::default() }
+    }
+
+    /// Points that count, resends among them.
+    #[must_use]
+    pub fn accepted_points(&self) -> u64 {
+        self.accepted.load(Relaxed)
+    }
+
+    /// Points that do not count, for each reason.
+    pub fn rejected_points(&self) -> impl Iterator<Item = (Reason, u64)> {
+        Reason::ALL.into_iter().zip(self.rejected.iter().map(|points| points.load(Relaxed)))
+    }
+
+    /// Batches that found the queue full.
+    #[must_use]
+    pub fn overloads(&self) -> u64 {
+        self.overloaded.load(Relaxed)
+    }
+
+    /// Series that are known, as of the newest closed window.
+    #[must_use]
+    pub fn series(&self) -> u64 {
+        self.series.load(Relaxed)
+    }
+
+    /// Cumulative streams that are followed, as of the newest closed window.
+    #[must_use]
+    pub fn streams(&self) -> u64 {
+        self.streams.load(Relaxed)
+    }
+
+    /// What each source sent, as of the newest closed window.
+    #[must_use]
+    pub fn sources(&self) -> Tally {
+        // A tally is replaced whole, so it is whole also after a panic.
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// The sources that reached a quota lately, as of the newest closed window.
+    #[must_use]
+    pub fn over_quota(&self) -> Arc<OverQuotas> {
+        Arc::clone(&self.over_quota.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The series that no policy or target names, as of the newest closed window.
+    #[must_use]
+    pub fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
+        Arc::clone(&self.unselected.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn note(&self, ingested: &Ingested) {
+        self.accepted.fetch_add(ingested.accepted, Relaxed);
+        for (reason, points) in &ingested.rejected {
+            self.rejected[*reason as usize].fetch_add(*points, Relaxed);
+        }
+    }
+}
+
+/// Why a batch is not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IngestError {
+    /// Too much waits already; the windows of the batch are marked as partial.
+    #[error("the monitor is overloaded")]
+    Overloaded,
+    /// The monitor has ended.
+    #[error("the monitor has ended")]
+    Ended,
+}
+
+/// Why a window is not closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CloseError {
+    /// It is closed already.
+    #[error(transparent)]
+    AlreadyClosed(#[from] AlreadyClosed),
+    /// The monitor has ended.
+    #[error("the monitor has ended")]
+    Ended,
+}
+
+/// A window that is being closed.
+#[derive(Debug)]
+pub struct Closing {
+    window: WindowIndex,
+    answer: oneshot::Receiver<Result<Closed, AlreadyClosed>>,
+}
+
+impl Closing {
+    /// Which one.
+    #[must_use]
+    pub const fn window(&self) -> WindowIndex {
+        self.window
+    }
+
+    /// Waits until it is closed. A caller that stops waiting may wait again.
+    ///
+    /// # Errors
+    /// [`CloseError`] when it was closed before, or the monitor has ended.
+    pub async fn closed(&mut self) -> Result<Closed, CloseError> {
+        Ok((&mut self.answer).await.map_err(|_| CloseError::Ended)??)
+    }
+}
+
+/// A handle to the task that owns the monitor. Copies share it; the task ends when all are gone.
+#[derive(Clone, Debug)]
+pub struct MonitorHandle {
+    rules: Rules,
+    messages: mpsc::Sender<Message>,
+    batches: Places,
+    memory: Places,
+    counters: Arc<MonitorCounters>,
+    turned_away: Arc<TurnedAway>,
+    relays: Arc<Relays>,
+    heartbeat: Millis,
+    pub(crate) lineage: Lineage,
+    /// The sources that the policies in force name.
+    named: watch::Sender<BTreeSet<SourceId>>,
+    selection: watch::Sender<Option<Arc<SeriesSelection>>>,
+    clock: fn() -> UnixMillis,
+}
+
+/// Starts the task that owns a monitor. The clock says how far ahead a sample may lie.
+#[must_use]
+pub fn spawn(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, JoinHandle<()>) {
+    spawn_with(monitor, Lineage::default(), clock)
+}
+
+/// The same with lineage that is older than the monitor.
+#[must_use]
+pub fn spawn_with(
+    monitor: Monitor,
+    lineage: Lineage,
+    clock: fn() -> UnixMillis,
+) -> (MonitorHandle, JoinHandle<()>) {
+    let (mut handle, mut owner) = prepare(monitor, clock);
+    (handle.lineage, owner.lineage) = (lineage.clone(), lineage);
+    (handle, tokio::spawn(owner.run()))
+}
+
+/// The task that [`spawn`] starts, before it runs, and a handle to it.
+pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, Owner) {
+    // Batches have places of their own, so that none ever finds the channel full.
+    let (sender, messages) = mpsc::channel(2 * MAX_QUEUED_BATCHES + MAX_QUEUED_CLOSINGS);
+    let handle = MonitorHandle {
+        rules: monitor.rules(),
+        messages: sender,
+        batches: Places::new(MAX_QUEUED_BATCHES),
+        memory: Places::new(MAX_QUEUED_BYTES / MEMORY_UNIT),
+        counters: Arc::default(),
+        turned_away: Arc::default(),
+        relays: Arc::default(),
+        lineage: Lineage::default(),
+        heartbeat: Millis::new(
+            (monitor.window().as_millis() / HEARTBEATS_A_WINDOW).clamp(SHORTEST_BEAT_MS, LONGEST_BEAT_MS),
+        ),
+        named: watch::Sender::default(),
+        selection: watch::Sender::default(),
+        clock,
+    };
+    let owner = Owner {
+        monitor,
+        clock,
+        messages,
+        counters: Arc::clone(&handle.counters),
+        turned_away: Arc::clone(&handle.turned_away),
+        relays: Arc::clone(&handle.relays),
+        lineage: handle.lineage.clone(),
+        named: handle.named.subscribe(),
+        selection: handle.selection.subscribe(),
+        told: BTreeMap::new(),
+    };
+    (handle, owner)
+}
+
+/// The monitor and what feeds it.
+#[derive(Debug)]
+pub(crate) struct Owner {
+    monitor: Monitor,
+    clock: fn() -> UnixMillis,
+    messages: mpsc::Receiver<Message>,
+    counters: Arc<MonitorCounters>,
+    turned_away: Arc<TurnedAway>,
+    relays: Arc<Relays>,
+    lineage: Lineage,
+    named: watch::Receiver<BTreeSet<SourceId>>,
+    selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
+    /// What the log was told of each source. One without a name stands for all that have no series.
+    told: BTreeMap<Option<SourceId>, Told>,
+}
+
+#[derive(Debug, Default)]
+struct Told {
+    /// How many refused points were told of.
+    refused_points: u64,
+    refused: LastTold,
+    /// Series without room in a report.
+    left_out: LastTold,
+    /// Nobody vouches for its silence.
+    unheard: LastTold,
+}
+
+/// When something was last told of in the log; 0 while it never was.
+#[derive(Debug, Default)]
+pub(crate) struct LastTold(AtomicU64);
+
+impl LastTold {
+    /// Whether it is time to tell again; whoever is told so does it.
+    pub(crate) fn is_due(&self, now: UnixMillis) -> bool {
+        let last = self.0.load(Relaxed);
+        (last == 0 || now.since(UnixMillis::new(last)) >= TELL_AGAIN)
+            && self.0.compare_exchange(last, now.as_millis(), Relaxed, Relaxed).is_ok()
+    }
+}
+
+impl Owner {
+    /// Counts and closes until all handles are gone.
+    pub(crate) async fn run(mut self) {
+        while let Some(message) = self.messages.recv().await {
+            self.follow_policies();
+            self.note_missed();
+            // A requester that went away does not need its reply.
+            match message {
+                Message::Ingest { batch, speaker, held, reply } => {
+                    // What a token names nobody can have invented.
+                    speaker.iter().flat_map(|speaker| &*speaker.0).for_each(|source| self.keep_share(source));
+                    let ingested = self.monitor.ingest(&batch, (self.clock)());
+                    drop((batch, held));
+                    self.counters.note(&ingested);
+                    let _ = reply.send(ingested);
+                }
+                Message::Close { window, reply } => {
+                    let is_partial = self.lineage.feed(&mut self.monitor, window, &self.relays);
+                    let mut closed = self.monitor.close(window);
+                    if let Ok(closed) = &mut closed {
+                        closed.unseen.unheard = self.unheard(window);
+                    }
+                    let unheard = closed.as_ref().map(|closed| closed.unseen.unheard.clone());
+                    self.publish(&unheard.unwrap_or_default());
+                    // As unheard and not as missed, which would blind every policy that names no source for as long.
+                    if let (Ok(closed), true) = (&mut closed, is_partial) {
+                        closed.unseen.unheard.extend(self.named.borrow().get(&lineage::source()).cloned());
+                    }
+                    let _ = reply.send(closed);
+                }
+            }
+        }
+    }
+
+    /// Rules 1 take whatever does not come for silent.
+    fn unheard(&self, window: WindowIndex) -> BTreeSet<SourceId> {
+        let length = self.monitor.window();
+        if !self.monitor.rules().reports_name_unheard_sources() {
+            return BTreeSet::new();
+        }
+        self.relays.unheard(window.start(length), window.close(length), (self.clock)())
+    }
+
+    fn follow_policies(&mut self) {
+        // All senders are gone only with the messages.
+        if self.named.has_changed().unwrap_or(false) {
+            let sources = self.named.borrow_and_update().clone();
+            sources.iter().for_each(|source| self.keep_share(source));
+            self.monitor.name_sources(sources);
+        }
+        if self.selection.has_changed().unwrap_or(false) {
+            let selection = self.selection.borrow_and_update().clone();
+            selection.into_iter().for_each(|selection| self.monitor.select(selection));
+        }
+    }
+
+    fn keep_share(&mut self, source: &SourceId) {
+        if self.monitor.keep_share(source) {
+            self.turned_away.tell_apart(source.clone());
+        }
+    }
+
+    fn note_missed(&mut self) {
+        let newest = self.monitor.newest_taken((self.clock)());
+        for (whose, (from, to)) in self.turned_away.take() {
+            // Nobody checked these times: one of a broken clock must not spoil every window to come.
+            if from > newest {
+                continue;
+            }
+            let to = to.min(newest);
+            match whose {
+                Whose::Anybodys => self.monitor.note_gap(from, to),
+                Whose::Of(source) => {
+                    self.keep_share(&source);
+                    self.monitor.note_gap_of(&source, from, to);
+                }
+                Whose::Others => self.monitor.note_gap_of_others(from, to),
+            }
+        }
+    }
+
+    fn publish(&mut self, unheard: &BTreeSet<SourceId>) {
+        self.counters.series.store(self.monitor.series_count() as u64, Relaxed);
+        self.counters.streams.store(self.monitor.stream_count() as u64, Relaxed);
+        let mut tally = self.monitor.sources().clone();
+        for (source, counts) in &mut tally.by_source {
+            counts.unheard = unheard.contains(source);
+        }
+        let now = (self.clock)();
+        self.told
+            .retain(|source, _| source.as_ref().is_none_or(|source| tally.by_source.contains_key(source)));
+        for (source, counts) in &tally.by_source {
+            self.told.entry(Some(source.clone())).or_default().tell(source.as_str(), counts, now);
+        }
+        self.told.entry(None).or_default().tell("sources without series", &tally.others, now);
+        *self.counters.sources.lock().unwrap_or_else(PoisonError::into_inner) = tally;
+        *self.counters.over_quota.lock().unwrap_or_else(PoisonError::into_inner) =
+            Arc::new(self.monitor.over_quota());
+        let unselected = Arc::new(self.monitor.unselected().cloned().collect());
+        *self.counters.unselected.lock().unwrap_or_else(PoisonError::into_inner) = unselected;
+    }
+}
+
+impl Told {
+    /// Says in the log what of a source does not count, unless that was said lately.
+    fn tell(&mut self, source: &str, counts: &SourceCounts, now: UnixMillis) {
+        let refused = counts.refused_points();
+        if refused > self.refused_points && self.refused.is_due(now) {
+            self.refused_points = refused;
+            tracing::warn!(
+                target: LOG_TARGET,
+                source,
+                reasons = counts.refused_in_words(),
+                "telemetry does not count; since the start"
+            );
+        }
+        if counts.unheard && self.unheard.is_due(now) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                source,
+                "a relay that carries it is away or behind, so its silence does not count"
+            );
+        }
+        let left_out = counts.left_out;
+        if left_out > 0 && self.left_out.is_due(now) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                source,
+                left_out,
+                "a report leaves series out, for lack of room, or because one name has two kinds; no policy sees them"
+            );
+        }
+    }
+}
+
+impl MonitorHandle {
+    /// Hands a batch to the monitor and waits until it is counted.
+    ///
+    /// # Errors
+    /// [`IngestError`] when it cannot be queued; it is not counted then.
+    pub async fn ingest(&self, batch: Batch) -> Result<Ingested, IngestError> {
+        self.queue(batch, None)?.await.map_err(|_| IngestError::Ended)
+    }
+
+    /// Hands a batch to the monitor, which says later what became of it. It will be counted whether anybody
+    /// waits for that or not. Whose points it may hold is known where a token says so, or where all are of one source that
+    /// policies name: nobody else fills its places.
+    ///
+    /// # Errors
+    /// [`IngestError`] when it cannot be queued; it is not counted then.
+    pub fn queue(
+        &self,
+        batch: Batch,
+        speaker: Option<&SpeaksFor>,
+    ) -> Result<oneshot::Receiver<Ingested>, IngestError> {
+        let named = speaker.is_none().then(|| self.named_alone(&batch)).flatten();
+        let speaker = speaker.or(named.as_ref());
+        let units = batch.memory_bytes().div_ceil(MEMORY_UNIT);
+        let held = (self.batches.of(speaker).take(1), self.memory.of(speaker).take(units));
+        let (place, memory, room) = match (held, self.messages.try_reserve()) {
+            ((Some(place), Some(memory)), Ok(room)) => (place, memory, room),
+            (_, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
+            (_, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
+                self.counters.overloaded.fetch_add(1, Relaxed);
+                self.turned_away.add_batch(&batch, speaker);
+                return Err(IngestError::Overloaded);
+            }
+        };
+        let (reply, answer) = oneshot::channel();
+        room.send(Message::Ingest {
+            batch: Box::new(batch),
+            speaker: speaker.cloned(),
+            held: [place, memory],
+            reply,
+        });
+        Ok(answer)
+    }
+
+    /// Closes a window after everything that was queued before.
+    ///
+    /// # Errors
+    /// [`CloseError`] when it was closed before, or the monitor has ended.
+    pub async fn close(&self, window: WindowIndex) -> Result<Closed, CloseError> {
+        self.begin_close(window).await?.closed().await
+    }
+
+    /// The same for those who do not wait: a window may take long to sum up.
+    ///
+    /// # Errors
+    /// [`CloseError::Ended`] when the monitor has ended.
+    pub async fn begin_close(&self, window: WindowIndex) -> Result<Closing, CloseError> {
+        let (reply, answer) = oneshot::channel();
+        let message = Message::Close { window, reply };
+        self.messages.send(message).await.map_err(|_| CloseError::Ended)?;
+        Ok(Closing { window, answer })
+    }
+
+    /// Tells the monitor which sources the genesis and its policies name, before anything that comes later: each has a share of its
+    /// own, and comes first in reports.
+    pub fn name_sources(&self, genesis: &Genesis) {
+        self.name(genesis.named_sources().into_iter().cloned().collect());
+    }
+
+    /// Tells the monitor which series are to be reported, before anything that comes later.
+    pub fn select(&self, selection: Arc<SeriesSelection>) {
+        self.selection.send_replace(Some(selection));
+    }
+
+    pub(crate) fn name(&self, sources: BTreeSet<SourceId>) {
+        self.named.send_if_modified(|named| {
+            let differs = *named != sources;
+            *named = sources;
+            differs
+        });
+    }
+
+    /// The source of all points of a batch, if policies name it.
+    fn named_alone(&self, batch: &Batch) -> Option<SpeaksFor> {
+        let source = self.named.borrow().get(batch.points().next()?.source()).cloned()?;
+        let alone = BTreeSet::from([source]);
+        batch.other_source(&alone).is_none().then(|| SpeaksFor(Arc::new(alone)))
+    }
+
+    /// Tells the monitor that samples with times from `from` to `to` may have been missed: of the sources that a token names, or
+    /// of any.
+    pub fn note_missed(&self, speaker: Option<&SpeaksFor>, from: UnixMillis, to: UnixMillis) {
+        match speaker {
+            Some(SpeaksFor(sources)) => {
+                sources.iter().for_each(|source| self.turned_away.add(Whose::Of(source.clone()), from, to));
+            }
+            None => self.turned_away.add(Whose::Anybodys, from, to),
+        }
+    }
+
+    /// Takes up a relay's heartbeat; after how long the next one is wanted.
+    pub(crate) fn hear(&self, heartbeat: &Heartbeat, speaker: Option<&SpeaksFor>) -> Millis {
+        let named = self.named.borrow();
+        self.relays.hear(heartbeat, speaker, |source| named.contains(source), self.now());
+        self.heartbeat
+    }
+
+    /// By which rules it counts.
+    #[must_use]
+    pub const fn rules(&self) -> Rules {
+        self.rules
+    }
+
+    /// What time it is, by the clock that the monitor goes by.
+    #[must_use]
+    pub fn now(&self) -> UnixMillis {
+        (self.clock)()
+    }
+
+    /// How many batches wait for the monitor, and how much memory they take, in bytes.
+    #[must_use]
+    pub fn queued(&self) -> (usize, usize) {
+        (self.batches.taken(), self.memory.taken() * MEMORY_UNIT)
+    }
+
+    /// What was counted so far.
+    #[must_use]
+    pub const fn counters(&self) -> &Arc<MonitorCounters> {
+        &self.counters
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,52 @@
+//! Monitor: samples become series, and series become summaries of windows.
+//!
+//! The way of the data: a body is decoded by its `form` (`otlp`, `remote_write`, `plain_json`; what they share is in
+//! `body`) into a [`Batch`] of points; [`Monitor::ingest`] sorts them into series and windows; [`Monitor::close`]
+//! sums a window up, which [`Cycle::report`](quorate_cycle::Cycle::report) signs. That much is pure: the same samples in any order and batching
+//! give byte-identical summaries. The `door` is what the network sees, `task` owns the monitor behind it;
+//! `recording` reads what a door once received.
+//!
+//! Each source that policies or tokens name has a `share` of its own, and all others have one together: what one posts changes
+//! nothing of what another gives. From rules 2 on a share keeps samples only of the series that policies and targets name
+//! (`selecting`), and lists the others (`unselected`).
+//!
+//! The counting rule is in `streams`, what is not part of a series' identity in `series`, and both in words
+//! in `docs/telemetry.md`. Nothing here decides anything about what it sees.
+
+mod alive;
+mod gaps;
+mod intake;
+mod point;
+mod quota;
+mod reason;
+mod room;
+mod samples;
+mod selecting;
+mod series;
+mod share;
+mod streams;
+mod tally;
+mod unselected;
+mod windows;
+
+#[cfg(test)]
+mod tests;
+
+pub use intake::{
+    AlreadyClosed, Closed, Ingested, MAX_SUMMARY_BYTES, Monitor, MonitorParameters, SAMPLES_PER_STREAM,
+    Unseen,
+};
+// The name by which released programs know it.
+pub use point::{
+    Amount, Batch, Example, Examples, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, Measure,
+    MetricKind as Kind, MetricKind, Point, Refused, RefusedBySource, Sample, Temporality, UnixNanos,
+};
+pub use quota::{OverQuota, OverQuotas};
+pub use reason::Reason;
+pub use series::{
+    MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE, names_a_process,
+};
+pub use streams::MAX_STREAMS;
+pub use tally::{SourceCounts, Tally};
+pub use unselected::UnselectedSeries;
+pub use windows::{MAX_DELTAS_PER_SERIES, MAX_OPEN_WINDOWS, ShareLimits};

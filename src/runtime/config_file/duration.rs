@@ -1,0 +1,38 @@
+//! Durations in configuration files. A duration is always written with its unit.
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error, Visitor},
+};
+use std::fmt;
+
+use quorate_types::{Millis, SPAN_UNITS};
+
+/// A span of time, such as `"500ms"`, `"10s"`, `"15m"` or `"1h"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpanText(pub Millis);
+
+/// The span that a text says, such as `10s`.
+#[must_use]
+pub fn parse_span(text: &str) -> Option<Millis> {
+    let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);
+    let (_, size) = SPAN_UNITS.into_iter().find(|(known, _)| *known == unit)?;
+    number.parse::<u64>().ok()?.checked_mul(size).map(Millis::new)
+}
+
+impl<'de> Deserialize<'de> for SpanText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        const FORM: &str = "a span of time with its unit, such as \"500ms\", \"10s\", \"15m\" or \"1h\"";
+        struct Text;
+        impl Visitor<'_> for Text {
+            type Value = SpanText;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(FORM)
+            }
+            fn visit_str<E: Error>(self, text: &str) -> Result<SpanText, E> {
+                parse_span(text).map(SpanText).ok_or_else(|| E::custom(format!("{text:?} is not {FORM}")))
+            }
+        }
+        deserializer.deserialize_any(Text)
+    }
+}

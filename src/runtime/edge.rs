@@ -1,0 +1,270 @@
+//! An edge: one thing that this process depends on over the network, and when it may be tried.
+//!
+//! It sends nothing, reads no clock and draws no number; [`crate::edges`] hands all three in, the time as a function: reading a clock
+//! costs more than all else here, and is not needed while the other side answers. Rules:
+//!
+//! - **EDGE-1** While the other side answers, so many attempts are under way at once as its limits say.
+//! - **EDGE-2** After a failure there is a pause, which doubles with each further one up to a bound. What was under way together fails
+//!   together, and counts once.
+//! - **EDGE-3** After the pause one attempt goes alone and finds out; nothing else is tried until its end is known.
+//! - **EDGE-4** No pause is shorter than the other side asked for, up to a bound, and those that failed together pause differently.
+//!
+//! Invariant: a side that never answers is tried at most once in four fifths of the longest pause.
+
+use quorate_types::Millis;
+
+/// How often something is tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EdgeLimits {
+    /// How many attempts may be under way at once.
+    pub at_once: u32,
+    /// The first pause.
+    pub first: Millis,
+    /// The longest pause: what is back is noticed within it.
+    pub longest: Millis,
+    /// The longest wait that the other side may ask for.
+    pub longest_asked: Millis,
+}
+
+impl EdgeLimits {
+    /// The pause after so many failures in a row (from 1). `random` is any number.
+    #[must_use]
+    pub fn pause(&self, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
+        let doublings = failures.saturating_sub(1).min(63);
+        let doubled = self.first.as_millis().saturating_mul(1 << doublings).min(self.longest.as_millis());
+        let spread = (doubled / 5).max(1);
+        let jittered = doubled - spread + random % spread;
+        Millis::new(jittered.max(asked.unwrap_or(Millis::ZERO).min(self.longest_asked).as_millis()))
+    }
+}
+
+/// Whether the other side answers.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, strum::IntoStaticStr,
+)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum EdgeState {
+    /// Nothing was tried yet.
+    #[default]
+    Untried,
+    /// It answered the last time.
+    Up,
+    /// It did not, and is left alone.
+    Away,
+    /// It did not, and is being tried again.
+    Probing,
+}
+
+/// One attempt that is under way. Whoever has it says how it ended.
+#[derive(Debug)]
+#[must_use]
+pub struct Attempt {
+    is_probe: bool,
+}
+
+/// An edge. Times are by any clock that never goes back.
+#[derive(Clone, Debug)]
+pub struct Edge {
+    limits: EdgeLimits,
+    under_way: u32,
+    is_probed: bool,
+    /// In a row; 0 while the other side answers.
+    failures: u32,
+    next_try: Millis,
+    /// When it came to answer or to be away; absent before the first end.
+    since: Option<Millis>,
+    attempts: u64,
+    failed: u64,
+}
+
+impl Edge {
+    /// An edge that was not tried yet.
+    #[must_use]
+    pub const fn new(limits: EdgeLimits) -> Self {
+        Self {
+            limits,
+            under_way: 0,
+            is_probed: false,
+            failures: 0,
+            next_try: Millis::ZERO,
+            since: None,
+            attempts: 0,
+            failed: 0,
+        }
+    }
+
+    /// Begins an attempt, if there may be one now.
+    pub fn begin(&mut self, now: impl FnOnce() -> Millis) -> Option<Attempt> {
+        let is_probe = self.failures > 0;
+        let may = if is_probe {
+            !self.is_probed && now() >= self.next_try // EDGE-3
+        } else {
+            self.under_way < self.limits.at_once // EDGE-1
+        };
+        if !may {
+            return None;
+        }
+        self.under_way += 1;
+        self.is_probed |= is_probe;
+        Some(Attempt { is_probe })
+    }
+
+    /// The attempt got an answer. Whether the other side was away until now.
+    pub fn answered(&mut self, Attempt { is_probe }: Attempt, now: impl FnOnce() -> Millis) -> bool {
+        self.end(is_probe);
+        self.attempts += 1;
+        let was_away = self.failures > 0;
+        if was_away || self.since.is_none() {
+            self.since = Some(now());
+        }
+        self.failures = 0;
+        was_away
+    }
+
+    /// The attempt got none, or one that asks to be left alone for so long. `random` is any number.
+    pub fn failed(&mut self, Attempt { is_probe }: Attempt, now: Millis, asked: Option<Millis>, random: u64) {
+        self.end(is_probe);
+        self.attempts += 1;
+        self.failed += 1;
+        // EDGE-2
+        if is_probe || self.failures == 0 {
+            if self.failures == 0 {
+                self.since = Some(now);
+            }
+            self.failures = self.failures.saturating_add(1);
+            self.next_try = now.plus(self.limits.pause(self.failures, asked, random)); // EDGE-4
+        }
+    }
+
+    /// The attempt was given up, so nothing is known of the other side.
+    pub const fn cancelled(&mut self, attempt: &Attempt) {
+        self.end(attempt.is_probe);
+    }
+
+    const fn end(&mut self, is_probe: bool) {
+        self.under_way = self.under_way.saturating_sub(1);
+        if is_probe {
+            self.is_probed = false;
+        }
+    }
+
+    /// Ends the pause: something else shows that the other side may be back.
+    pub fn wake(&mut self, now: Millis) {
+        self.next_try = self.next_try.min(now);
+    }
+
+    /// How long until something may begin, unless what is under way is waited for.
+    #[must_use]
+    pub fn pause_left(&self, now: Millis) -> Millis {
+        if self.failures > 0 {
+            Millis::new(self.next_try.as_millis().saturating_sub(now.as_millis()))
+        } else {
+            Millis::ZERO
+        }
+    }
+
+    /// Whether the other side answers.
+    #[must_use]
+    pub const fn state(&self) -> EdgeState {
+        match (self.since, self.failures, self.is_probed) {
+            (None, ..) => EdgeState::Untried,
+            (Some(_), 0, _) => EdgeState::Up,
+            (Some(_), _, false) => EdgeState::Away,
+            (Some(_), _, true) => EdgeState::Probing,
+        }
+    }
+
+    /// When it came to answer or to be away.
+    #[must_use]
+    pub const fn since(&self) -> Option<Millis> {
+        self.since
+    }
+
+    /// How many attempts have ended, and how many of them without an answer.
+    #[must_use]
+    pub const fn counts(&self) -> (u64, u64) {
+        (self.attempts, self.failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Edge, EdgeLimits, EdgeState};
+    use quorate_types::Millis;
+
+    const LIMITS: EdgeLimits = EdgeLimits {
+        at_once: 3,
+        first: Millis::new(100),
+        longest: Millis::from_secs(5),
+        longest_asked: Millis::from_secs(1),
+    };
+
+    fn at(millis: u64) -> Millis {
+        Millis::new(millis)
+    }
+
+    #[test]
+    fn pauses_double_up_to_a_bound_differ_and_heed_what_was_asked_for_within_reason() {
+        let pause = |failures, random| LIMITS.pause(failures, None, random).as_millis();
+        assert_eq!([pause(1, 0), pause(1, 19), pause(2, 0), pause(2, 39)], [80, 99, 160, 199]);
+        for failures in [7, 40, 100, u32::MAX] {
+            for random in [0, 1, u64::MAX] {
+                assert!((4_000..5_000).contains(&pause(failures, random)), "{failures} {random}");
+            }
+        }
+        for (asked, pause) in [(0, 87), (200, 200), (30_000, 1_000), (u64::MAX, 1_000)] {
+            assert_eq!(LIMITS.pause(1, Some(at(asked)), 7), at(pause), "{asked}");
+        }
+    }
+
+    #[test]
+    fn what_is_under_way_is_bounded_and_what_fails_together_counts_once() {
+        let mut edge = Edge::new(LIMITS);
+        assert_eq!((edge.state(), edge.since()), (EdgeState::Untried, None));
+        let mut attempts: Vec<_> = std::iter::from_fn(|| edge.begin(|| at(0))).collect();
+        assert_eq!(attempts.len(), 3);
+        assert!(!edge.answered(attempts.pop().expect("there are three"), || at(10)));
+        assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(10))));
+        for attempt in attempts {
+            edge.failed(attempt, at(20), None, 0);
+        }
+        assert_eq!((edge.state(), edge.since(), edge.counts()), (EdgeState::Away, Some(at(20)), (3, 2)));
+        assert_eq!(edge.pause_left(at(20)), at(80), "two that failed together are one failure");
+    }
+
+    #[test]
+    fn one_attempt_finds_out_and_the_others_wait_for_its_end() {
+        let mut edge = Edge::new(LIMITS);
+        let first = edge.begin(|| at(0)).expect("nothing is known yet");
+        edge.failed(first, at(0), None, 0);
+        assert!(edge.begin(|| at(79)).is_none());
+        let probe = edge.begin(|| at(80)).expect("the pause is over");
+        assert_eq!(edge.state(), EdgeState::Probing);
+        assert!(edge.begin(|| at(9_000)).is_none());
+        edge.cancelled(&probe);
+        let probe = edge.begin(|| at(9_000)).expect("the other one was given up");
+        edge.failed(probe, at(9_000), None, 0);
+        assert_eq!((edge.pause_left(at(9_000)), edge.since()), (at(160), Some(at(0))));
+        edge.wake(at(9_001));
+        let probe = edge.begin(|| at(9_001)).expect("it was woken");
+        assert!(edge.answered(probe, || at(9_002)), "it was away");
+        assert_eq!((edge.state(), edge.since()), (EdgeState::Up, Some(at(9_002))));
+        assert!(edge.begin(|| at(9_002)).is_some() && edge.begin(|| at(9_002)).is_some());
+    }
+
+    /// As a replica is that answers nobody for an hour: the invariant.
+    #[test]
+    fn a_side_that_never_answers_is_tried_rarely() {
+        let (mut edge, mut tried) = (Edge::new(LIMITS), Vec::new());
+        for time in (0..3_600_000).step_by(10) {
+            if let Some(attempt) = edge.begin(|| at(time)) {
+                edge.failed(attempt, at(time), None, time.wrapping_mul(7_919));
+                tried.push(time);
+            }
+        }
+        let late = tried.iter().filter(|now| **now >= 30_000).count();
+        assert!((714..=893).contains(&late), "{late} in {} s", 3_570);
+    }
+}

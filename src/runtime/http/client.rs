@@ -1,0 +1,542 @@
+//! A small HTTP client: one request, one answer, both bounded in time and size, over http or https. It
+//! follows no redirect and keeps no cookie. Replicas are asked directly; only engines are reached through the proxy that the
+//! environment names.
+//!
+//! Invariants: no answer takes longer than its timeout or more memory than its limit, whatever the other
+//! side does; and no token leaves this machine unencrypted.
+
+mod settings;
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use axum::{
+    body::{Body, Bytes},
+    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header},
+};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::{
+    client::{
+        legacy::{
+            Client,
+            connect::{HttpConnector, proxy::Tunnel},
+        },
+        proxy::matcher::{Intercept, Matcher},
+    },
+    rt::TokioExecutor,
+};
+use rustls::RootCertStore;
+
+pub use self::settings::{ClientSettings, ClientSettingsError};
+use self::settings::{Credentials, authorities_of, system_authorities, tls};
+use crate::{causes::with_causes, clock::wall_clock, edges::UnderWay};
+use quorate_types::UnixMillis;
+
+/// What every request says of its sender, unless it is sent on behalf of somebody who says it himself.
+const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
+
+/// What an answer may cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    /// How long until the whole answer is there.
+    pub timeout: Duration,
+    /// How large its body may be.
+    pub body_bytes: usize,
+}
+
+/// A complete answer, of whatever status.
+#[derive(Clone, Debug)]
+pub struct HttpAnswer {
+    /// Its status.
+    pub status: StatusCode,
+    /// Its whole body.
+    pub body: Bytes,
+    /// How long it asks to be left alone: its `Retry-After`, which is a number of seconds or a date. Whoever heeds it bounds it.
+    pub retry_after: Option<Duration>,
+}
+
+/// Why there is no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// The address is not an `http://` or `https://` URL.
+    #[error("{0:?} is not an http:// or https:// address")]
+    Address(String),
+    /// There is a token for this address, and whoever is on the way could read it.
+    #[error("{0} is not on this machine: a token is sent there only over https://")]
+    TokenInClear(String),
+    /// The server's certificate is not accepted, or it speaks no TLS that is.
+    #[error("{address} is not trusted: {why}")]
+    Untrusted {
+        /// The address asked.
+        address: String,
+        /// What is wrong.
+        why: rustls::Error,
+    },
+    /// The media type cannot stand in a header.
+    #[error("{0:?} is not a media type")]
+    MediaType(String),
+    /// It could not be reached, or broke the connection off.
+    #[error("{address} does not answer")]
+    Unreachable {
+        /// The address asked.
+        address: String,
+        /// The cause.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// It took too long.
+    #[error("{address} did not answer within {} ms", timeout.as_millis())]
+    Timeout {
+        /// The address asked.
+        address: String,
+        /// The limit.
+        timeout: Duration,
+    },
+    /// The body is larger than it may be.
+    #[error("the answer from {address} has more than {most} bytes")]
+    TooLarge {
+        /// The address asked.
+        address: String,
+        /// The limit.
+        most: usize,
+    },
+}
+
+impl HttpError {
+    /// The same error with another text for the address, which may hold a secret.
+    #[must_use]
+    pub fn naming(self, shown: &str) -> Self {
+        let shown = shown.to_owned();
+        match self {
+            Self::Address(_) => Self::Address(shown),
+            Self::TokenInClear(_) => Self::TokenInClear(shown),
+            Self::Untrusted { why, .. } => Self::Untrusted { address: shown, why },
+            Self::MediaType(media_type) => Self::MediaType(media_type),
+            Self::Unreachable { source, .. } => Self::Unreachable { address: shown, source },
+            Self::Timeout { timeout, .. } => Self::Timeout { address: shown, timeout },
+            Self::TooLarge { most, .. } => Self::TooLarge { address: shown, most },
+        }
+    }
+}
+
+/// Sends requests and keeps connections for the next ones. Copies share them.
+#[derive(Clone, Debug, Default)]
+pub struct HttpClient {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// None: the system's, which are read when they are first needed.
+    authorities: Option<RootCertStore>,
+    credentials: Credentials,
+    /// Which proxy is for whom, where proxies are heeded.
+    proxies: Option<Matcher>,
+    client: OnceLock<Client<HttpsConnector<HttpConnector>, Body>>,
+    tunnelled: OnceLock<Client<HttpsConnector<Tunnel<HttpConnector>>, Body>>,
+    plain: OnceLock<Client<HttpConnector, Body>>,
+}
+
+impl HttpClient {
+    /// A client without connections and without a token, which trusts the system's authorities.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// A client with these settings; reads the files that they name.
+    ///
+    /// # Errors
+    /// [`ClientSettingsError`] says which file is wrong, and how.
+    pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
+        let ClientSettings { ca, token_file, is_for_engines } = settings;
+        let shared = Shared {
+            authorities: ca.as_deref().map(authorities_of).transpose()?,
+            credentials: token_file.as_deref().map(Credentials::read).transpose()?.unwrap_or_default(),
+            proxies: is_for_engines.then(Matcher::from_env),
+            ..Shared::default()
+        };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Whether requests may go to this address, without sending any: for the start of a program.
+    ///
+    /// # Errors
+    /// [`HttpError::Address`] or [`HttpError::TokenInClear`].
+    pub fn check(&self, address: &str) -> Result<(), HttpError> {
+        self.authorized(address).map(drop)
+    }
+
+    /// Fetches an address.
+    ///
+    /// # Errors
+    /// [`HttpError`] when there is no complete answer within the bounds.
+    pub async fn get(&self, address: &str, bounds: Bounds) -> Result<HttpAnswer, HttpError> {
+        self.send(Method::GET, address, HeaderMap::new(), Bytes::new(), bounds).await
+    }
+
+    /// Posts a body of this media type.
+    ///
+    /// # Errors
+    /// [`HttpError`] when there is no complete answer within the bounds.
+    pub async fn post(
+        &self,
+        address: &str,
+        media_type: &str,
+        body: impl Into<Bytes>,
+        bounds: Bounds,
+    ) -> Result<HttpAnswer, HttpError> {
+        let media_type =
+            HeaderValue::from_str(media_type).map_err(|_| HttpError::MediaType(media_type.to_owned()))?;
+        let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, media_type)]);
+        self.send(Method::POST, address, headers, body.into(), bounds).await
+    }
+
+    /// Posts a body on behalf of somebody else, with these headers of theirs.
+    ///
+    /// # Errors
+    /// [`HttpError`] when there is no complete answer within the bounds.
+    pub async fn forward(
+        &self,
+        address: &str,
+        headers: HeaderMap,
+        body: Bytes,
+        bounds: Bounds,
+    ) -> Result<HttpAnswer, HttpError> {
+        self.send(Method::POST, address, headers, body, bounds).await
+    }
+
+    /// Sends any request. A header `Authorization` among these headers goes before the client's token.
+    ///
+    /// # Errors
+    /// [`HttpError`] when there is no complete answer within the bounds.
+    pub async fn send(
+        &self,
+        method: Method,
+        address: &str,
+        headers: HeaderMap,
+        body: Bytes,
+        bounds: Bounds,
+    ) -> Result<HttpAnswer, HttpError> {
+        let (uri, token) = self.authorized(address)?;
+        let mut request = Request::new(Body::from(body));
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = headers;
+        request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
+        if let Some(token) = token {
+            request.headers_mut().entry(header::AUTHORIZATION).or_insert_with(|| token.clone());
+        }
+        let timeout = bounds.timeout;
+        match tokio::time::timeout(timeout, self.exchange(address, request, bounds.body_bytes)).await {
+            Ok(answer) => answer,
+            Err(_) => Err(HttpError::Timeout { address: address.to_owned(), timeout }),
+        }
+    }
+
+    /// The address, and the token for it.
+    fn authorized(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
+        let not_an_address = || HttpError::Address(address.to_owned());
+        let uri: Uri = address.parse().map_err(|_| not_an_address())?;
+        let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
+            return Err(not_an_address());
+        };
+        let token = self.shared.credentials.for_address(&uri);
+        if token.is_some() && uri.scheme_str() == Some("http") && !is_this_machine(host) {
+            return Err(HttpError::TokenInClear(address.to_owned()));
+        }
+        Ok((uri, token))
+    }
+
+    async fn exchange(
+        &self,
+        address: &str,
+        request: Request<Body>,
+        most: usize,
+    ) -> Result<HttpAnswer, HttpError> {
+        let address = || address.to_owned();
+        let response = if request.uri().scheme_str() != Some("https") {
+            self.shared.plain().request(request).await
+        } else if let Some(proxy) = self.shared.proxy_for(request.uri()) {
+            self.shared.tunnelled(&proxy).request(request).await
+        } else {
+            self.shared.encrypted().request(request).await
+        };
+        let response = response.map_err(|source| match tls_error(&source) {
+            Some(rustls::Error::InvalidMessage(_)) => HttpError::Unreachable {
+                address: address(),
+                source: "it does not speak TLS: is it http://?".into(),
+            },
+            Some(why) => HttpError::Untrusted { address: address(), why },
+            None if is_no_http(&source) => HttpError::Unreachable {
+                address: address(),
+                source: "it does not speak HTTP: is it https://?".into(),
+            },
+            None => HttpError::Unreachable { address: address(), source: source.into() },
+        })?;
+        let status = response.status();
+        let retry_after = response.headers().get(header::RETRY_AFTER);
+        let retry_after = retry_after.and_then(|value| wait_asked(value.to_str().ok()?, wall_clock()));
+        match Limited::new(response.into_body(), most).collect().await {
+            Ok(body) => Ok(HttpAnswer { status, body: body.to_bytes(), retry_after }),
+            Err(error) if error.is::<LengthLimitError>() => {
+                Err(HttpError::TooLarge { address: address(), most })
+            }
+            Err(source) => Err(HttpError::Unreachable { address: address(), source }),
+        }
+    }
+}
+
+impl Shared {
+    fn plain(&self) -> &Client<HttpConnector, Body> {
+        self.plain.get_or_init(|| Client::builder(TokioExecutor::new()).build(HttpConnector::new()))
+    }
+
+    fn encrypted(&self) -> &Client<HttpsConnector<HttpConnector>, Body> {
+        self.client.get_or_init(|| {
+            let mut connector = HttpConnector::new();
+            connector.enforce_http(false);
+            Client::builder(TokioExecutor::new()).build(self.over_tls(connector))
+        })
+    }
+
+    /// The proxy on the way to this address. What listens on this machine needs none, whatever the environment says.
+    fn proxy_for(&self, address: &Uri) -> Option<Intercept> {
+        let proxies = self.proxies.as_ref().filter(|_| !address.host().is_some_and(is_this_machine));
+        proxies?.intercept(address)
+    }
+
+    /// An environment names one proxy for https, so there is one client.
+    fn tunnelled(&self, proxy: &Intercept) -> &Client<HttpsConnector<Tunnel<HttpConnector>>, Body> {
+        self.tunnelled.get_or_init(|| {
+            let tunnel = Tunnel::new(proxy.uri().clone(), HttpConnector::new());
+            let tunnel = match proxy.basic_auth() {
+                Some(authorization) => tunnel.with_auth(authorization.clone()),
+                None => tunnel,
+            };
+            Client::builder(TokioExecutor::new()).build(self.over_tls(tunnel))
+        })
+    }
+
+    /// Called when it is first needed, because the system's authorities are a file of some hundred kilobytes.
+    fn over_tls<C>(&self, connector: C) -> HttpsConnector<C> {
+        let authorities = self.authorities.clone().unwrap_or_else(system_authorities);
+        HttpsConnectorBuilder::new()
+            .with_tls_config(tls(authorities))
+            .https_only()
+            .enable_http1()
+            .wrap_connector(connector)
+    }
+}
+
+/// Tells an edge what became of a request: a server that fails or has too much to do is as good as away. Whether it was away until
+/// now.
+pub fn end_attempt(attempt: UnderWay, answer: &Result<HttpAnswer, HttpError>) -> bool {
+    match answer {
+        Ok(HttpAnswer { status, retry_after, .. })
+            if status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS =>
+        {
+            attempt.failed(format_args!("it answered {status}"), *retry_after);
+            false
+        }
+        Ok(_) => attempt.answered(),
+        Err(error) => {
+            attempt.failed(with_causes(error), None);
+            false
+        }
+    }
+}
+
+/// Whether what is sent to this address is encrypted or stays on this machine.
+#[must_use]
+pub fn is_confidential(address: &str) -> bool {
+    address
+        .parse::<Uri>()
+        .is_ok_and(|uri| uri.scheme_str() == Some("https") || uri.host().is_some_and(is_this_machine))
+}
+
+/// Whether the name or address is this machine's own whatever a name server says.
+fn is_this_machine(host: &str) -> bool {
+    let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+    address.map_or(host.eq_ignore_ascii_case("localhost"), |address| address.to_canonical().is_loopback())
+}
+
+/// The TLS error among the causes, when that is what went wrong.
+fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<rustls::Error> {
+    let mut cause = Some(error);
+    while let Some(error) = cause {
+        if let Some(found) = error.downcast_ref::<rustls::Error>() {
+            return Some(found.clone());
+        }
+        // An I/O error hides the error that it wraps from its `source`.
+        let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        cause = match wrapped {
+            Some(wrapped) => Some(wrapped),
+            None => error.source(),
+        };
+    }
+    None
+}
+
+/// Whether the answer was none of HTTP, as that of a server that expects TLS.
+fn is_no_http(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |cause| cause.source());
+    causes.any(|cause| cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse))
+}
+
+/// What a `Retry-After` means now. A date that has passed asks for no time.
+fn wait_asked(value: &str, now: UnixMillis) -> Option<Duration> {
+    let value = value.trim();
+    if let Ok(seconds) = value.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let until = httpdate::parse_http_date(value).ok()?;
+    let now = UNIX_EPOCH + Duration::from_millis(now.as_millis());
+    Some(until.duration_since(now).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Bounds, HttpClient, HttpError, Matcher, Shared, wait_asked};
+    use crate::causes::with_causes;
+    use axum::{
+        Router,
+        http::{HeaderMap, StatusCode, header},
+        routing::get,
+    };
+    use quorate_types::UnixMillis;
+    use std::{sync::Arc, time::Duration};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 100 };
+
+    async fn server() -> String {
+        let routes = Router::new()
+            .route("/small", get(|| async { "small" }).post(|body: String| async { body }))
+            .route("/busy", get(|| async { (StatusCode::SERVICE_UNAVAILABLE, [("retry-after", "30")]) }))
+            .route("/agent", get(async |headers: HeaderMap| headers[header::USER_AGENT].as_bytes().to_vec()))
+            .route("/large", get(|| async { "x".repeat(101) }))
+            .route("/never", get(std::future::pending::<()>));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        tokio::spawn(axum::serve(listener, routes).into_future());
+        format!("http://{address}")
+    }
+
+    #[tokio::test]
+    async fn an_answer_comes_back_whole_whatever_its_status() {
+        let (client, server) = (HttpClient::new(), server().await);
+        let answer = client.get(&format!("{server}/small"), BOUNDS).await.expect("it answers");
+        assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"small".as_ref()));
+        let answer = client.post(&format!("{server}/small"), "text/plain", "echo", BOUNDS).await;
+        assert_eq!(answer.expect("it answers").body.as_ref(), b"echo");
+        let answer = client.get(&format!("{server}/gone"), BOUNDS).await.expect("it answers");
+        assert_eq!((answer.status, answer.retry_after), (StatusCode::NOT_FOUND, None));
+        let answer = client.get(&format!("{server}/busy"), BOUNDS).await.expect("it answers");
+        assert_eq!(answer.retry_after, Some(Duration::from_secs(30)));
+    }
+
+    #[tokio::test]
+    async fn a_request_says_who_sends_it_unless_it_is_somebody_elses() {
+        let (client, server) = (HttpClient::new(), server().await);
+        let address = format!("{server}/agent");
+        let own = client.get(&address, BOUNDS).await.expect("it answers");
+        assert_eq!(own.body.as_ref(), concat!("quorate/", env!("CARGO_PKG_VERSION")).as_bytes());
+        let theirs = HeaderMap::from_iter([(header::USER_AGENT, "Vector/0.50".parse().expect("a value"))]);
+        let sent = client.send(axum::http::Method::GET, &address, theirs, "".into(), BOUNDS).await;
+        assert_eq!(sent.expect("it answers").body.as_ref(), b"Vector/0.50");
+    }
+
+    #[tokio::test]
+    async fn the_wrong_scheme_is_told_as_such() {
+        let plain = server().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let encrypted = format!("http://{}/", listener.local_addr().expect("it is bound"));
+        let alert = async {
+            let (mut stream, _) = listener.accept().await.expect("the client comes");
+            // A server's alert to whoever does not begin with a handshake.
+            assert!(stream.read(&mut [0; 1024]).await.expect("it asks") > 0);
+            stream.write_all(&[0x15, 3, 3, 0, 2, 2, 10]).await.expect("it listens");
+        };
+        let client = HttpClient::new();
+        let (spoken, ()) = tokio::join!(client.get(&encrypted, BOUNDS), alert);
+        let told = with_causes(&spoken.expect_err("it is not HTTP"));
+        assert!(told.ends_with("does not answer: it does not speak HTTP: is it https://?"), "{told}");
+        let spoken = client.get(&plain.replace("http:", "https:"), BOUNDS).await;
+        let told = with_causes(&spoken.expect_err("it is not TLS"));
+        assert!(told.ends_with("does not answer: it does not speak TLS: is it http://?"), "{told}");
+    }
+
+    #[test]
+    fn a_wait_is_asked_for_in_seconds_or_until_a_date() {
+        // Sun, 06 Nov 1994 08:49:37 GMT.
+        let now = UnixMillis::new(784_111_777_000);
+        let rows = [
+            ("30", Some(30)),
+            (" 0 ", Some(0)),
+            ("31536000", Some(31_536_000)),
+            ("Sun, 06 Nov 1994 08:50:07 GMT", Some(30)),
+            ("Sunday, 06-Nov-94 08:50:07 GMT", Some(30)),
+            ("Sun, 06 Nov 1994 08:49:07 GMT", Some(0)),
+            ("-5", None),
+            ("soon", None),
+            ("", None),
+        ];
+        for (value, expected) in rows {
+            assert_eq!(wait_asked(value, now), expected.map(Duration::from_secs), "{value:?}");
+        }
+    }
+
+    /// The proxy refuses, so what it was asked for is all that goes over it.
+    #[tokio::test]
+    async fn an_engine_is_reached_through_the_proxy_that_is_for_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let proxy = format!("http://user:word@{}", listener.local_addr().expect("it is bound"));
+        let proxies = Matcher::builder().https(proxy).no("inside.example").build();
+        let shared = Arc::new(Shared { proxies: Some(proxies), ..Shared::default() });
+        let client = HttpClient { shared: Arc::clone(&shared) };
+        let answer = async {
+            let (mut stream, _) = listener.accept().await.expect("the client comes");
+            let mut asked = vec![0; 4096];
+            let length = stream.read(&mut asked).await.expect("it asks");
+            stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await.expect("it listens");
+            String::from_utf8_lossy(&asked[..length]).to_lowercase()
+        };
+        let (refused, asked) = tokio::join!(client.get("https://engine.example/api", BOUNDS), answer);
+        assert!(matches!(refused, Err(HttpError::Unreachable { .. })), "{refused:?}");
+        assert!(asked.starts_with("connect engine.example:443 "), "{asked}");
+        assert!(asked.contains("proxy-authorization: basic "), "{asked}");
+        for direct in ["https://inside.example/", "https://127.0.0.1/", "https://localhost/"] {
+            assert!(shared.proxy_for(&direct.parse().expect("an address")).is_none(), "{direct}");
+        }
+    }
+
+    #[tokio::test]
+    async fn size_and_time_are_bounded() {
+        let (client, server) = (HttpClient::new(), server().await);
+        let answer = client.get(&format!("{server}/large"), BOUNDS).await;
+        assert!(matches!(answer, Err(HttpError::TooLarge { most: 100, .. })));
+        let bounds = Bounds { timeout: Duration::from_millis(10), ..BOUNDS };
+        let answer = client.get(&format!("{server}/never"), bounds).await;
+        assert!(matches!(answer, Err(HttpError::Timeout { .. })));
+    }
+
+    #[tokio::test]
+    async fn an_address_that_is_none_and_a_closed_port_are_told_apart() {
+        let client = HttpClient::new();
+        for address in ["", "/v1/heads", "localhost:1", "ftp://localhost/", "http://"] {
+            assert!(matches!(client.get(address, BOUNDS).await, Err(HttpError::Address(_))), "{address}");
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let closed = format!("http://{}/", listener.local_addr().expect("it is bound"));
+        drop(listener);
+        assert!(matches!(client.get(&closed, BOUNDS).await, Err(HttpError::Unreachable { .. })));
+    }
+}

@@ -1,0 +1,170 @@
+//! Compares an answer with what docs/openapi.json says of it. It asks nobody. Invariant: an answer passes only if everything in it is
+//! described: its status, and each member of its JSON.
+
+use std::{collections::BTreeSet, sync::LazyLock};
+
+use axum::{http::header, response::Response};
+use http_body_util::BodyExt as _;
+use serde_json::{Map, Value};
+
+/// The answer as it is, once the API's document describes it.
+pub async fn described(method: &str, target: &str, response: Response) -> Response {
+    /// As it is now, which may be newer than what this program was compiled with.
+    static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
+        serde_json::from_slice(&std::fs::read(path).expect("it is committed")).expect("it is JSON")
+    });
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.expect("the body is in memory").to_bytes();
+    let kind = head.headers.get(header::CONTENT_TYPE).map(|kind| kind.to_str().expect("it is text"));
+    let objection = objection(&DOCUMENT, (method, target), (head.status.as_u16(), kind), &body);
+    assert_eq!(objection, None);
+    Response::from_parts(head, body.into())
+}
+
+/// How an answer differs from the document. The request is a method and a target, the answer a status and a media type: JSON if none is
+/// given.
+pub fn objection(
+    document: &Value,
+    (method, target): (&str, &str),
+    (status, kind): (u16, Option<&str>),
+    body: &[u8],
+) -> Option<String> {
+    let path = target.split('?').next().unwrap_or_default();
+    let paths = document["paths"].as_object().expect("paths have names");
+    let operation = paths.iter().find(|(template, _)| is_of(path, template));
+    let operation = operation.map(|(_, methods)| &methods[method.to_lowercase()]);
+    let object = |why: &str| Some(format!("{method} {path} answers {status} with {kind:?}: {why}"));
+    let Some(response) = operation.and_then(|operation| operation["responses"].get(status.to_string()))
+    else {
+        return object("it is not described");
+    };
+    let Some(content) = response["content"].as_object() else {
+        return if body.is_empty() { None } else { object("no body is described") };
+    };
+    let kind = kind.map(|kind| kind.split(';').next().unwrap_or_default());
+    let is_meant =
+        |name: &str| kind.map_or_else(|| name.ends_with("json") || content.len() == 1, |kind| kind == name);
+    let Some((name, form)) = content.iter().find(|(name, _)| is_meant(name)) else {
+        return object("its type is not described");
+    };
+    let schema = form.get("schema").filter(|_| name.ends_with("json"))?;
+    match serde_json::from_slice(body) {
+        Ok(value) => {
+            Schemas(document).fits(schema, &value).err().and_then(|why| object(&format!("{why}, in {value}")))
+        }
+        Err(error) => object(&error.to_string()),
+    }
+}
+
+fn is_of(path: &str, template: &str) -> bool {
+    let (parts, wanted) = (path.split('/'), template.split('/'));
+    parts.clone().count() == wanted.clone().count()
+        && parts.zip(wanted).all(|(part, wanted)| part == wanted || wanted.starts_with('{'))
+}
+
+type Known<'a> = Result<BTreeSet<&'a str>, String>;
+
+/// The schemas of a document, as far as it uses JSON Schema: another keyword is an objection.
+struct Schemas<'a>(&'a Value);
+
+impl<'a> Schemas<'a> {
+    /// Whether the value fits, with no member that the schema does not know.
+    fn fits(&self, schema: &'a Value, value: &'a Value) -> Result<(), String> {
+        let Some(schema) = schema.as_object() else {
+            return if *schema == Value::Bool(true) {
+                Ok(())
+            } else {
+                Err("nothing may stand here".to_owned())
+            };
+        };
+        let known = self.known(schema, value)?;
+        let unknown = members(value).find(|(name, _)| !known.contains(name.as_str()));
+        unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not described")))
+    }
+
+    /// Whether the value fits, and which of its members the schema knows.
+    fn known(&self, schema: &'a Map<String, Value>, value: &'a Value) -> Known<'a> {
+        let mut known = BTreeSet::new();
+        for (keyword, rule) in schema {
+            known.extend(self.judge(schema, keyword, rule, value)?);
+        }
+        Ok(known)
+    }
+
+    fn judge(
+        &self,
+        schema: &'a Map<String, Value>,
+        keyword: &str,
+        rule: &'a Value,
+        value: &'a Value,
+    ) -> Known<'a> {
+        let list = || rule.as_array().into_iter().flatten();
+        let mut names = list().chain([rule]).filter_map(Value::as_str);
+        let is_so = match keyword {
+            "$ref" => {
+                let place = rule.as_str().and_then(|place| place.strip_prefix('#'));
+                let schema = place.and_then(|place| self.0.pointer(place)?.as_object());
+                return self.known(schema.ok_or_else(|| format!("{rule} leads nowhere"))?, value);
+            }
+            "properties" => {
+                let described =
+                    members(value).filter_map(|(name, member)| Some((name, member, rule.get(name)?)));
+                let judged = described.map(|(name, member, rule)| (name, self.fits(rule, member)));
+                return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
+            }
+            // Beside patterns for names, which the types hold, it forbids every other name.
+            "additionalProperties" if schema.contains_key("patternProperties") => true,
+            "additionalProperties" | "patternProperties" => {
+                let named = schema.get("properties").and_then(Value::as_object);
+                let others =
+                    members(value).filter(|(name, _)| named.is_none_or(|named| !named.contains_key(*name)));
+                let rule = if keyword == "patternProperties" {
+                    members(rule).next().map_or(rule, |(_, rule)| rule)
+                } else {
+                    rule
+                };
+                let judged = others.map(|(name, member)| (name, self.fits(rule, member)));
+                return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
+            }
+            "oneOf" | "anyOf" => {
+                let schemas = list().filter_map(Value::as_object);
+                let fitting: Vec<_> = schemas.filter_map(|schema| self.known(schema, value).ok()).collect();
+                if fitting.len() == 1 || (keyword == "anyOf" && !fitting.is_empty()) {
+                    return Ok(fitting.into_iter().flatten().collect());
+                }
+                false
+            }
+            "items" => {
+                value.as_array().into_iter().flatten().try_for_each(|item| self.fits(rule, item))?;
+                true
+            }
+            "type" => names.any(|name| is_a(name, value)),
+            "required" => names.all(|name| value.get(name).is_some()),
+            "enum" => list().any(|one| one == value),
+            "const" => rule == value,
+            "minimum" => value.as_f64().is_none_or(|number| Some(number) >= rule.as_f64()),
+            "maximum" => value.as_f64().is_none_or(|number| Some(number) <= rule.as_f64()),
+            // Words for people, and what the types behind the schemas hold by themselves.
+            "description" | "title" | "default" | "format" | "pattern" | "uniqueItems" => true,
+            other => return Err(format!("this test does not know {other}")),
+        };
+        if is_so { Ok(BTreeSet::new()) } else { Err(format!("{keyword} is {rule}, got {value}")) }
+    }
+}
+
+fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+fn is_a(name: &str, value: &Value) -> bool {
+    match name {
+        "integer" => value.is_u64() || value.is_i64(),
+        "number" => value.is_number(),
+        "string" => value.is_string(),
+        "boolean" => value.is_boolean(),
+        "array" => value.is_array(),
+        "object" => value.is_object(),
+        _ => name == "null" && value.is_null(),
+    }
+}

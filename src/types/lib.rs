@@ -1,0 +1,47 @@
+//! The words that every other module shares: identifiers, counters, agreed time, quorum arithmetic,
+//! keys, signatures and the envelope in which documents leave the quorum.
+//!
+//! This module imports nothing of the crate. It holds no protocol and no policy, and it never reads a
+//! clock, a file or a random number. Invariant: a value of one of these types is valid by construction.
+
+mod committee;
+mod conduct_counts;
+mod digest;
+mod dsse;
+mod ids;
+mod keys;
+mod merkle;
+pub mod on_off;
+mod protocol;
+mod quantity;
+mod quorum;
+mod sensitivity;
+mod short_name;
+mod signed_statement;
+mod statement;
+mod strict_json;
+mod time;
+mod utc;
+#[cfg(all(feature = "signature-cache", not(feature = "no-signature-cache")))]
+mod verified;
+
+pub use committee::{Committee, CommitteeError, MAX_REPLICAS, Origin};
+pub use conduct_counts::{ConductCounter, ConductCounts};
+pub use digest::{Digest, Hasher, ParseDigestError};
+pub use dsse::{Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, Signed, pae};
+pub use ids::{
+    CycleNumber, Epoch, HeadNumber, Height, InvalidName, InvalidReplicaName, ReplicaIndex, Shard, SourceId,
+    TargetId, View,
+};
+pub use keys::{KeyError, KeyId, PublicKey, SecretKey, Signature, SignatureError};
+pub use merkle::{InclusionProof, MerkleTree, ProofTree, leaf_hash};
+pub use protocol::Protocol;
+pub use quantity::{Quantity, QuantityError};
+pub use quorum::{CommitteeSize, CommitteeSizeError};
+pub use sensitivity::Sensitivity;
+pub use short_name::{InvalidShortName, ShortName};
+pub use signed_statement::{Evidence, MAX_CERTIFICATES_BYTES, SignedStatement};
+pub use statement::{Domain, Statement, StatementKind, statement_bytes};
+pub use strict_json::{StrictJsonError, from_strict_json};
+pub use time::{Millis, SPAN_UNITS, UnixMillis, WindowIndex, span_text};
+pub use utc::Utc;
