@@ -19,7 +19,7 @@ clippy:
 
 # The pure cores compile without anything that touches the world; in CI the simulator's build shows it
 cores:
-    cargo check --locked --lib --no-default-features
+    cargo check --locked -p quorate --lib --no-default-features
 
 # The simulator over seeds and committee sizes, built alone so that no feature leaks into the cores
 sim: && commit-seeds
@@ -38,7 +38,7 @@ sim-hours:
 determinism:
     #!/usr/bin/env bash
     set -euo pipefail
-    check() { cargo test --locked --no-default-features --target-dir target/determinism --test determinism; }
+    check() { cargo test --locked -p quorate --no-default-features --target-dir target/determinism --test determinism; }
     for level in 0 1 2 3 s; do
         CARGO_PROFILE_DEV_OPT_LEVEL=$level check
     done
@@ -82,24 +82,21 @@ deny:
 
 # Builds the tests and compares their queries with `.sqlx`, in one pass
 build:
-    scripts/sqlx-prepare --check cargo test --locked --no-run
+    scripts/sqlx-prepare --check cargo test --locked --workspace --exclude quorate-sim --no-run
 
 # Is `.sqlx` what the migrations and the queries say?
 queries:
     scripts/sqlx-prepare --check
 
-# All tests, the fuzz targets over their corpora, and the examples
+# The tests of every crate but the simulator, the fuzz targets over their corpora, and the examples
 test:
-    cargo build --locked -p quorate-byzantine
     scripts/suites
-    cargo test --locked -p quorate-fuzz
-    for example in hotstuff2 chained_hotstuff pbft over_tcp control_loop; do cargo run --locked --quiet --example "$example"; done
 
 # All tests, so many times while every processor is kept busy: what fails only then depends on load, which is a bug. Not in CI: an hour long
 sturdy runs="3":
     #!/usr/bin/env bash
     set -euo pipefail
-    cargo test --locked --no-run
+    cargo test --locked --workspace --exclude quorate-sim --no-run
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
     trap 'exit 130' INT TERM
@@ -127,7 +124,6 @@ fuzz seconds="60" *targets:
 
 # Kills replicas of a real cluster under load so many times, and while 100 epochs end; CI does it 50 times, and 3
 kill-loop kills="1000":
-    cargo build --locked -p quorate-byzantine
     QUORATE_KILLS={{kills}} cargo test --locked --test kill_loop -- --nocapture replicas_killed_at_any_moment
     QUORATE_SWITCHES=100 cargo test --locked --test epochs -- --nocapture replicas_that_are_killed
 
@@ -184,7 +180,7 @@ bench-fleet *flags:
 
 # Scores the detectors on Microsoft's Cloud Monitoring Dataset; docs/detectors.md says where to get it
 detectors-on-services directory:
-    QUORATE_SERVICES={{quote(join(invocation_directory(), directory))}} cargo test --locked --lib -- --ignored --nocapture later_incidents_of_real_services
+    QUORATE_SERVICES={{quote(join(invocation_directory(), directory))}} cargo test --locked -p quorate-analyze --lib -- --ignored --nocapture later_incidents_of_real_services
 
 # Scores the detectors on the Numenta Anomaly Benchmark; docs/detectors.md says where to get it
 detectors-on-nab directory scorer *flags:
@@ -205,8 +201,7 @@ scaling-on-traces directory:
 
 # Rewrites docs/openapi.json, docs/metrics.md, the table of docs/conduct.md, the list of all messages and tests/transcripts
 references:
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- has_its_own_version
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric has_its_own_version
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test determinism
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- every_message
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --profile sim -p quorate-sim --test conduct
@@ -230,7 +225,7 @@ airflow *incidents:
 fleet-life dags="5000":
     QUORATE_FLEET={{ dags }} cargo test --locked --test fleets
 
-# Who imports whom, where the world is touched, and what may not stand in a file
+# Rules that the compiler cannot check: where I/O is allowed, import cycles, log targets, links, banned words
 tidy:
     cargo test --locked --test tidy
 

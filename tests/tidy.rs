@@ -1,5 +1,5 @@
-//! The project's own rules, checked on the text of its files: who may import whom and in no circle, where the world may
-//! be touched, where quorum arithmetic lives, who names the numbered rules, where links lead, and what may not stand in a file at all.
+//! The project's own rules, checked on the text of its files: import cycles, log targets, where I/O
+//! is allowed, where quorum arithmetic lives, who names the numbered rules, where links lead, and what may not stand in a file at all.
 //!
 //! It is not a linter of style: the compiler, clippy and rustfmt have that. Invariant: every rule has a test
 //! that breaks it.
@@ -35,7 +35,7 @@ fn the_tree_keeps_its_rules() {
     let breaches: Vec<String> = files
         .iter()
         .flat_map(|(path, text)| check(path, text))
-        .chain(IO.iter().flat_map(|entry| check_io_entry(entry, &files)))
+        .chain(IO.iter().filter_map(|entry| check_io_entry(entry, &files)))
         .chain(check_labels(&files))
         .chain(check_circles(&files))
         .chain(check_links(Path::new(env!("CARGO_MANIFEST_DIR")), &files))

@@ -16,7 +16,9 @@ pub(crate) fn program() -> PathBuf {
     let target = profile.parent().expect("a profile's folder lies in the target folder");
     let mut cargo = Command::new(env!("CARGO"));
     cargo
-        .args(["build", "--quiet", "--locked", "--package", "quorate-byzantine", "--target-dir"])
+        // Selecting the root package too gives the dependencies the features of a plain `cargo build`, so both share their artifacts.
+        .args(["build", "--quiet", "--locked", "-p", "quorate", "-p", "quorate-byzantine"])
+        .args(["--bin", "quorate-byzantine", "--target-dir"])
         .arg(target)
         .current_dir(env!("CARGO_MANIFEST_DIR"));
     // What cargo tells this test of its package, build scripts take for a change: half of the tree would be built anew.

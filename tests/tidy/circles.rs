@@ -10,8 +10,17 @@ use super::{
     source::{paths, without_comments_and_strings, without_tests},
 };
 
-/// Folders without circles.
-const WITHOUT_CIRCLES: [&str; 4] = ["src/analyze/", "src/cli/", "src/consensus/", "src/knowledge/"];
+/// The crates that must have no import cycle. A nested crate comes before the crate whose directory contains it.
+const WITHOUT_CIRCLES: [&str; 8] = [
+    "src/analyze/",
+    "src/cli/",
+    "src/consensus/io/",
+    "src/consensus/",
+    "src/disk/",
+    "src/documents/",
+    "src/knowledge/store/",
+    "src/knowledge/",
+];
 
 /// The paths that each module names, by its place: `src/cli/plan` stands in `src/cli/inspect/plan.rs` or `src/cli/plan/mod.rs`.
 type Named = BTreeMap<String, Vec<Vec<String>>>;
@@ -23,7 +32,7 @@ pub(crate) fn check_circles(files: &[(String, String)]) -> Vec<Breach> {
         if let Some(place) = path.strip_suffix(".rs")
             && WITHOUT_CIRCLES.iter().any(|folder| path.starts_with(folder))
         {
-            let place = place.trim_end_matches("/mod").to_owned();
+            let place = place.trim_end_matches("/mod").trim_end_matches("/lib").to_owned();
             let code = without_comments_and_strings(text);
             let shipped = without_tests(path, &code);
             let all = |code: &str| paths(code).into_iter().map(|(_, path)| path).collect();
@@ -64,7 +73,10 @@ fn home(named: &Named, place: &str, path: &[String]) -> Option<String> {
     while let Some((first, after)) = rest.split_first() {
         let inner = format!("{home}/{first}");
         home = match first.as_str() {
-            "crate" => "src".to_owned(),
+            "crate" => {
+                let root = WITHOUT_CIRCLES.iter().find(|root| format!("{place}/").starts_with(*root))?;
+                root.trim_end_matches('/').to_owned()
+            }
             "self" => home,
             "super" => home.rsplit_once('/')?.0.to_owned(),
             _ if named.contains_key(&inner) => inner,
@@ -89,8 +101,8 @@ fn files_that_need_each_other_are_found_and_a_module_that_hands_on_is_not_one() 
         let files = files.iter().map(|(path, text)| (format!("src/cli/{path}.rs"), (*text).to_owned()));
         check_circles(&files.collect::<Vec<_>>()).len()
     };
-    let face = ("mod", "mod a;\nmod b;\npub use a::A;\npub use b::{B, C};\nuse a::run;");
+    let face = ("lib", "mod a;\nmod b;\npub use a::A;\npub use b::{B, C};\nuse a::run;");
     assert_eq!(circles(&[face, ("a", "use super::B;"), ("b", "use std::fmt;")]), 0);
-    assert_eq!(circles(&[face, ("a", "use super::B;"), ("b", "fn b() { crate::cli::a::c() }")]), 2);
+    assert_eq!(circles(&[face, ("a", "use super::B;"), ("b", "fn b() { crate::a::c() }")]), 2);
     assert_eq!(circles(&[face, ("a", "use super::D;"), ("b", "")]), 2, "the module has an item of its own");
 }

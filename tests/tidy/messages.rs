@@ -43,7 +43,7 @@ fn every_message_stands_in_the_list_that_people_read() {
 }
 
 fn is_product(path: &str) -> bool {
-    let helpers = ["fixtures.rs", "testing.rs", "tests.rs", "properties.rs"];
+    let helpers = ["fixtures.rs", "testing.rs", "tests.rs", "properties.rs", "openapi_check.rs", "build.rs"];
     path.starts_with("src/") && path.ends_with(".rs") && !helpers.iter().any(|name| path.ends_with(name))
 }
 

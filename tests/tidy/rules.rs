@@ -6,65 +6,23 @@ use std::fmt;
 
 use super::source::{paths, without_comments_and_strings, without_tests};
 
-/// Who may import whom. `cli` and `bench` may import everything and are not listed.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("types", &[]),
-    ("tables", &["types"]),
-    ("certify", &["types"]),
-    ("consensus", &["certify", "types"]),
-    ("knowledge", &["types"]),
-    ("lineage", &["types"]),
-    ("monitor", &["knowledge", "lineage", "types"]),
-    ("analyze", &["knowledge", "types"]),
-    ("plan", &["knowledge", "types"]),
-    ("execute", &["knowledge", "types"]),
-    ("cycle", &["analyze", "certify", "consensus", "execute", "knowledge", "monitor", "plan", "types"]),
-    ("backtest", &["certify", "consensus", "cycle", "execute", "knowledge", "monitor", "tables", "types"]),
-    ("process", &["types"]),
-    ("http", &["monitor", "process", "types"]),
-    ("config", &["consensus", "http", "knowledge", "plan", "process", "types"]),
-    ("relay", &["consensus", "http", "monitor", "process", "types"]),
-    ("agent", &["config", "execute", "http", "knowledge", "process", "types"]),
-    (
-        "replica",
-        &[
-            "certify",
-            "config",
-            "consensus",
-            "cycle",
-            "execute",
-            "http",
-            "knowledge",
-            "monitor",
-            "plan",
-            "process",
-            "types",
-        ],
-    ),
-    ("client", &["http", "knowledge", "process", "replica", "types"]),
-    ("dev", &["backtest", "config", "knowledge", "process", "types"]),
-];
-
 /// Files and folders that may touch the world: the clock, files, sockets, threads, the environment.
 pub(crate) const IO: &[&str] = &[
     "src/main.rs",
     "src/agent/",
+    "src/api/",
     "src/bench/",
     "src/cli/",
-    "src/api/",
     "src/config/",
+    "src/consensus/io/",
+    "src/dev/",
     "src/disk/direct.rs",
     "src/disk/files.rs",
-    "src/consensus/journal/tests/files.rs",
-    "src/consensus/io/task.rs",
-    "src/consensus/transport/",
-    "src/dev/",
-    "src/http/",
     "src/knowledge/store/",
     "src/monitor/ingest/recording.rs",
-    "src/process/",
     "src/relay/",
     "src/replica/",
+    "src/runtime/",
     "sim/src/main.rs",
 ];
 
@@ -143,8 +101,12 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
     let code = without_comments_and_strings(text);
     let shipped = without_tests(path, &code);
     for (line, named) in paths(shipped) {
-        check_import(path, line, &named, &mut breach);
         check_world(path, line, &named, &mut breach);
+    }
+    if path.starts_with("src/") {
+        for line in logs_without_target(shipped) {
+            breach(line, "a log event or span must begin with `target: LOG_TARGET`".to_owned());
+        }
     }
     if path != QUORUM_ARITHMETIC && !path.starts_with("tests/") {
         for (number, line) in shipped.lines().enumerate().filter(|(_, line)| is_quorum_arithmetic(line)) {
@@ -160,23 +122,6 @@ fn stands_in(line: &str, word: &str) -> bool {
         let after = &line[at + word.len()..];
         !line[..at].ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
     })
-}
-
-fn check_import(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
-    let Some(below) = path.strip_prefix("src/").and_then(|below| below.strip_suffix(".rs")) else { return };
-    let (module, rest) = below.split_once('/').unwrap_or((below, "mod"));
-    let Some((_, allowed)) = MAY_IMPORT.iter().find(|(name, _)| *name == module) else { return };
-    let depth = 1 + rest.split('/').filter(|part| *part != "mod").count();
-    if named.iter().take_while(|part| *part == "super").count() >= depth {
-        breach(line, "another module is imported by its `crate::` path".to_owned());
-    }
-    if let [first, other, ..] = named
-        && first == "crate"
-        && other != module
-        && !allowed.contains(&other.as_str())
-    {
-        breach(line, format!("`{module}` may not import `{other}`"));
-    }
 }
 
 fn check_world(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
@@ -195,33 +140,31 @@ fn covers(entry: &str, path: &str) -> bool {
     path == entry || (entry.ends_with('/') && path.starts_with(entry))
 }
 
-/// An entry of [`IO`] exists, and in the library it is compiled only with the feature `service`.
-pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Vec<Breach> {
-    let breach = |rule: &str| vec![Breach::new(entry, 1, rule.to_owned())];
-    if !files.iter().any(|(path, _)| covers(entry, path)) {
-        return breach("is listed as I/O and does not exist");
-    }
-    if entry.starts_with("sim/") || entry == "src/main.rs" {
-        return Vec::new();
-    }
-    let module = entry.trim_end_matches('/').trim_end_matches(".rs");
-    let gated = module.rsplit_once('/').is_some_and(|(folder, name)| {
-        let parent = if folder == "src" { "src/lib.rs".to_owned() } else { format!("{folder}/mod.rs") };
-        files.iter().any(|(path, text)| *path == parent && declares_behind_service(text, name))
-    });
-    if gated { Vec::new() } else { breach("is listed as I/O but not behind `#[cfg(feature = \"service\")]`") }
+/// Checks that an entry of [`IO`] exists.
+pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Option<Breach> {
+    let exists = files.iter().any(|(path, _)| covers(entry, path));
+    (!exists).then(|| Breach::new(entry, 1, "is listed as I/O and does not exist".to_owned()))
 }
 
-fn declares_behind_service(text: &str, name: &str) -> bool {
-    let declaration = format!("mod {name};");
-    let mut gate = false;
-    for line in text.lines().map(str::trim) {
-        if line.ends_with(&declaration) && gate {
-            return true;
+/// Returns the lines of log events and spans that do not name their target.
+///
+/// The default target is the module path. Users filter on targets, so moving a module must not change them.
+fn logs_without_target(code: &str) -> Vec<usize> {
+    let levels = ["trace", "debug", "info", "warn", "error"];
+    let macros = levels.iter().flat_map(|level| [format!("{level}!("), format!("{level}_span!(")]);
+    let mut lines = Vec::new();
+    for call in macros.chain(["instrument(".to_owned()]) {
+        for (at, _) in code.match_indices(&call) {
+            let is_other_name = code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == '.');
+            let arguments = code[at + call.len()..].trim_start();
+            let has_target =
+                ["target: LOG_TARGET", "target = LOG_TARGET"].iter().any(|it| arguments.starts_with(it));
+            if !is_other_name && !has_target {
+                lines.push(code[..at].lines().count());
+            }
         }
-        gate = line == "#[cfg(feature = \"service\")]";
     }
-    false
+    lines
 }
 
 /// `f + 1`, `2 * f + 1`, `(n - 1) / 3` and their kin, in any spacing.
@@ -244,31 +187,6 @@ fn rules(path: &str, code: &str) -> Vec<String> {
 }
 
 #[test]
-fn imports_outside_the_table_are_refused_in_every_spelling() {
-    for code in [
-        "use crate::plan::Planned;",
-        "use crate::{types::Digest, plan};",
-        "use crate::{\n    knowledge::{plan, policy},\n    plan::check,\n};",
-        "fn f() { crate::plan::check() }",
-        "use super::super::plan;",
-    ] {
-        assert_eq!(rules("src/analyze/threshold.rs", code).len(), 1, "{code}");
-    }
-    for code in [
-        "use crate::knowledge::plan::Plan;",
-        "use crate::{analyze::Detector, types::{Digest, Epoch}};",
-        "use super::Detector;",
-        "// use crate::plan::Planned;",
-        "const TEXT: &str = \"crate::plan::Planned\";",
-    ] {
-        assert_eq!(rules("src/analyze/threshold.rs", code), Vec::<String>::new(), "{code}");
-    }
-    assert_eq!(rules("src/consensus/hotstuff/votes.rs", "use super::super::message;"), Vec::<String>::new());
-    assert_eq!(rules("src/cli/lib.rs", "use crate::plan::Planned;"), Vec::<String>::new());
-    assert_eq!(rules("src/consensus/certify.rs", "use crate::consensus::Block;").len(), 1);
-}
-
-#[test]
 fn the_world_is_refused_outside_the_listed_files() {
     for code in [
         "use std::{collections::BTreeMap, fs};",
@@ -287,16 +205,23 @@ fn the_world_is_refused_outside_the_listed_files() {
 }
 
 #[test]
-fn listed_files_exist_and_are_gated() {
-    let tree = |gate: &str| {
-        vec![
-            ("src/monitor/lib.rs".to_owned(), format!("//! x\n{gate}\npub mod otlp;")),
-            ("src/monitor/otlp.rs".to_owned(), String::new()),
-        ]
-    };
-    assert_eq!(check_io_entry("src/monitor/otlp.rs", &tree("#[cfg(feature = \"service\")]")), []);
-    assert_eq!(check_io_entry("src/monitor/otlp.rs", &tree("")).len(), 1);
-    assert_eq!(check_io_entry("src/monitor/gone.rs", &tree("")).len(), 1);
+fn listed_files_exist() {
+    let tree = [("src/relay/run.rs".to_owned(), String::new())];
+    assert_eq!(check_io_entry("src/relay/", &tree), None);
+    assert!(check_io_entry("src/relay/gone.rs", &tree).is_some());
+}
+
+#[test]
+fn log_events_and_spans_name_their_target() {
+    for (code, breaches) in [
+        ("fn f() { tracing::warn!(\"lost\"); }", 1),
+        ("fn f() { let _ = info_span!(\"start\"); }", 1),
+        ("#[tracing::instrument(skip_all)] fn f() {}", 1),
+        ("fn f() { warn!(\n    target: LOG_TARGET,\n    \"lost\"\n); }", 0),
+        ("fn f() { work().instrument(span); compile_error!(\"no\"); }", 0),
+    ] {
+        assert_eq!(rules("src/relay/run.rs", code).len(), breaches, "{code}");
+    }
 }
 
 #[test]
