@@ -2,7 +2,7 @@
 //! metrics requests. It is how `airflow-incident.otlp.gz` and those in `tests/data` were made; nothing else
 //! needs it.
 
-use quorate::monitor::recording;
+use quorate::recordings;
 use std::{fs::File, path::PathBuf};
 
 fn main() -> anyhow::Result<()> {
@@ -12,7 +12,7 @@ fn main() -> anyhow::Result<()> {
     let (Some(folder), Some(file), None) = (paths.next(), paths.next(), paths.next()) else {
         anyhow::bail!("usage: pack_recording [--all] FOLDER FILE");
     };
-    let mut requests = recording::read(&folder)?;
+    let mut requests = recordings::read(&folder)?;
     requests.retain(|request| all || request.is_metrics());
-    Ok(recording::pack(&requests, File::create(file)?)?)
+    Ok(recordings::pack(&requests, File::create(file)?)?)
 }

@@ -1,0 +1,17 @@
+//! Programs written against the library of a release still compile, unchanged, and that release's tests of the library still pass.
+//!
+//! If one fails, restore the old path in `src/compat.rs`. Never edit the programs.
+#![cfg(feature = "service")]
+
+#[rustfmt::skip]
+#[path = "data/released/f2f24f4-library"]
+#[expect(dead_code, clippy::allow_attributes_without_reason, clippy::too_many_lines, reason = "most of these programs only have to compile")]
+mod f2f24f4 {
+    mod chained_hotstuff;
+    mod control_loop;
+    mod hotstuff2;
+    mod over_tcp;
+    mod paths;
+    mod pbft;
+    mod released_items;
+}
