@@ -152,10 +152,10 @@ packages:
 upgrade:
     scripts/upgrade
 
-# Lints the drivers in bench/peers, then measures quorate in turn with commonware's simplex and with Prometheus
+# Lints the drivers in benches/peers, then measures quorate in turn with commonware's simplex and with Prometheus
 peers *arguments:
-    cd bench/peers && cargo fmt --check && cargo clippy --locked --release -- -D warnings
-    bench/peers/run {{arguments}}
+    cd benches/peers && cargo fmt --check && cargo clippy --locked --release -- -D warnings
+    benches/peers/run {{arguments}}
 
 # All the long runs, one after the other, whatever becomes of those before; a night on two cores
 nightly:
@@ -172,7 +172,7 @@ nightly:
 
 # Writes the seeds of the fuzz corpora anew, after an encoding has changed
 fuzz-seeds:
-    cargo run --locked --quiet -p quorate-fuzz -- fuzz/corpus
+    cargo run --locked --quiet -p quorate-fuzz -- tests/fuzz/corpus
 
 # What one committee carries: the table of docs/scale.md
 bench-fleet *flags:

@@ -107,7 +107,7 @@ fn every_test_that_a_fault_is_said_to_have_exists() {
 fn every_planted_bug_still_applies() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut patches = Vec::new();
-    for entry in fs::read_dir(root.join("sim/mutants")).expect("the planted bugs are there") {
+    for entry in fs::read_dir(root.join("tests/sim/mutants")).expect("the planted bugs are there") {
         patches.push(entry.expect("a folder of the project can be listed").path());
     }
     patches.retain(|path| path.extension().is_some_and(|kind| kind == "patch"));
@@ -123,19 +123,7 @@ fn every_planted_bug_still_applies() {
 
 /// Every text file of the project with its path from the root.
 fn tree() -> Vec<(String, String)> {
-    const FOLDERS: &[&str] = &[
-        "src",
-        "sim",
-        "byzantine",
-        "tests",
-        "bench",
-        "benches",
-        "fuzz",
-        "examples",
-        "scripts",
-        "docs",
-        "migrations",
-    ];
+    const FOLDERS: &[&str] = &["src", "tests", "benches", "examples", "scripts", "docs", "migrations"];
     const FILES: &[&str] =
         &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "justfile", "Cargo.toml"];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -23,7 +23,7 @@ pub(crate) const IO: &[&str] = &[
     "src/relay/",
     "src/replica/",
     "src/runtime/",
-    "sim/src/main.rs",
+    "tests/sim/src/main.rs",
 ];
 
 /// What only those may name.
@@ -108,7 +108,7 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<Breach> {
             breach(line, "a log event or span must begin with `target: LOG_TARGET`".to_owned());
         }
     }
-    if path != QUORUM_ARITHMETIC && !path.starts_with("tests/") {
+    if path != QUORUM_ARITHMETIC {
         for (number, line) in shipped.lines().enumerate().filter(|(_, line)| is_quorum_arithmetic(line)) {
             breach(number + 1, format!("`{}`: only {QUORUM_ARITHMETIC} computes quorums", line.trim()));
         }
@@ -125,7 +125,7 @@ fn stands_in(line: &str, word: &str) -> bool {
 }
 
 fn check_world(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
-    let is_core = path.starts_with("src/") || path.starts_with("sim/src/");
+    let is_core = path.starts_with("src/") || path.starts_with("tests/sim/src/");
     if !is_core || IO.iter().any(|entry| covers(entry, path)) {
         return;
     }

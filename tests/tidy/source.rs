@@ -87,6 +87,8 @@ fn character_length(text: &str) -> usize {
 
 /// What is compiled into the product: a file of tests has nothing of it, and inline tests come last.
 pub(crate) fn without_tests<'a>(path: &str, code: &'a str) -> &'a str {
+    // The simulator, the fuzz targets and the adversaries are packages, and keep the rules for code outside their own tests.
+    let path = path.strip_prefix("tests/").filter(|below| below.contains("/src/")).unwrap_or(path);
     if path.ends_with("/tests.rs") || path.contains("/tests/") || path.starts_with("tests/") {
         return "";
     }

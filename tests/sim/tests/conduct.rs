@@ -11,7 +11,7 @@ use quorate_sim::{
 use quorate_types::{Protocol, ReplicaIndex};
 use std::{env, fs};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/conduct.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conduct.md");
 const MARK: &str = "<!-- written by `just references` -->\n";
 
 #[test]

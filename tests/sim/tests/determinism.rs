@@ -1,5 +1,5 @@
 //! The golden digests of the main package (`tests/determinism.rs`) once more: here the pure library is built alone and
 //! optimised. Invariant: there is one set of digests.
 
-#[path = "../../tests/determinism.rs"]
+#[path = "../../determinism.rs"]
 mod digests;

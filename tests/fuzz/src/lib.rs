@@ -1,6 +1,6 @@
 //! Fuzz targets: one function from bytes for everything that reads what a peer, a client or a file says.
 //!
-//! libFuzzer (`fuzz/libfuzzer`, nightly) and the replay of the corpora (`tests/replay.rs`, stable) call the same
+//! libFuzzer (`tests/fuzz/libfuzzer`, nightly) and the replay of the corpora (`tests/replay.rs`, stable) call the same
 //! functions. A target panics when the code under test does, or when what must hold of it does not: what decodes
 //! encodes to the same bytes, equal logs give equal states, and so on. It reads no file, no clock and no randomness.
 //! Invariant: every target is in [`TARGETS`], with a bound on the memory that an input may take.

@@ -1,7 +1,7 @@
 //! The corpora, replayed by the functions that libFuzzer calls, on the stable compiler: no panic, and no more memory
 //! than each target allows. A few thousand changed inputs follow from each corpus, always the same ones.
 //!
-//! It reads `fuzz/corpus` and changes nothing there. Invariant: one thread runs one input at a time, so that what is
+//! It reads `tests/fuzz/corpus` and changes nothing there. Invariant: one thread runs one input at a time, so that what is
 //! counted is the input's own.
 
 use std::{

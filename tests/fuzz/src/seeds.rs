@@ -1,5 +1,5 @@
 //! The seeds of the corpora: real encodings of everything, and scripts that reach far. What fuzzing found beyond them
-//! lies beside them in `fuzz/corpus`.
+//! lies beside them in `tests/fuzz/corpus`.
 //!
 //! Invariant: the same seeds in every process.
 
@@ -310,8 +310,8 @@ fn telemetry() -> Vec<Seed> {
         seed("recordings", "none", packed(&[])),
     ];
     let recorded: &[(&str, &[u8])] = &[
-        ("sdk", include_bytes!("../../tests/data/otlp-sdk.otlp.gz")),
-        ("temporal", include_bytes!("../../tests/data/temporal-delta.otlp.gz")),
+        ("sdk", include_bytes!("../../data/otlp-sdk.otlp.gz")),
+        ("temporal", include_bytes!("../../data/temporal-delta.otlp.gz")),
     ];
     for (name, packed) in recorded {
         let requests = recording::parse(Path::new(name), *packed).expect("it is a recording");
@@ -332,7 +332,7 @@ fn telemetry() -> Vec<Seed> {
             });
         }
     }
-    let written = include_bytes!("../../tests/data/prometheus-remote-write.gz").as_slice();
+    let written = include_bytes!("../../data/prometheus-remote-write.gz").as_slice();
     let written = recording::parse(Path::new("written"), written).expect("it is a recording");
     seeds.extend(written.iter().step_by(5).map(|request| {
         seed("remote_write", format!("prometheus{}", request.n), [&[0], request.body.as_slice()].concat())
@@ -415,8 +415,8 @@ fn files() -> Vec<Seed> {
     vec![
         seed("policies", "example", POLICY_EXAMPLE),
         seed("policies", "world", POLICIES),
-        seed("policies", "airflow", include_str!("../../examples/policies/airflow.toml")),
-        seed("policies", "actions", include_str!("../../examples/policies/actions.toml")),
+        seed("policies", "airflow", include_str!("../../../examples/policies/airflow.toml")),
+        seed("policies", "actions", include_str!("../../../examples/policies/actions.toml")),
         seed("tables", "plain", TABLE),
         seed(
             "tables",
