@@ -124,12 +124,12 @@ fuzz seconds="60" *targets:
 
 # Kills replicas of a real cluster under load so many times, and while 100 epochs end; CI does it 50 times, and 3
 kill-loop kills="1000":
-    QUORATE_KILLS={{kills}} cargo test --locked --test kill_loop -- --nocapture replicas_killed_at_any_moment
-    QUORATE_SWITCHES=100 cargo test --locked --test epochs -- --nocapture replicas_that_are_killed
+    QUORATE_KILLS={{kills}} cargo test --locked --test integration -- --nocapture kill_loop::replicas_killed_at_any_moment
+    QUORATE_SWITCHES=100 cargo test --locked --test integration -- --nocapture epochs::replicas_that_are_killed
 
 # Prints a table of how long real processes take to recover: killed leaders, restarts, empty disks, Postgres away; some minutes
 recovery-times:
-    cargo test --locked --release --test kill_loop -- --ignored --nocapture recovery
+    cargo test --locked --release --test integration -- --ignored --nocapture kill_loop::recovery
 
 # The store's tests on Postgres 14 to 18, or on those that are named
 postgres-versions *versions:
@@ -197,7 +197,7 @@ scaling-on-traces directory:
             --arrivals "$QUORATE_TRACES/AzureLLMInferenceTrace_$trace.csv" \
             --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare --tracking-target 50,70,80,90
     done
-    cargo test --locked --test scaling -- --ignored on_real_traces
+    cargo test --locked --test integration -- --ignored on_real_traces
 
 # Rewrites docs/openapi.json, docs/metrics.md, the table of docs/conduct.md, the list of all messages and tests/transcripts
 references:
@@ -223,7 +223,7 @@ airflow *incidents:
 
 # A fleet of so many DAGs, from discovery into the next epoch
 fleet-life dags="5000":
-    QUORATE_FLEET={{ dags }} cargo test --locked --test fleets
+    QUORATE_FLEET={{ dags }} cargo test --locked --test integration fleets::
 
 # Rules that the compiler cannot check: where I/O is allowed, import cycles, log targets, links, banned words
 tidy:

@@ -1,0 +1,213 @@
+//! `quorate backtest` against plants that are processes: the one in Python that is an example, and ones that die, stall
+//! or talk nonsense. Invariant: every wait ends by itself, and no test looks at a clock.
+
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Output},
+};
+
+use serde_json::Value;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
+}
+
+fn backtest(policy: &str, plant: &str, more: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .current_dir(root())
+        .args(["--output", "jsonl", "backtest", "--policy", policy, "--plant", plant])
+        .args(more)
+        .output()
+        .expect("the program runs")
+}
+
+fn lines(output: &Output) -> Vec<Value> {
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
+}
+
+fn complaint(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+const DRAIN: &str = "examples/plants/drain.toml";
+
+/// Answers every order with a level of 500, but the fourth with what the test says.
+fn talks(fourth: &str) -> String {
+    format!(
+        r#"python3 -c '
+import json, sys
+for number, line in enumerate(sys.stdin, 1):
+    now_ms = json.loads(line)["now_ms"]
+    if number == 4:
+        {fourth}
+    sample = {{"source": "tank", "name": "tank.level", "kind": "gauge", "value": 500, "attributes": {{"tank": "north"}}}}
+    print(json.dumps({{"v": 1, "now_ms": now_ms, "samples": [sample]}}), flush=True)
+'"#
+    )
+}
+
+#[test]
+fn a_plant_in_another_language_is_driven_to_its_end_and_twice_the_same() {
+    let run = || backtest(DRAIN, "python3 examples/plants/drain.py", &[]);
+    let (one, other) = (run(), run());
+    assert_eq!(one.status.code(), Some(0), "{}", complaint(&one));
+    assert_eq!(String::from_utf8_lossy(&one.stdout), String::from_utf8_lossy(&other.stdout));
+    let lines = lines(&one);
+    let (end, plans) = lines.split_last().expect("it tells how it ended");
+    assert_eq!((end["ended"].as_str(), end["account"]["violation_minutes"].is_u64()), (Some("done"), true));
+    let slots = |plan: &Value| plan["to"]["slots"].as_u64().expect("pumps are slots");
+    let most = plans.iter().map(slots).max().expect("the tank fills");
+    assert!(most >= 6, "thirty litres a second need six pumps: {plans:?}");
+    assert!(plans.last().is_some_and(|last| slots(last) < most), "and fewer when it is empty");
+}
+
+/// The policies to begin with, each against the plant that it was written for, with metrics that come once a minute: the states that its
+/// plans set, in their order.
+fn sets(name: &str, expected: &[&str]) {
+    let policy = format!("examples/policies/{name}.toml");
+    let run = backtest(&policy, &format!("python3 examples/plants/services.py {name}"), &[]);
+    assert_eq!(run.status.code(), Some(0), "{}", complaint(&run));
+    let lines = lines(&run);
+    let state = |plan: &Value| {
+        let said = ["slots", "value", "choice", "policy", "kind"].iter().find_map(|key| plan["to"].get(key));
+        said.map(|said| said.as_str().map_or_else(|| said.to_string(), str::to_owned))
+    };
+    let set: Vec<String> = lines.iter().filter(|line| line["event"] == "plan").filter_map(state).collect();
+    assert_eq!(set, expected, "{name}");
+}
+
+#[test]
+fn a_source_that_turns_clients_away_is_asked_as_often_as_it_bears() {
+    sets("fragile-source", &["45", "30", "34", "19", "23", "27"]);
+}
+
+#[test]
+fn a_dag_that_keeps_failing_is_paused_and_a_silent_engine_told_once() {
+    sets("failing-dag", &["paused", "nightly-load-was-paused"]);
+    sets("silent-engine", &["scheduler-silent"]);
+}
+
+#[test]
+fn a_service_gets_workers_at_once_and_gives_them_back_after_a_calm() {
+    let back = ["25", "23", "21", "19", "17", "15", "13", "11", "9", "7"];
+    sets("service", &[&["7", "27", "short", "full"], &back[..]].concat());
+}
+
+/// Each row: what the fourth line is instead, and what is said of it.
+#[test]
+fn a_plant_that_fails_ends_it_with_its_last_state_and_the_reason() {
+    let rows = [
+        ("sys.exit(3)", "the plant ended before its line 4 (exit status: 3)"),
+        ("print(\"hello\", flush=True)", "the plant's line 4, column 1: expected value"),
+        (
+            "print(json.dumps({\"v\": 1, \"now_ms\": now_ms, \"samples\": [], \"level\": 3}), flush=True)",
+            "the plant's line 4, column 56: unknown field `level`, expected one of `v`, `now_ms`",
+        ),
+        (
+            "print(json.dumps({\"v\": 1, \"now_ms\": now_ms + 1, \"samples\": []}), flush=True)",
+            "the plant's line 4, field now_ms: 1800000004001 is not the order's time, 1800000004000",
+        ),
+        ("print(\"[\" * (5 << 20), flush=True)", "the plant's line 4 is longer than 4194304 bytes"),
+    ];
+    for (fourth, expected) in rows {
+        let output = backtest(DRAIN, &talks(fourth), &["--time-out", "10m"]);
+        let complaint = complaint(&output);
+        assert_eq!(output.status.code(), Some(1), "{fourth}: {complaint}");
+        assert!(complaint.contains(expected), "{fourth} is told: {complaint}");
+        let lines = lines(&output);
+        let end = lines.last().expect("it tells how it ended");
+        assert_eq!(
+            (end["ended"].as_str(), end["after_ms"].as_u64()),
+            (Some("failed"), Some(3000)),
+            "{fourth}"
+        );
+        assert_eq!(end["last"]["samples"][0]["value"].as_f64(), Some(500.0), "{fourth}");
+        assert_eq!(end["desired"][0]["state"]["slots"].as_u64(), Some(1), "{fourth}");
+    }
+}
+
+/// Whatever else this machine does, the plant says nothing in any span.
+#[test]
+fn a_plant_that_says_nothing_is_waited_for_as_long_as_it_was_told() {
+    let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
+    let complaint = complaint(&output);
+    assert_eq!(output.status.code(), Some(1), "{complaint}");
+    assert!(complaint.contains("the plant gave no line 1 within 50 ms (--time-out)"), "{complaint}");
+}
+
+#[test]
+fn settings_that_do_not_fit_are_refused_before_anything_runs() {
+    let rows: [(&[&str], i32, &str); 4] = [
+        (&["--step", "3s"], 78, "a step of 3000 ms does not divide the window of 10000 ms"),
+        (&["--step", "3"], 2, "a span has a number and a unit"),
+        (&["--compare"], 2, "--plant queue"),
+        (&["--arrivals", "x.csv"], 2, "--plant queue"),
+    ];
+    for (more, code, expected) in rows {
+        let output = backtest(DRAIN, "cat", more);
+        assert_eq!(output.status.code(), Some(code), "{more:?}: {}", complaint(&output));
+        assert!(complaint(&output).contains(expected), "{more:?}: {}", complaint(&output));
+    }
+}
+
+/// One policy of the file looks at a series that the plant does not have, and one that comes once a minute is seen in the end.
+#[test]
+fn each_policy_without_a_plan_is_told_with_its_newest_reason() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let path = folder.path().join("policy.toml");
+    let drain = std::fs::read_to_string(root().join(DRAIN)).expect("it is there");
+    let watch = |name: &str, series: &str| {
+        format!(
+            "\n[[policy]]\nname = \"{name}\"\nseries = {{ name = \"{series}\" }}\nstatistic = \"last\"\n\
+             when = {{ above = 900000, until = 5, for = \"0s\" }}\n"
+        )
+    };
+    let text = drain + &watch("mistyped", "tank.lewel") + &watch("rare", "tank.rare");
+    std::fs::write(&path, text).expect("the folder can be written");
+    let plant = r#"python3 -c '
+import json, sys
+for number, line in enumerate(sys.stdin, 1):
+    now_ms = json.loads(line)["now_ms"]
+    names = ["tank.level"] + ["tank.rare"] * (number % 60 == 0)
+    samples = [{"source": "tank", "name": name, "kind": "gauge", "value": 1, "attributes": {"tank": "north"}} for name in names]
+    print(json.dumps({"v": 1, "now_ms": now_ms, "samples": samples, "done": number == 80}), flush=True)
+'"#;
+    let output = backtest(path.to_str().expect("it is text"), plant, &[]);
+    assert_eq!(output.status.code(), Some(0), "{}", complaint(&output));
+    let lines = lines(&output);
+    let idle = lines.last().expect("it tells how it ended")["without_a_plan"].as_array().cloned();
+    let idle = idle.expect("no policy planned");
+    let why = |name: &str| idle.iter().find(|line| line["policy"] == name).map(|line| line["why"].clone());
+    assert_eq!(why("mistyped"), Some("quiet: its series was never seen".into()));
+    assert_eq!(why("rare"), Some("quiet: no symptom".into()));
+}
+
+#[test]
+fn a_plant_that_reads_nothing_is_ended_with_all_that_it_started() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let number = folder.path().join("number");
+    let plant = format!(
+        r#"sleep 600 & echo $! > {}; exec python3 -c '
+now_ms = 1800000000000
+while True:
+    now_ms += 1000
+    print("\n{{\"v\":1,\"now_ms\":%d,\"samples\":[]}}" % now_ms, flush=True)
+'"#,
+        number.display()
+    );
+    let output = backtest(DRAIN, &plant, &["--time-out", "10m"]);
+    assert!(complaint(&output).contains("does not read its standard input"), "{}", complaint(&output));
+    let number = std::fs::read_to_string(number).expect("the shell wrote it");
+    let state = || std::fs::read_to_string(format!("/proc/{}/stat", number.trim())).unwrap_or_default();
+    // What was killed takes a moment to end, on a loaded machine a longer one.
+    let is_gone = || (state().is_empty() || state().contains(") Z ")).then_some(());
+    crate::harness::poll(is_gone).unwrap_or_else(|| panic!("it is still there: {}", state()));
+}
+
+#[test]
+fn a_last_answer_without_an_end_of_line_counts() {
+    let answer = r#"{"v":1,"now_ms":1800000001000,"samples":[],"done":true}"#;
+    let output = backtest(DRAIN, &format!("printf '%s' '{answer}'"), &[]);
+    assert_eq!(output.status.code(), Some(0), "{}", complaint(&output));
+}

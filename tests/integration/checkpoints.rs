@@ -1,0 +1,150 @@
+//! Checkpoints with real processes: a replica that was never there joins a cluster whose log is pruned, one that was
+//! away for long catches up while load goes on, a journal stays small, and an empty database is begun at a checkpoint.
+//!
+//! The clusters are founded and started here replica by replica, because one of them shall not have run before.
+//! Invariant: every wait is for a condition, none is for a time.
+
+use std::process::Command;
+
+use crate::harness::postgres::fresh_database;
+use crate::harness::{
+    founded::{Cluster, INTERVAL, REPLICAS},
+    telemetry::Engine,
+};
+use quorate_api::status::{NotReadyReason, StoreState};
+use quorate_types::Height;
+use serde_json::Value;
+use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
+
+/// A backlog that breaks the example policy's threshold of 20.
+const BACKLOG: i64 = 30;
+
+/// The most segments that a pruned journal has: two bases with what came after each, one that is being begun, and what
+/// a database that is a checkpoint behind still needs.
+const SEGMENTS: usize = 6;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_was_never_there_joins_a_pruned_cluster_with_nothing_on_its_disk_and_in_its_database()
+{
+    let (first, last) = (fresh_database().await, fresh_database().await);
+    let mut cluster = Cluster::found(&[Some(first.clone()), None, None, Some(last)]);
+    (0..3).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    let plan = cluster.eventually("a logged plan", || cluster.newest_plan(0));
+    engine.wait_for_slots(0);
+    cluster.checkpoints(0, 4);
+    for place in 0..3 {
+        cluster.eventually("the first segment to be gone", || {
+            cluster
+                .segments(place)
+                .first()
+                .filter(|path| !path.ends_with("0000000000000001.journal"))
+                .cloned()
+        });
+    }
+
+    cluster.start(3);
+    let installed = cluster
+        .eventually("r3 to go on from a certified state", || cluster.events(3, "installed").first().cloned());
+    let height = Height::new(installed["height"].as_u64().expect("it is a number"));
+    let served = cluster.eventually("a plan at r3", || cluster.newest_plan(3));
+    assert_eq!(served, plan, "agents are served what was ordered before r3 was there");
+    cluster.eventually("r3's reports to count", || {
+        let all = |told: &Value| told["reports"] == REPLICAS;
+        cluster.events(0, "window_final").into_iter().find(all)
+    });
+    cluster.agree_above(3, 0, height);
+    engine.wait_for_slots(2 * BACKLOG);
+    cluster.eventually("r3's signature under a plan or head that r3 serves", || cluster.status(3)?.head);
+    let stored = cluster.eventually("r3's database to follow", || {
+        let store = cluster.status(3)?.store;
+        (store.gap.is_some() && store.applied_height > height).then_some(store)
+    });
+    let gap = stored.gap.expect("it was looked for");
+    assert_eq!(gap.first, Height::new(1));
+    assert!(gap.last >= height, "{gap:?}");
+    assert_eq!(stored.failure, None);
+    assert_eq!(cluster.status(0).expect("it runs").store.gap, None, "r0 has stored everything");
+
+    // The documented restore under the running replica, whose journal no longer reaches back to the first block: what the backup
+    // has is there again, and of what came after it is only missing what the journal had given up.
+    let backup = cluster.folder.path().join("r0.dump");
+    run("pg_dump", &["--format=custom", "--file", &backup.to_string_lossy(), &first]);
+    recreate(&first).await;
+    run("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
+    let height = cluster.status(0).expect("it runs").height;
+    let stored = cluster.eventually("r0's database to go on", || {
+        let store = cluster.status(0)?.store;
+        (store.state == StoreState::Storing && store.applied_height > height).then_some(store)
+    });
+    let missing = stored.gap.map_or(0, |gap| 1 + gap.last.number() - gap.first.number());
+    let mut connection = PgConnection::connect(&first).await.expect("the server answers");
+    let count = "SELECT min(height) = 1 AND count(*) + $1 = max(height) FROM block_headers";
+    let is_whole: bool = sqlx::query_scalar(count)
+        .bind(i64::try_from(missing).expect("few blocks"))
+        .fetch_one(&mut connection)
+        .await
+        .expect("it is there");
+    assert!(is_whole, "a block is missing, and {:?} does not say so", stored.gap);
+}
+
+fn run(program: &str, arguments: &[&str]) {
+    let output = Command::new(program).args(arguments).output().expect("it comes with Postgres");
+    assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Puts an empty database in the place of this one, whoever uses it.
+async fn recreate(url: &str) {
+    let (before, rest) = url.split_once("///").expect("the server has a socket");
+    let (name, parameters) = rest.split_once('?').expect("the URL names the socket");
+    let server = format!("{before}///postgres?{parameters}");
+    let mut connection = PgConnection::connect(&server).await.expect("the server answers");
+    for statement in [
+        format!("DROP DATABASE {name} WITH (FORCE)"),
+        format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'"),
+    ] {
+        let done = sqlx::raw_sql(AssertSqlSafe(statement)).execute(&mut connection).await;
+        done.expect("nothing keeps it");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_was_away_for_many_checkpoints_catches_up_under_load_and_journals_stay_small() {
+    let (first, second) = (fresh_database().await, fresh_database().await);
+    let mut cluster = Cluster::found(&[Some(first), None, None, None]);
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(1);
+    cluster.checkpoints(2, 1);
+    cluster.kill(2);
+    let left_at = cluster.checkpoints(0, 6);
+
+    cluster.start(2);
+    cluster
+        .eventually("r2 to go on from a certified state", || cluster.events(2, "installed").last().cloned());
+    cluster.agree_above(2, 0, left_at);
+    cluster.eventually("r2 to be ready", || cluster.status(2)?.is_ready().then_some(()));
+
+    // An emptied database takes what the journal still has, and says what it lacks. What that is depends on which of the two is quicker.
+    cluster.kill(0);
+    cluster.write_database_url(0, &second);
+    cluster.start(0);
+    let store = cluster.eventually("r0's empty database to follow", || {
+        let store = cluster.status(0)?.store;
+        (store.gap.is_some() && store.lag_heights < INTERVAL).then_some(store)
+    });
+    assert!(
+        store.gap.is_some_and(|gap| gap.first <= gap.last && gap.last < store.applied_height),
+        "{store:?}"
+    );
+
+    cluster.checkpoints(1, 6);
+    for place in 0..REPLICAS {
+        let segments = cluster.segments(place);
+        assert!(segments.len() <= SEGMENTS, "r{place}: {segments:?}");
+        let status = cluster.status(place).expect("it runs");
+        assert!(!status.not_ready.iter().any(|why| why.reason == NotReadyReason::Diverged), "{status:?}");
+    }
+    drop(engine);
+}

@@ -1,0 +1,245 @@
+//! The command line as scripts see it: exit codes, one clear line for a mistake, and a quiet end when the
+//! reader of its output leaves. What the subcommands do is tested beside them.
+
+use std::{
+    fs::File,
+    io,
+    path::Path,
+    process::{Command, Output, Stdio},
+};
+
+fn quorate(arguments: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(arguments).stdin(Stdio::null());
+    command
+}
+
+fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
+    told(quorate(arguments).output().expect("the binary starts"))
+}
+
+fn told(output: Output) -> (Option<i32>, String, String) {
+    let text = |bytes| String::from_utf8(bytes).expect("it writes UTF-8");
+    (output.status.code(), text(output.stdout), text(output.stderr))
+}
+
+#[test]
+fn help_and_version_are_no_mistakes() {
+    for arguments in [["--help"].as_slice(), &["--version"], &["config", "--help"], &["help", "config"]] {
+        let (code, stdout, stderr) = run(arguments);
+        assert_eq!((code, stderr.as_str()), (Some(0), ""), "{arguments:?}");
+        assert!(stdout.contains("quorate") || stdout.contains("config"), "{arguments:?}: {stdout}");
+    }
+}
+
+#[test]
+fn a_wrong_command_line_is_a_usage_error_that_names_the_mistake() {
+    for (arguments, named) in [
+        ([].as_slice(), "Usage"),
+        (&["confgi"], "confgi"),
+        (&["config", "check", "--frobnicate", "file"], "--frobnicate"),
+        (&["config", "example", "-o", "xml"], "xml"),
+    ] {
+        let (code, stdout, stderr) = run(arguments);
+        assert_eq!((code, stdout.as_str()), (Some(2), ""), "{arguments:?}");
+        assert!(stderr.contains(named), "{arguments:?}: {stderr}");
+    }
+}
+
+#[test]
+fn the_api_is_printed_without_a_replica() {
+    let (code, stdout, stderr) = run(&["api"]);
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
+    assert_eq!(stdout, include_str!("../../docs/openapi.json"));
+}
+
+/// The findings of `quorate hazards` with these arguments, each as its kind and the last part of its data set's name.
+fn hazards(arguments: &[&str]) -> Vec<String> {
+    let (code, stdout, stderr) = run(&[&["hazards", "-o", "jsonl", "--in"], arguments].concat());
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
+    assert!(!stdout.contains("SELECT") && !stdout.contains("pg_sleep"), "{stdout}");
+    let found = |line: serde_json::Value| {
+        Some(format!("{} {}", line["kind"].as_str()?, line["dataset"]["name"].as_str()?.rsplit('.').next()?))
+    };
+    stdout.lines().filter_map(|line| found(serde_json::from_str(line).expect("a line is JSON"))).collect()
+}
+
+#[test]
+fn the_hazards_of_a_real_airflow_are_found() {
+    const RACES: &str = "examples/lineage/airflow-races.jsonl.gz";
+    let (found, read) = (hazards(&[RACES]), "read_while_written revenue");
+    assert_eq!(found, ["lost_update stock", read, "two_writers revenue", read, "waiting_circle produce"]);
+    assert!(hazards(&[RACES, "--all"]).len() > found.len());
+    let (code, stdout, _) = run(&["hazards", "--check", "--in", RACES]);
+    assert_eq!(code, Some(3));
+    let first = stdout.split("\n\n").next().expect("there is a finding");
+    assert!(include_str!("../../docs/hazards.md").contains(first), "{first}");
+    let (code, stdout, _) =
+        run(&["hazards", "--check", "--in", "examples/lineage/airflow-killed-task.jsonl.gz"]);
+    assert!(code == Some(0) && stdout.starts_with("1 no_end: "), "{stdout}");
+}
+
+#[test]
+fn every_table_that_a_trial_damaged_is_found_and_at_most_one_other() {
+    let damaged: std::collections::BTreeMap<String, bool> =
+        serde_json::from_str(include_str!("../../examples/lineage/airflow-trials.damaged.json"))
+            .expect("it is JSON");
+    let found = hazards(&["examples/lineage/airflow-trials.jsonl.gz"]);
+    let is_found = |table| found.iter().any(|found| found.ends_with(&format!(" {table}")));
+    let wrong: Vec<_> =
+        damaged.iter().filter(|(table, is_damaged)| is_found(*table) != **is_damaged).collect();
+    assert_eq!(wrong, [(&"odd_and_even".to_owned(), &false)]);
+}
+
+#[test]
+fn events_are_read_from_folders_and_documents_and_past_bad_lines() {
+    let folder = tempfile::tempdir().expect("a folder for the test");
+    let path = folder.path().to_str().expect("it is UTF-8");
+    let write =
+        |name: &str, text: String| std::fs::write(folder.path().join(name), text).expect("it is ours");
+    write("a", "DELETE FROM people".to_owned());
+    let (code, _, stderr) = run(&["hazards", "--in", path]);
+    assert!(
+        code == Some(1) && stderr.contains("/a:1: invalid JSON") && !stderr.contains("people"),
+        "{stderr}"
+    );
+
+    let event = |second: u8, kind: &str, run: &str| {
+        serde_json::json!({
+            "eventTime": format!("2026-03-01T12:00:0{second}Z"), "eventType": kind, "run": {"runId": run},
+            "job": {"namespace": "n", "name": run}, "outputs": [{"namespace": "db", "name": "t"}],
+        })
+    };
+    write("b", format!("[\n{:#},\n{:#}]", event(1, "START", "a"), event(2, "START", "b")));
+    write(
+        "c",
+        format!("{{\"cut\": 1,\r\n{}\r\n\r\n{}", event(3, "COMPLETE", "a"), event(4, "COMPLETE", "b")),
+    );
+    assert_eq!(hazards(&[path]), ["two_writers t"]);
+    assert!(run(&["hazards", "--in", path]).1.contains("2 bad_event: "));
+}
+
+#[test]
+fn a_recorded_series_is_scored_row_by_row() {
+    let folder = tempfile::tempdir().expect("a folder for the test");
+    let (input, out) = (folder.path().join("in.csv"), folder.path().join("out.csv"));
+    let value = |row: u32| if row == 700 { 500 } else { row * 7 % 50 };
+    let rows: String =
+        (0..1000).map(|row| format!("{},{}\n", 1_700_000_000 + 300 * row, value(row))).collect();
+    std::fs::write(&input, format!("timestamp,value\n{rows}")).expect("it is ours");
+    let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
+    let (code, stdout, stderr) = run(&["analyze", "--in", &path(&input), "--out", &path(&out)]);
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
+    assert!(stdout.ends_with("1000 rows, 1 findings by novelty\n"), "{stdout}");
+
+    let scored = std::fs::read_to_string(&out).expect("it was written");
+    let lines: Vec<&str> = scored.lines().collect();
+    assert_eq!((lines[0], lines.len()), ("timestamp,anomaly_score,finding", 1001));
+    assert!(lines.iter().all(|line| line.split(',').count() == 3));
+    let found: Vec<&&str> = lines.iter().skip(1).filter(|line| !line.ends_with(',')).collect();
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(found[0].starts_with("1700210000,0."), "{found:?}");
+    assert!(
+        found[0].contains("value 500 with mean") && found[0].ends_with("since 2023-11-17 08:33:20.000 UTC")
+    );
+}
+
+#[test]
+fn a_folder_of_recordings_is_scored_the_same_by_any_number_of_threads() {
+    let folder = tempfile::tempdir().expect("a folder for the test");
+    let path = |name: &str| folder.path().join(name).to_str().expect("it is UTF-8").to_owned();
+    std::fs::create_dir(path("in")).expect("it is ours");
+    for series in 0..5_u32 {
+        let value = |row: u32| if row == 400 + series { 900 } else { row * (series + 3) % 50 };
+        let rows: String =
+            (0..600).map(|row| format!("{},{}\n", 1_700_000_000 + 60 * row, value(row))).collect();
+        std::fs::write(path(&format!("in/{series}.csv")), format!("timestamp,value\n{rows}"))
+            .expect("it is ours");
+    }
+    std::fs::write(path("in/notes.txt"), "no recording").expect("it is ours");
+    let scored = |threads: &str| {
+        let out = path(&format!("out-{threads}"));
+        let run = run(&["analyze", "--in", &path("in"), "--out", &out, "--threads", threads]);
+        let tables: Vec<_> = (0..5).map(|series| std::fs::read(format!("{out}/{series}.csv")).ok()).collect();
+        (run, tables)
+    };
+    let one = scored("1");
+    assert_eq!((one.0.0, one.0.1.lines().count(), one.0.2.as_str()), (Some(0), 5, ""));
+    assert!(one.1.iter().all(Option::is_some));
+    for threads in ["2", "3", "16"] {
+        assert!(scored(threads) == one, "{threads} threads");
+    }
+    let (code, stdout, stderr) = run(&["analyze", "--in", &path("in/0.csv"), "--suggest"]);
+    assert_eq!((code, stderr.as_str()), (Some(0), ""));
+    let outlier = stdout.lines().find(|line| line.starts_with("outlier      normal"));
+    assert!(
+        outlier.is_some_and(|line| line.ends_with("      1       2.4  2023-11-15 04:53:20.000 UTC")),
+        "{stdout}"
+    );
+
+    std::fs::write(path("in/2.csv"), "timestamp,value\nyesterday,1\n").expect("it is ours");
+    let ((code, stdout, stderr), tables) = scored("4");
+    assert_eq!((code, stdout.lines().count()), (Some(1), 4), "the others are scored");
+    assert!(stderr.contains("2.csv") && stderr.contains("1 of 5 recordings"), "{stderr}");
+    assert!(tables[2].is_none());
+}
+
+/// Standard output has many names, and two handles to one file write over each other.
+#[test]
+fn a_result_on_standard_output_is_whole_under_each_of_its_names() {
+    let folder = tempfile::tempdir().expect("a folder for the test");
+    let (input, out) = (folder.path().join("in.csv"), folder.path().join("out.csv"));
+    std::fs::write(&input, "Zeit;x\nTime;Load\n13.04.2024 08:00;28,7\n13.04.2024 08:10;1.990,5\n")
+        .expect("it is ours");
+    let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
+    for name in ["-", "/dev/stdout", "/proc/self/fd/1", &path(&out)] {
+        let stdout = File::create(&out).expect("it is ours");
+        let output = quorate(&["analyze", "--in", &path(&input), "--out", name]).stdout(stdout).output();
+        let (code, _, stderr) = told(output.expect("the binary starts"));
+        assert_eq!((code, stderr.as_str()), (Some(0), ""), "{name}");
+        let table = std::fs::read_to_string(&out).expect("it was written");
+        let expected = "timestamp,anomaly_score,finding\n13.04.2024 08:00,0,\n13.04.2024 08:10,0,\n";
+        assert_eq!(table, expected, "{name}");
+    }
+}
+
+#[test]
+fn a_broken_configuration_is_one_line_with_its_own_exit_code() {
+    let (code, stdout, stderr) = run(&["config", "check", "no-such-file.toml"]);
+    assert_eq!((code, stdout.as_str()), (Some(78), ""));
+    assert!(stderr.starts_with("quorate: ") && stderr.contains("no-such-file.toml"), "{stderr}");
+    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+}
+
+#[test]
+fn every_policy_file_of_the_examples_is_correct() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
+    let listed = folder.join("policies").read_dir().expect("the folder is there");
+    let mut files: Vec<_> = listed.map(|entry| entry.expect("it can be listed").path()).collect();
+    files.push(folder.join("airflow/policy.toml"));
+    assert!(files.len() > 5, "{files:?}");
+    for file in files {
+        let (code, stdout, stderr) = run(&["config", "check", file.to_str().expect("its name is UTF-8")]);
+        assert_eq!((code, stderr.as_str()), (Some(0), ""), "{stdout}");
+    }
+}
+
+#[test]
+fn a_reader_that_has_left_ends_the_command_quietly() {
+    for arguments in [["config", "example"].as_slice(), &["--help"]] {
+        let (reader, writer) = io::pipe().expect("a pipe can be made");
+        drop(reader);
+        let output = quorate(arguments).stdout(writer).output().expect("the binary starts");
+        let (code, _, stderr) = told(output);
+        assert_eq!((code, stderr.as_str()), (Some(0), ""), "{arguments:?}");
+    }
+}
+
+#[test]
+fn a_full_disk_is_a_failure_that_is_told() {
+    let full = File::options().write(true).open("/dev/full").expect("Linux has it");
+    let output = quorate(&["config", "example"]).stdout(full).output().expect("the binary starts");
+    let (code, _, stderr) = told(output);
+    assert_eq!(code, Some(1));
+    assert!(stderr.contains("cannot write to standard output"), "{stderr}");
+}

@@ -1,0 +1,245 @@
+//! Conduct in a cluster of real processes: what follows from a double vote, each kind of drill, and a protocol that follows the threat level.
+//!
+//! A busy machine makes honest replicas look slow, so nothing here expects that nobody is noted. Invariant: every wait is for a
+//! condition, none is for a time.
+
+use std::{
+    fs,
+    process::{Child, Command, Output, Stdio},
+};
+
+use crate::harness::{
+    adversaries,
+    cluster::{Cluster, Options, REPLICAS, quorate},
+    http,
+    processes::{self, Signal},
+};
+use quorate_api::status::VitalKind;
+use quorate_config::{ReplicaConfig, ReplicaFlags, founding::Layout};
+use quorate_knowledge::conduct::{Overview, Pattern, Response};
+use quorate_types::{Protocol, ReplicaIndex};
+use serde_json::Value;
+use sqlx::{Connection as _, PgConnection};
+
+fn start() -> Cluster {
+    let cluster = Cluster::start(&Options { no_agents: true, ..Options::default() });
+    cluster.told("r0", "window_final", |told| told["reports"] == REPLICAS);
+    cluster
+}
+
+fn run(cluster: &Cluster, operator: Option<usize>, words: &str) -> Output {
+    cluster.command(operator, &Vec::from_iter(words.split(' '))).output().expect("the command runs")
+}
+
+/// Runs a command that asks nobody.
+fn offline(cluster: &Cluster, words: &str) -> Output {
+    quorate()
+        .current_dir(cluster.folder())
+        .args(["-o", "jsonl"])
+        .args(words.split(' '))
+        .output()
+        .expect("the command runs")
+}
+
+/// What a command that ended with this code told last.
+fn told(output: &Output, code: i32) -> Value {
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    serde_json::from_str(String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or("null"))
+        .expect("it tells JSON")
+}
+
+/// Operators sign a motion, one after the other, until it is carried; how many did.
+fn carry(cluster: &Cluster, words: &str) -> usize {
+    1 + (0..REPLICAS)
+        .position(|operator| told(&run(cluster, Some(operator), words), 0)["missing"] == 0)
+        .expect("all have signed")
+}
+
+fn conduct(cluster: &Cluster, what: &str, holds: impl Fn(&Overview) -> bool) -> Overview {
+    cluster.eventually(what, || cluster.status(0)?.conduct.filter(&holds))
+}
+
+/// What r0's database has of a replica's case.
+fn stored_case(cluster: &Cluster, replica: i32) -> Option<Vec<String>> {
+    let flags = ReplicaFlags { config: Some(cluster.replica_file(0)), ..ReplicaFlags::default() };
+    let url = ReplicaConfig::resolve(flags).expect("the replica runs with it").database?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let mut connection = PgConnection::connect(url.reveal()).await.ok()?;
+        let accounts = sqlx::query_scalar(
+            "SELECT account FROM replica_cases WHERE replica = $1 ORDER BY height, ordinal",
+        );
+        accounts.bind(replica).fetch_all(&mut connection).await.ok()
+    })
+}
+
+#[test]
+fn a_double_voter_is_quarantined_its_case_verifies_offline_and_the_owners_lift_it() {
+    let mut adversary = Command::new(adversaries::program());
+    let mut cluster = start();
+    assert_eq!(carry(&cluster, "replica set --respond on --quarantine 1d"), 3, "as many as sign a root");
+    cluster.kill(&[3]);
+    adversary.arg("double-voter").arg("--config").arg(cluster.replica_file(3));
+    cluster.put_in_place(3, adversary);
+    let overview =
+        conduct(&cluster, "a quarantine", |it| it.replicas[3].responses.contains(&Response::Quarantine));
+    assert!(overview.replicas[3].standing <= 40 && overview.replicas[..3].iter().all(|it| it.standing >= 60));
+    assert_eq!(
+        told(&run(&cluster, None, "replica list"), 3)["replicas"][0]["replica"],
+        "r3",
+        "it is ranked first"
+    );
+    cluster.told("r1", "conduct", |told| {
+        told["fact"]["response"] == "quarantine" && told["fact"]["in_force"] == true
+    });
+    let is_told = |accounts: &Vec<String>| {
+        accounts.iter().any(|it| it.starts_with("response to r3: quarantine, for double_vote"))
+    };
+    let accounts = cluster.eventually("the case in Postgres", || stored_case(&cluster, 3).filter(is_told));
+    assert!(accounts.iter().any(|account| account.starts_with("double_vote, view")), "{accounts:?}");
+
+    let shown = told(&run(&cluster, None, "replica show r3 --out case.json"), 0);
+    assert_eq!(shown["summary"]["offences"][0]["kind"], "double_vote");
+    assert_eq!(told(&offline(&cluster, "replica verify case.json --root root.json"), 0), shown);
+    let mut changed = fs::read(cluster.folder().join("case.json")).expect("it was written");
+    let middle = changed.len() / 2;
+    changed[middle] ^= 1;
+    fs::write(cluster.folder().join("case.json"), changed).expect("the folder is ours");
+    told(&offline(&cluster, "replica verify case.json --root root.json"), 4);
+    told(&run(&cluster, None, "replica show r4"), 2);
+    let proposal = told(&run(&cluster, None, "cluster remove next.toml r3"), 0);
+    assert_eq!(proposal["after"]["replicas"].as_array().map(Vec::len), Some(3));
+
+    // A restart loses no totals: with lower ones r2 would count against itself.
+    cluster.kill(&[2, 3]);
+    cluster.restart(2);
+    let cycle = cluster.status(0).expect("it runs").cycle.number();
+    cluster.told("r0", "window_final", |told| {
+        told["confirmed"] == true && told["cycle"].as_u64() > Some(cycle + 3)
+    });
+    carry(&cluster, "replica lift r3");
+    conduct(&cluster, "the lift", |it| !it.replicas[3].responses.contains(&Response::Quarantine));
+    let false_statements =
+        |told: &Value| told["fact"]["noted"]["pattern"] == Pattern::FalseStatements.to_string();
+    assert!(!cluster.events("r0", "conduct").iter().any(false_statements));
+}
+
+/// What f + 1 of its peers have counted of r1.
+fn counted(cluster: &Cluster, counter: &str) -> u64 {
+    told(&run(cluster, None, "replica show r1"), 0)["merged"][counter].as_u64().unwrap_or(0)
+}
+
+fn spawn_drill(cluster: &Cluster, words: &str) -> Child {
+    let mut command = cluster.command(Some(1), &Vec::from_iter(words.split(' ')));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command starts")
+}
+
+/// Drills r1 until the trouble shows, and gives the command that still runs. A drill that is refused or ends for a slow replica is tried again.
+fn drill_until(cluster: &Cluster, trouble: &str, shows: impl Fn() -> bool) -> Child {
+    let words = format!("drill {trouble} r1 --for 5m");
+    let mut drill = spawn_drill(cluster, &words);
+    cluster.eventually(trouble, || {
+        if drill.try_wait().expect("it is a child").is_some() {
+            drill = spawn_drill(cluster, &words);
+        }
+        let runs = cluster.status(1)?.drill.is_some_and(|report| !report.is_over);
+        (runs && shows()).then_some(())
+    });
+    drill
+}
+
+#[test]
+fn each_drill_causes_its_trouble_and_ends_with_a_report() {
+    let mut cluster = start();
+    let engine = cluster.engine();
+    let refused = run(&cluster, Some(0), "drill stop-leader r1");
+    told(&refused, 4);
+    let report = cluster.eventually("a drill that runs its time", || {
+        Some(run(&cluster, Some(1), "drill stop-leader r1 --for 3s")).filter(|output| output.status.success())
+    });
+    let report = told(&report, 0);
+    assert_eq!(report["end"]["why"], "completed");
+    assert!(report["measured"]["r0"]["during"]["seconds"].as_u64() >= Some(2), "{report}");
+    assert!(counted(&cluster, "proposals_withheld") > 0);
+
+    let vital = |place, kind, peer: Option<u16>| {
+        let mut vitals = cluster.status(place)?.vitals.into_iter();
+        Some(vitals.find(|vital| (vital.kind, vital.peer) == (kind, peer.map(ReplicaIndex::new)))?.now)
+    };
+    let troubles: [(&str, &dyn Fn() -> bool); 5] = [
+        ("stop-relay", &|| {
+            http::post(cluster.http(1), "/v1/samples", b"{}").is_some_and(|(code, _)| code == 503)
+        }),
+        ("stop-postgres", &|| {
+            cluster.status(1).and_then(|it| it.store.failure).is_some_and(|it| it.contains("drill"))
+        }),
+        ("slow-disk --by 60ms", &|| vital(1, VitalKind::FlushTime, None) >= Some(60_000)),
+        ("delay-links --by 80ms", &|| vital(0, VitalKind::VoteDelay, Some(1)) >= Some(60_000)),
+        ("cut-links --to r2", &|| {
+            cluster
+                .status(0)
+                .and_then(|it| it.conduct)
+                .is_some_and(|it| it.reach.troubles() == ["bad link between r1 and r2"])
+        }),
+    ];
+    for (trouble, shows) in troubles {
+        let drill = drill_until(&cluster, trouble, shows);
+        processes::signal(drill.id(), Signal::INT);
+        drill.wait_with_output().expect("it is a child");
+        cluster.eventually("the trouble to end", || {
+            (cluster.status(1)?.drill?.is_over && !shows()).then_some(())
+        });
+    }
+
+    // Cut off from all, r1 still learns of the end.
+    let drill = drill_until(&cluster, "cut-links", || true);
+    run(&cluster, Some(2), "drill end");
+    told(&drill.wait_with_output().expect("it is a child"), 3);
+    cluster.eventually("the cut to end", || cluster.status(1)?.drill?.is_over.then_some(()));
+
+    // With r1 cut off and r3 dead there is no quorum that could end the drill.
+    let drill = drill_until(&cluster, "cut-links", || true);
+    cluster.kill(&[3]);
+    let report = told(&drill.wait_with_output().expect("it is a child"), 3);
+    assert_eq!(report["end"]["why"], "failure", "{report}");
+    drop(engine);
+}
+
+/// Makes, signs and hands in a standby root.
+fn stand_by(cluster: &Cluster, protocol: &str, after: &str, propose: impl Fn(&str) -> Output) {
+    let proposal =
+        told(&propose(&format!("cluster propose {protocol}.toml --protocol {protocol} --standby")), 0);
+    let fingerprint = proposal["fingerprint"].as_str().expect("it has one").replace(' ', "");
+    for owner in 0..3 {
+        let key = Layout::of(cluster.folder().to_owned()).owner_key(owner);
+        let flags = format!(
+            "--after {after} --owner-key {} --root {protocol}.json --fingerprint {fingerprint}",
+            key.display()
+        );
+        told(&offline(cluster, &format!("cluster sign {protocol}.toml {flags}")), 0);
+    }
+    assert_eq!(told(&run(cluster, None, &format!("cluster submit {protocol}.json")), 0)["event"], "standby");
+}
+
+#[test]
+fn the_protocol_follows_the_threat_level_where_the_owners_have_signed_in_advance() {
+    let mut cluster = start();
+    carry(&cluster, "replica set --switch off --switch-pause 10s");
+    stand_by(&cluster, "pbft", "root.json", |words| run(&cluster, None, words));
+    stand_by(&cluster, "hotstuff-2", "pbft.json", |words| {
+        offline(&cluster, &format!("{words} --after pbft.json"))
+    });
+    cluster.kill(&[3]);
+    let waiting = conduct(&cluster, "the level for PBFT", |it| it.threat.level.protocol() == Protocol::Pbft);
+    assert_eq!((waiting.epoch.number(), waiting.standby.len()), (1, 2));
+    let margin = cluster.status(0).and_then(|status| status.margin).expect("it runs");
+    assert!(margin.failures <= 0 && margin.missing.contains(&ReplicaIndex::new(3)), "{margin}");
+    // The epoch may end before the last operator hears of its request.
+    (0..3).for_each(|operator| drop(run(&cluster, Some(operator), "replica set --switch on")));
+    conduct(&cluster, "the second epoch", |it| it.epoch.number() >= 2);
+    cluster.restart(3);
+    let back = conduct(&cluster, "the third epoch", |it| it.epoch.number() == 3);
+    let switches: Vec<_> = back.threat.history.iter().filter_map(|change| Some(change.switch?.1)).collect();
+    assert_eq!((switches, back.protocol), (vec![Protocol::Pbft, Protocol::HotStuff2], Protocol::HotStuff2));
+    cluster.eventually("r3 to follow", || (cluster.status(3)?.epoch.number() == 3).then_some(()));
+}

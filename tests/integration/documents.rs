@@ -1,0 +1,9 @@
+//! Documents of any shape: what is accepted, and everything else that is refused, by all three verifiers that
+//! this repository ships: the library, `quorate verify` and `examples/verify.py`, which shares no code with them.
+
+mod crafted;
+mod mutations;
+mod requests;
+mod table;
+mod verifiers;
+mod wycheproof;

@@ -1,0 +1,156 @@
+//! Operators' requests byte by byte: those of every kind that are well formed, and forms that are refused though signed. They
+//! are committed in `docs/vectors`, for whoever writes or reads requests in another language.
+//!
+//! Invariant: the committed file is what this test makes.
+
+use serde::{Deserialize, Serialize};
+use std::{fs, path::Path};
+
+use crate::harness::fixture::{
+    agent_key, operator_key, owner_keys, request, root, seal, sealed_root, target, verified_root,
+};
+use quorate_knowledge::operator_request::{
+    All, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, Selection, StopMode,
+    VerifiedOperatorRequest, policy_list::PolicyList,
+};
+use quorate_types::{Digest, SecretKey};
+
+const FILE: &str = "docs/vectors/operator-requests.json";
+
+/// What is committed: envelopes as text, because every byte of them counts.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Vectors {
+    about: String,
+    root: String,
+    cases: Vec<Vector>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Vector {
+    what: String,
+    well_formed: bool,
+    envelope: String,
+}
+
+fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).expect("JSON is UTF-8")
+}
+
+fn of(request: OperatorAction) -> OperatorRequest {
+    OperatorRequest { request, ..crate::harness::fixture::request() }
+}
+
+fn resume(targets: Selection) -> OperatorRequest {
+    let seen = [(operator_key().public().id(), 1), (Digest::of(b"another operator's key"), u64::MAX)];
+    of(OperatorAction::Resume { targets, seen: seen.into() })
+}
+
+/// A change to these policies: the base64 of a list's bytes.
+fn change(list: &str) -> OperatorRequest {
+    let policies = PolicyList::try_from(list.to_owned()).expect("it is a list");
+    of(OperatorAction::ChangePolicies {
+        in_force: Digest::of(b"the policies in force"),
+        policies,
+        targets: None,
+        sources: None,
+        times: None,
+    })
+}
+
+fn well_formed() -> Vec<(&'static str, OperatorRequest)> {
+    let agent = Digest::from_bytes(agent_key().public().to_bytes());
+    let (keyid, target) = (agent_key().public().id(), target());
+    let all = || Selection::All(All::All);
+    let bind = |replaces| OperatorAction::BindAgent { target: target.clone(), ed25519: agent, replaces };
+    vec![
+        ("a stop", request()),
+        ("a stop of all that revokes", of(OperatorAction::Stop { targets: all(), mode: StopMode::Revoked })),
+        ("a resume", resume(Selection::These([target.clone()].into()))),
+        ("a resume of all", resume(all())),
+        ("a binding", of(bind(None))),
+        ("a binding in the place of another", of(bind(Some(keyid)))),
+        ("an unbinding", of(OperatorAction::UnbindAgent { target: target.clone(), keyid })),
+        ("a change that keeps the third policy and the first", change("AgAAAAACAAAAAA==")),
+        ("a withdrawal of what was signed for", of(OperatorAction::WithdrawPolicies {})),
+        (
+            "an approval",
+            of(OperatorAction::Approve { target: target.clone(), plan: Digest::of(b"a plan's body") }),
+        ),
+        (
+            "a rejection",
+            of(OperatorAction::Reject { target: target.clone(), plan: Digest::of(b"a plan's body") }),
+        ),
+    ]
+}
+
+/// Bodies that the operator signed and that are not requests.
+fn malformed() -> Vec<(&'static str, String)> {
+    let body = text(resume(Selection::All(All::All)).to_bytes());
+    let (before, seen) = body.split_once(",\"seen\":{").expect("it has seen stops");
+    let (one, other) = seen.split_once(',').expect("two of them");
+    let other = other.trim_end_matches('}');
+    let with = |seen: String| format!("{before}{seen}}}}}");
+    let with_list = |list| text(change("AAAAAA==").to_bytes()).replace("AAAAAA==", list);
+    vec![
+        ("a resume that has seen nothing", with(",\"seen\":{}".to_owned())),
+        ("a resume without what it has seen", with(String::new())),
+        ("a resume with a list", with(format!(",\"seen\":[{{{one}}}]"))),
+        ("a resume with one key twice", with(format!(",\"seen\":{{{one},{one}}}"))),
+        ("a resume with a key in capitals", with(format!(",\"seen\":{{{},{other}}}", one.to_uppercase()))),
+        ("a resume with a name for a key", with(",\"seen\":{\"ana\":1}".to_owned())),
+        ("a resume with a negative counter", with(format!(",\"seen\":{{{}}}", one.replace("\":", "\":-")))),
+        (
+            "a stop that has seen something",
+            text(request().to_bytes()).replace("\"mode\"", "\"seen\":{},\"mode\""),
+        ),
+        ("a change to a list with more behind it", with_list("AAAAAAA=")),
+        ("a change to a list in lax base64", with_list("AAAAAA")),
+        ("a change to a list of what is neither kept nor new", with_list("AQAAAAIAAA==")),
+    ]
+}
+
+fn made() -> Vectors {
+    let key = operator_key();
+    let sealed = |body: Vec<u8>, keys: &[SecretKey]| text(seal(OPERATOR_REQUEST_TYPE, body, keys));
+    let good = well_formed().into_iter().map(|(what, request)| Vector {
+        what: what.to_owned(),
+        well_formed: true,
+        envelope: sealed(request.to_bytes(), std::slice::from_ref(&key)),
+    });
+    let bad = malformed().into_iter().map(|(what, body)| Vector {
+        what: what.to_owned(),
+        well_formed: false,
+        envelope: sealed(body.into_bytes(), std::slice::from_ref(&key)),
+    });
+    let by_an_owner = Vector {
+        what: "a stop that an owner signed".to_owned(),
+        well_formed: false,
+        envelope: sealed(request().to_bytes(), &owner_keys()[..1]),
+    };
+    Vectors {
+        about: "Operators' requests under this root: those of every kind that are well formed (the fold judges them by \
+                the rules FOLD-O2 to FOLD-O18 and FOLD-G1 to FOLD-G6), and others; made by tests/integration/documents/requests.rs"
+            .to_owned(),
+        root: text(sealed_root(&root())),
+        cases: good.chain(bad).chain([by_an_owner]).collect(),
+    }
+}
+
+#[test]
+fn operators_requests_are_the_committed_ones_and_only_the_well_formed_verify() {
+    let made = made();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
+    if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
+        let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
+        fs::write(&path, text + "\n").expect("the folder is writable");
+    }
+    let committed: Vectors =
+        serde_json::from_slice(&fs::read(&path).expect("it is committed")).expect("it is JSON");
+    assert_eq!(committed, made);
+    let root = verified_root();
+    let (cluster, epoch) = (root.committee().cluster(), root.committee().epoch());
+    for Vector { what, well_formed, envelope } in &committed.cases {
+        let verdict = VerifiedOperatorRequest::verify(envelope.as_bytes(), root.operators(), cluster, epoch);
+        assert_eq!(verdict.is_ok(), *well_formed, "{what}: {verdict:?}");
+    }
+}

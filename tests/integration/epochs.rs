@@ -1,0 +1,363 @@
+//! Who takes part changes while a cluster runs, with real processes: parties who follow docs/deploy.md, and a whole cluster under load.
+//!
+//! Invariant: every wait is for a condition, none is for a time.
+
+use std::{
+    env, fs,
+    net::SocketAddr,
+    path::PathBuf,
+    process::{Child, Stdio},
+    thread,
+    time::Duration,
+};
+
+use crate::harness::postgres::fresh_database;
+use crate::harness::{
+    cluster::{self, AGENT, Options, TARGET, free_ports, quorate},
+    founded::{Cluster, REPLICAS, asking, at, guide},
+    http, poll,
+    telemetry::Engine,
+};
+use quorate_api::status::NotReadyReason;
+use quorate_config::founding::Layout;
+use quorate_documents::{head::Mode, rules::Rules};
+use quorate_types::{Epoch, Height, Protocol};
+use serde_json::Value;
+use sqlx::{Connection as _, PgConnection};
+
+/// A backlog that breaks the example policy's threshold of 20.
+const BACKLOG: i64 = 30;
+
+/// The parties' next root on its way.
+struct Change {
+    draft: PathBuf,
+    before: PathBuf,
+    next: PathBuf,
+}
+
+impl Change {
+    /// The root of this epoch.
+    fn to(cluster: &Cluster, epoch: u64) -> Self {
+        let file = |name: String| cluster.folder.path().join(name);
+        let before = if epoch == 2 { "root.json".to_owned() } else { format!("root-{}.json", epoch - 1) };
+        Self {
+            draft: file(format!("next-{epoch}.toml")),
+            before: file(before),
+            next: file(format!("root-{epoch}.json")),
+        }
+    }
+
+    /// A command of the guide, with these files.
+    fn typed(&self, command: &str) -> String {
+        let name = |file: &PathBuf| file.file_name().expect("it has a name").to_string_lossy().into_owned();
+        let command =
+            command.replace("next.toml", &name(&self.draft)).replace("root-2.json", &name(&self.next));
+        command.replace("--after root.json", &format!("--after {}", name(&self.before)))
+    }
+
+    /// Runs a command of the guide at a party.
+    fn at(&self, cluster: &Cluster, place: usize, command: &str) -> String {
+        let shared = [&self.draft, &self.before, &self.next];
+        asking(&cluster.http[..REPLICAS - 1], &cluster.layout.replica(place), &shared, &self.typed(command))
+    }
+
+    /// Three owners compare the fingerprint and sign; one submits.
+    fn sign_and_submit(&self, cluster: &Cluster) {
+        let said = self.at(cluster, 0, "cluster propose next.toml");
+        let fingerprint = said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1;
+        let commands = guide("7. The next root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]);
+        (0..3).for_each(|place| drop(self.at(cluster, place, &commands[0])));
+        self.at(cluster, 1, &commands[1]);
+    }
+}
+
+/// Makes a replica's folder by the guide, and starts it.
+fn start_new(cluster: &mut Cluster, change: &Change, place: usize) {
+    let (home, http) = (cluster.layout.replica(place), cluster.http[place]);
+    fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml")).expect("it is ours");
+    let root = cluster.folder.path().join("root.json");
+    let join = change.typed(&guide("8. Start it", &[])[0]);
+    at(&home, &[&root, &change.next], &format!("{join} --http {http}"));
+    cluster.start(place);
+}
+
+fn epoch(cluster: &Cluster, place: usize, epoch: u64) {
+    cluster.eventually(&format!("epoch {epoch} at r{place}"), || {
+        cluster.status(place).filter(|status| status.epoch == Epoch::new(epoch) && status.is_ready())
+    });
+}
+
+#[test]
+fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes_part() {
+    let mut cluster = Cluster::found_by_parties();
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    let plan = cluster.eventually("a certified plan", || cluster.newest_plan(3));
+    cluster.eventually("the same plan at the first replica", || {
+        cluster.newest_plan(0).filter(|other| *other == plan)
+    });
+    engine.wait_for_slots(0);
+
+    // The first party adds a replica.
+    let port = free_ports(6);
+    let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
+    let change = Change::to(&cluster, 2);
+    change.at(&cluster, 1, &guide("5. Proposal", &[])[0]);
+    let (home, peer) = (cluster.layout.replica(4), address(port).to_string());
+    fs::create_dir_all(&home).expect("the folder is ours");
+    cluster.http.push(address(port + 1));
+    cluster.running.push(None);
+    for command in guide("6. A new replica", &[("acme", "p0"), ("10.0.0.5:7100", &peer)]) {
+        at(&home, &[&change.draft], &change.typed(&command));
+    }
+    change.sign_and_submit(&cluster);
+    start_new(&mut cluster, &change, 4);
+    (0..5).for_each(|place| epoch(&cluster, place, 2));
+    let served = cluster.eventually("a plan at r4", || cluster.newest_plan(4));
+    cluster.eventually("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
+
+    // The last one's machine is lost, and another takes its place.
+    cluster.kill(3);
+    let change = Change::to(&cluster, 3);
+    let (home, peer) = (cluster.layout.replica(5), address(port + 2).to_string());
+    fs::create_dir_all(&home).expect("the folder is ours");
+    cluster.http.push(address(port + 3));
+    cluster.running.push(None);
+    let commands = guide("9. A lost machine", &[("10.0.0.9:7100", &peer)]);
+    at(&home, &[], &commands[0]);
+    asking(&cluster.http[..3], &home, &[&change.draft], &change.typed(&commands[1]));
+    change.sign_and_submit(&cluster);
+    start_new(&mut cluster, &change, 5);
+    [0, 1, 2, 4, 5].into_iter().for_each(|place| epoch(&cluster, place, 3));
+    assert_eq!(cluster.status(5).expect("it runs").replica, "r3");
+
+    // Who was away learns that it has left, though nobody told it.
+    cluster.start_without_waiting(3);
+    let ended = poll(|| cluster.ended(3)).expect("it ends by itself");
+    assert!(ended.success(), "{ended}");
+    engine.wait_for_slots(2 * BACKLOG);
+    let newest = cluster
+        .eventually("a plan of the newest epoch", || cluster.newest_plan(5).filter(|newer| *newer != served));
+    go_on_after_a_lost_quorum(&mut cluster, port + 4);
+    let engine = Engine::start([0, 1, 4, 6].map(|place| cluster.http[place]).to_vec());
+    engine.wait_for_slots(3 * BACKLOG);
+    cluster.eventually("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
+}
+
+/// Two of five machines are gone for good, so four are not there any more. One gets another in its place.
+fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
+    [2, 5].into_iter().for_each(|place| cluster.kill(place));
+    let change = Change::to(cluster, 4);
+    let close = guide("10. A lost quorum", &[]).remove(0);
+    for place in [0, 1, 4] {
+        cluster.kill(place);
+        at(&cluster.layout.replica(place), &[&change.draft], &change.typed(&close));
+        cluster.start(place);
+        cluster.eventually("the closed epoch to be told", || {
+            let reasons = cluster.status(place)?.not_ready;
+            reasons.into_iter().find(|why| why.reason == NotReadyReason::EpochClosed)
+        });
+    }
+    let (home, peer) = (cluster.layout.replica(6), SocketAddr::from(([127, 0, 0, 1], port)).to_string());
+    fs::create_dir_all(&home).expect("the folder is ours");
+    cluster.http.push(SocketAddr::from(([127, 0, 0, 1], port + 1)));
+    cluster.running.push(None);
+    let commands = guide("9. A lost machine", &[("10.0.0.9:7100", &peer), ("r3", "r2")]);
+    at(&home, &[], &commands[0]);
+    asking(&cluster.http[..2], &home, &[&change.draft], &change.typed(&commands[1]));
+    change.sign_and_submit(cluster);
+    start_new(cluster, &change, 6);
+    [0, 1, 4, 6].into_iter().for_each(|place| epoch(cluster, place, 4));
+
+    // A stop may be among what was lost, so the owner decides.
+    let status = cluster.status(6).expect("it runs");
+    assert!(status.cycle.number() > 1 << 32, "{}", status.cycle);
+    assert!(status.targets.iter().all(|target| target.mode == Mode::Hold), "{:?}", status.targets);
+    let root = cluster.folder.path().join("root.json");
+    let resume = format!("resume --target {TARGET} --operator-key operator.key --root root.json");
+    asking(&cluster.http[..2], &cluster.layout.replica(1), &[&root], &resume);
+}
+
+/// Owners sign a root with which everything stays as it is, and one of them submits it; the process that does.
+fn submit_the_same(cluster: &Cluster, change: &Change) -> Child {
+    submit_to(&cluster.http, cluster, change)
+}
+
+/// The same at these replicas, with the draft as it is.
+fn submit_to(http: &[SocketAddr], cluster: &Cluster, change: &Change) -> Child {
+    let home = cluster.folder.path();
+    let run = |command: &str| asking(http, home, &[], &change.typed(command));
+    let said = run("cluster propose next.toml");
+    let fingerprint = said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1;
+    for place in 0..3 {
+        let (key, fingerprint) = (cluster.layout.owner_key(place), fingerprint.replace(' ', ""));
+        run(&format!(
+            "cluster sign next.toml --after root.json --owner-key {} --root root-2.json --fingerprint {fingerprint}",
+            key.display()
+        ));
+    }
+    let replicas: Vec<String> = http.iter().map(|address| format!("http://{address}")).collect();
+    let mut submit = quorate();
+    submit.args(["cluster", "submit"]).arg(&change.next).env("QUORATE_REPLICAS", replicas.join(","));
+    submit.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary starts")
+}
+
+#[test]
+fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
+    let switches = env::var("QUORATE_SWITCHES").map_or(3, |count| count.parse().expect("it is a number"));
+    // The first switch brings newer rules, too.
+    let mut cluster = Cluster::found_by(Rules::One, &[const { None }; REPLICAS]);
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    for (switch, next) in (0..switches).zip(2..) {
+        let change = Change::to(&cluster, next);
+        let protocol = Protocol::ALL[(switch + 1) % Protocol::ALL.len()].name();
+        let propose = change.typed(&format!("cluster propose next.toml --protocol {protocol}"));
+        asking(&cluster.http, cluster.folder.path(), &[], &propose);
+        let mut submit = submit_the_same(&cluster, &change);
+        // Any moment will do, and each is another one.
+        thread::sleep(Duration::from_millis(next * 97 % 600));
+        let victims = (0..REPLICAS).cycle().skip(switch % REPLICAS).take(1 + switch % REPLICAS);
+        let victims: Vec<usize> = victims.collect();
+        victims.iter().for_each(|place| cluster.kill(*place));
+        victims.iter().for_each(|place| cluster.start_without_waiting(*place));
+        let _ended = submit.wait().expect("it is a child");
+        let again = change.typed("cluster submit root-2.json");
+        cluster.eventually("a replica to take it", || cluster.status(victims[0]));
+        asking(&cluster.http, cluster.folder.path(), &[], &again);
+        (0..REPLICAS).for_each(|place| epoch(&cluster, place, next));
+        let shown = asking(&cluster.http, cluster.folder.path(), &[], "cluster show");
+        assert!(shown.contains(&format!("agree by {protocol}")), "{shown}");
+    }
+    let series = http::get(cluster.http[0], "/v1/series").expect("it runs");
+    assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 2);
+    let above = cluster.checkpoints(0, 1);
+    (1..REPLICAS).for_each(|place| cluster.agree_above(0, place, above));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwards() {
+    let database = fresh_database().await;
+    let mut cluster = Cluster::found(&[Some(database.clone()), None, None, None]);
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let follows = |above: Height| {
+        let store = cluster.status(0)?.store;
+        (store.applied_height > above).then_some(store)
+    };
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    cluster.eventually("the database to follow", || follows(Height::new(4)));
+
+    let mut connection = PgConnection::connect(&database).await.expect("the server answers");
+    let mut locked = connection.begin().await.expect("the server answers");
+    sqlx::raw_sql("LOCK TABLE block_headers").execute(&mut *locked).await.expect("the table is there");
+    // Windows of another length come with the epoch.
+    let change = Change::to(&cluster, 2);
+    asking(&cluster.http, cluster.folder.path(), &[], &change.typed("cluster propose next.toml"));
+    let draft = fs::read_to_string(&change.draft).expect("it was written");
+    fs::write(&change.draft, format!("window = \"1s\"\nseries_limit = 500\n{draft}")).expect("it is ours");
+    assert!(submit_the_same(&cluster, &change).wait().expect("it is a child").success());
+    epoch(&cluster, 0, 2);
+    cluster.eventually("windows of a second", || {
+        let closed = cluster.events(0, "window_final").pop()?;
+        (closed["close_ms"].as_u64()? == (closed["window"].as_u64()? + 1) * 1000).then_some(())
+    });
+    let shown = asking(&cluster.http, cluster.folder.path(), &[], "policy show");
+    assert!(shown.contains("series_limit = 500"), "{shown}");
+    let ended = cluster.status(0).expect("it runs").height;
+    locked.rollback().await.expect("the server answers");
+    cluster.eventually("the database to go on", || follows(ended));
+    // Where its peers have given up what it needs of the next epoch by then, that is missing.
+    let whole = "SELECT coalesce(count(*) = max(last_height), false) FROM block_headers JOIN epochs ON height <= last_height";
+    let is_whole: bool = sqlx::query_scalar(whole).fetch_one(&mut connection).await.expect("it is there");
+    assert!(is_whole, "{:?} is missing", cluster.status(0).expect("it runs").store.gap);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
+    let database = fresh_database().await;
+    let mut cluster = Cluster::found(&[Some(database.clone()), None, None, None]);
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    let follows = |cluster: &Cluster, above: Height| {
+        let store = cluster.status(0)?.store;
+        (store.applied_height > above && store.failure.is_none()).then_some(store)
+    };
+    cluster.eventually("the database to follow", || follows(&cluster, Height::new(4)));
+
+    // Two of four are gone for good. The others are a committee of their own.
+    (0..REPLICAS).for_each(|place| cluster.kill(place));
+    let change = Change::to(&cluster, 2);
+    for place in 0..2 {
+        let close = "cluster close next-2.toml --epoch 1 --config replica.toml";
+        at(&cluster.layout.replica(place), &[&change.draft], close);
+        cluster.start(place);
+    }
+    let draft = fs::read_to_string(&change.draft).expect("it was written");
+    let (lines, mut replicas) = (draft.lines(), 0);
+    let is_left = |line: &&str| {
+        replicas += usize::from(line.contains("name = \"127.0.0.1:"));
+        replicas <= 2 || !line.contains("name = \"127.0.0.1:")
+    };
+    fs::write(&change.draft, lines.filter(is_left).collect::<Vec<_>>().join("\n")).expect("it is ours");
+    assert!(submit_to(&cluster.http[..2], &cluster, &change).wait().expect("it is a child").success());
+    (0..2).for_each(|place| epoch(&cluster, place, 2));
+    let store = cluster.eventually("the database to go on", || follows(&cluster, Height::new(1 << 32)));
+    let gap = store.gap.expect("heights were passed over");
+
+    let mut connection = PgConnection::connect(&database).await.expect("the server answers");
+    let whole = "SELECT count(*) = max(height) FROM block_headers WHERE height < 4294967296";
+    let is_whole: bool = sqlx::query_scalar(whole).fetch_one(&mut connection).await.expect("it is there");
+    assert!(is_whole, "the first epoch has no other gap than {gap:?}");
+}
+
+#[test]
+fn agents_databases_and_windows_go_on_in_the_next_epoch() {
+    let cluster = cluster::Cluster::start(&Options::default());
+    let engine = cluster.engine();
+    engine.wait_for_slots(BACKLOG);
+    let first = cluster.told(AGENT, "applied", |_| true);
+
+    // The same replicas, for longer.
+    let (layout, home) = (Layout::of(cluster.folder().to_owned()), cluster.folder().to_owned());
+    let http: Vec<SocketAddr> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
+    let run = |command: &str| asking(&http, &home, &[], command);
+    let said = run("cluster propose next.toml");
+    let fingerprint =
+        said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1.replace(' ', "");
+    for place in 0..3 {
+        let (key, root) = (layout.owner_key(place), layout.root());
+        run(&format!(
+            "cluster sign next.toml --after {} --owner-key {} --root root-2.json --fingerprint {fingerprint}",
+            root.display(),
+            key.display()
+        ));
+    }
+    run("cluster submit root-2.json");
+    cluster.told(AGENT, "next_epoch", |told| told["epoch"] == 2);
+    engine.wait_for_slots(0);
+    engine.wait_for_slots(3 * BACKLOG);
+    let applied = cluster.told(AGENT, "applied", |told| told["seq"].as_u64() > first["seq"].as_u64());
+    let cycle = applied["seq"].as_u64().expect("it is a number");
+    for place in 0..REPLICAS {
+        let status = cluster.eventually("the database to follow", || {
+            let status = cluster.status(place)?;
+            (status.cycle.number() >= cycle && status.store.lag_heights < 100).then_some(status)
+        });
+        assert_eq!(
+            (status.epoch, status.store.gap, status.store.failure),
+            (Epoch::new(2), None, None),
+            "r{place}"
+        );
+    }
+    // Each window was reported again where the epoch's end came between.
+    let windows = cluster.events("r0", "window_final");
+    let unconfirmed: Vec<&Value> = windows.iter().filter(|told| told["confirmed"] == false).collect();
+    assert!(unconfirmed.is_empty(), "{unconfirmed:#?}");
+}

@@ -1,0 +1,220 @@
+//! A fleet as docs/fleets.md has it, with real processes: discovery, founding, a signed change, a plan and its evidence, a replica
+//! that begins at a checkpoint, and the next epoch. `QUORATE_FLEET` says how many DAGs there are.
+//!
+//! The engines are stand-ins; `scripts/discover` asks real ones. Invariant: every wait is for a condition, none is for a time.
+
+use std::{collections::BTreeMap, fs, ops::Range, path::Path};
+
+use crate::harness::{
+    cluster::{folder, quorate},
+    founded::{Cluster, INTERVAL, asking},
+    http,
+};
+use axum::{
+    Json, Router,
+    extract::Query,
+    http::{HeaderMap, StatusCode},
+    routing::{get, post},
+};
+use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
+use quorate_types::{Digest, Epoch, SecretKey};
+use serde_json::{Value, json};
+
+const EXAMPLE: &str = include_str!("../../examples/policies/fleet.toml");
+
+type Asked = Query<BTreeMap<String, String>>;
+
+async fn serve(router: Router) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let address = listener.local_addr().expect("it is bound");
+    tokio::spawn(async { axum::serve(listener, router).await });
+    format!("http://{address}")
+}
+
+fn dag(number: usize) -> String {
+    format!("warehouse_nightly_export_{number:05}")
+}
+
+/// The arguments that list an Airflow with these DAGs, whose pages are shorter than asked for.
+async fn airflow(dags: Range<usize>) -> String {
+    let page = move |Query(asked): Asked| async move {
+        let one = |number| json!({"dag_id": dag(number), "is_paused": false, "is_stale": false, "has_import_errors": false});
+        let page: Vec<Value> =
+            dags.clone().skip(asked["offset"].parse().expect("a number")).take(70).map(one).collect();
+        Json(json!({"dags": page, "total_entries": dags.len()}))
+    };
+    format!(
+        "airflow --only airflow/dag/* --url {}",
+        serve(Router::new().route("/api/v2/dags", get(page))).await
+    )
+}
+
+/// Discovers into the folder's policy.toml, which must end with this code and say these words.
+fn discover(home: &Path, arguments: &str, code: i32, words: &str) -> String {
+    let read = || fs::read_to_string(home.join("policy.toml")).expect("it is there");
+    let before = read();
+    let done = quorate().current_dir(home).args(["targets", "discover"]).args(arguments.split(' ')).output();
+    let done = done.expect("the binary starts");
+    let said = String::from_utf8([done.stdout, done.stderr].concat()).expect("it is text");
+    assert!(done.status.code() == Some(code) && said.contains(words), "{arguments}: {}: {said}", done.status);
+    assert_eq!(read() != before, code == 0 && arguments.contains("--write"), "{arguments}");
+    read()
+}
+
+#[track_caller]
+fn says(said: &str, words: &str) {
+    assert!(said.contains(words), "no {words:?} in {said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_engine_is_listed_to_its_end_and_nothing_is_written_on_a_doubtful_answer() {
+    let deployments = |headers: HeaderMap, Query(asked): Asked| async move {
+        let login = headers["authorization"].to_str().expect("it is text").to_owned();
+        let (name, next) = if asked["continue"] == "a+/=" { ("second", "") } else { ("first", "a+/=") };
+        let item = json!({"metadata": {"namespace": "data", "name": name}, "spec": {"replicas": 0}});
+        let page = Json(json!({"items": [item], "metadata": {"continue": next}}));
+        if login == "Bearer sesame" { Ok(page) } else { Err((StatusCode::UNAUTHORIZED, login)) }
+    };
+    let work_pools = |Json(asked): Json<Value>| async move {
+        let all = [
+            json!({"name": "open", "concurrency_limit": null}),
+            json!({"name": "etl", "concurrency_limit": 4}),
+        ];
+        Json(
+            all.into_iter()
+                .zip(0..)
+                .filter(|(_, at)| asked["offset"] == *at)
+                .map(|(pool, _)| pool)
+                .collect::<Vec<_>>(),
+        )
+    };
+    let limits = |pools| json!({"instance": {"concurrencyLimits": pools}});
+    let engines = Router::new()
+        .route("/apis/apps/v1/deployments", get(deployments))
+        .route("/apis/apps/v1/namespaces/empty/deployments", get(Json(json!({"items": []}))))
+        .route("/api/work_pools/count", post("2"))
+        .route("/api/work_pools/filter", post(work_pools))
+        .route("/graphql", post(Json(json!({"data": limits(json!([{"concurrencyKey": "db", "limit": 3}]))}))))
+        .route("/broken/graphql", post(Json(json!({"data": limits(json!([])), "errors": ["no database"]}))))
+        .route("/empty/graphql", post(Json(json!({"data": limits(json!([]))}))))
+        .route("/api/v2/dags", get(Json(json!({"dags": [], "total_entries": 3}))));
+    let (url, home) = (serve(engines).await, folder());
+    fs::write(home.path().join("policy.toml"), EXAMPLE).expect("it is ours");
+    replace_private_file(&home.path().join("token"), b"sesame\n").expect("it is ours");
+    let rows = [
+        (
+            "kubernetes --engine-token-file token --write --url URL",
+            0,
+            "+ kubernetes/deployment/data/second (size 0)",
+        ),
+        ("kubernetes --user u --password-file token --url URL", 1, "Basic (secret)"),
+        ("kubernetes --namespace empty --url URL", 0, "needs no change"),
+        ("prefect --url URL", 0, "prefect/work-pool/open: not added, because it has no limit"),
+        ("prefect --write --url URL/api/", 0, "+ prefect/work-pool/etl (size 4)"),
+        ("dagster --write --url URL", 0, "+ dagster/pool/db (size 3)"),
+        ("dagster --write --url URL/broken", 1, "no database"),
+        ("dagster --except */db --url URL/empty", 0, "needs no change"),
+        ("dagster --write --url URL/empty", 4, "add --force"),
+        ("dagster --write --force --url URL/empty", 0, "- dagster/pool/db"),
+        ("dagster --only db* --url URL", 2, "whole names"),
+        ("airflow --write --url URL", 1, "the list changed while it was read"),
+    ];
+    for (arguments, code, words) in rows {
+        assert!(discover(home.path(), &arguments.replace("URL", &url), code, words).starts_with(EXAMPLE));
+    }
+}
+
+/// Three owners sign a root that changes nothing, and it is submitted.
+fn begin_next_epoch(cluster: &Cluster, run: impl Fn(&str) -> String) {
+    run("cluster propose next.toml --root root.json");
+    let proposed = run("cluster propose next.toml --root root.json");
+    let fingerprint = proposed.rsplit_once(": ").expect("it is told").1.trim().replace(' ', "");
+    for key in (0..3).map(|owner| cluster.layout.owner_key(owner)) {
+        let files = format!("next.toml --after root.json --root root-2.json --owner-key {}", key.display());
+        run(&format!("cluster sign {files} --fingerprint {fingerprint}"));
+    }
+    run("cluster submit root-2.json --root root.json");
+}
+
+/// Three tasks of each of these DAGs fail.
+fn fail(cluster: &Cluster, dags: &[&String]) {
+    let sample = |dag| {
+        let attributes = json!({"dag_id": dag, "state": "failed"});
+        json!({"name": "airflow.ti.finish", "kind": "increase", "value": 3, "at_ms": wall_clock(), "attributes": attributes})
+    };
+    let body =
+        json!({"source": "airflow", "samples": dags.iter().map(sample).collect::<Vec<_>>()}).to_string();
+    cluster.http.iter().for_each(|door| http::post_in_haste(*door, "/v1/samples", body.as_bytes()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
+    let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
+    let (desk, half) = (folder(), count / 2);
+    let home = desk.path();
+    fs::write(home.join("policy.toml"), EXAMPLE).expect("it is ours");
+    let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
+    let arguments = format!("{} --agent {agent} --write", airflow(0..count).await);
+    let text = discover(home, &arguments, 0, &format!("instances: {count}, in shadow: {count}"));
+    let text = text.replace(", mode = \"shadow\"", "");
+    fs::write(home.join("policy.toml"), &text).expect("it is ours");
+    let window = count.div_ceil(1000);
+    let cycle =
+        format!("[cycle]\nwindow = '{window}s'\nactivation_limit = '1m'\ncheckpoint_interval = {INTERVAL}\n");
+    let mut cluster = Cluster::found_with(&(cycle + &text), "1", &[None, None, None, None]);
+    (0..3).for_each(|place| cluster.start(place));
+    let (replicas, layout) = (cluster.http.clone(), cluster.layout.clone());
+    let run = |command: &str| asking(&replicas[..3], home, &[], command);
+    fs::copy(layout.root(), home.join("root.json")).expect("it is ours");
+
+    // Half of the DAGs give way to new ones, in one request that is larger than any other document may be.
+    let arguments = format!("{} --write", airflow(half..half + count).await);
+    discover(home, &arguments, 0, &format!("{half} to add in shadow, {half} to remove"));
+    says(&run("policy diff policy.toml --root root.json"), &format!("in shadow: {half}; {half} new"));
+    for (operator, words) in ["2 more owners", "1 more owner", "in force"].into_iter().enumerate() {
+        let key = layout.operator_key(operator);
+        says(
+            &run(&format!("policy apply policy.toml --root root.json --operator-key {}", key.display())),
+            words,
+        );
+    }
+
+    let (old, new, quiet) = (dag(half), dag(count), dag(half + 1));
+    let target = |cluster: &Cluster, place, dag: &str| {
+        cluster.status(place)?.targets.into_iter().find(|target| target.target.as_str().ends_with(dag))
+    };
+    let planned = |cluster: &Cluster, place, dag: &String| {
+        cluster.eventually("a plan", || {
+            fail(cluster, &[dag, &new]);
+            Some(target(cluster, place, dag)?.plan).filter(|plan| *plan != Digest::ZERO)
+        })
+    };
+    let plan = planned(&cluster, 0, &old);
+    let replica = format!("--replica http://{}", replicas[0]);
+    let checked = run(&format!("policy check policy.toml {replica}"));
+    says(&checked, &format!("{old} finds 1 series\n    airflow.ti.finish{{dag_id=\"{old}\""));
+    says(&checked, &format!("each of {} of the {count} instances", count - 2));
+    run(&format!("plan evidence {plan} {replica} --write bundle"));
+    says(&run(&format!("plan replay {plan} --bundle bundle")), &old);
+    let explained = run(&format!("plan explain {plan} --bundle bundle"));
+    says(&explained, &format!("plan for airflow/dag/{old}: running -> paused"));
+    says(&explained, &format!("{} more instances", count - 1));
+    says(
+        &run(&format!("plan explain --bundle bundle --target */{new}")),
+        &format!("keeps-failing@airflow/dag/{new}"),
+    );
+    let advised =
+        cluster.eventually("advice", || target(&cluster, 0, &new).filter(|new| !new.advice.is_empty()));
+    assert_eq!(advised.plan, Digest::ZERO);
+
+    let height = cluster.checkpoints(0, 2);
+    cluster.start(3);
+    cluster.agree_above(3, 0, height);
+    begin_next_epoch(&cluster, run);
+    cluster.eventually("the next epoch", || cluster.status(3).filter(|status| status.epoch == Epoch::new(2)));
+    planned(&cluster, 3, &quiet);
+    says(&run("policy diff policy.toml --root root.json"), "in force");
+    let status = quorate().arg("status").env("QUORATE_REPLICAS", format!("http://{}", replicas[3])).output();
+    let status = String::from_utf8(status.expect("the binary starts").stdout).expect("it is text");
+    assert!(status.contains("policies: ") && status.lines().count() < 100, "{status}");
+}

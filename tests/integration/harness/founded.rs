@@ -1,0 +1,299 @@
+//! A cluster whose replicas are founded and started one by one: by one party, or by several that follow docs/deploy.md.
+//!
+//! Invariant: every wait is for a condition, none is for a time; and when a [`Cluster`] is dropped, all its processes have ended.
+
+use std::{
+    fs::{self, File, Permissions},
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::{Child, ExitStatus, Stdio},
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::{
+    cluster::{TARGET, folder, free_ports, quorate, turn},
+    http, poll,
+};
+use quorate_api::status::StatusSnapshot;
+use quorate_config::{
+    Completion, PolicyFile,
+    founding::{Founding, Layout, ReplicaPlace, found},
+    policy_text, scaled,
+};
+use quorate_documents::rules::Rules;
+use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_types::{Height, SecretKey};
+
+pub(crate) const REPLICAS: usize = 4;
+
+/// Blocks between two checkpoints: a checkpoint every second or two.
+pub(crate) const INTERVAL: u64 = 8;
+
+/// A cluster whose replicas are started one by one.
+pub(crate) struct Cluster {
+    pub(crate) folder: TempDir,
+    pub(crate) layout: Layout,
+    pub(crate) http: Vec<SocketAddr>,
+    pub(crate) running: Vec<Option<Child>>,
+    _turn: super::cluster::Turn,
+}
+
+impl Cluster {
+    /// Founds a cluster; each replica's database, where it has one, is the URL in its place.
+    pub(crate) fn found(databases: &[Option<String>; REPLICAS]) -> Self {
+        Self::found_by(Rules::NEWEST, databases)
+    }
+
+    /// The same for a cluster that goes by these rules.
+    pub(crate) fn found_by(rules: Rules, databases: &[Option<String>; REPLICAS]) -> Self {
+        let example = include_str!("../../../examples/policies/airflow.toml");
+        let cycle = format!("[cycle]\nrules = {}\ncheckpoint_interval = {INTERVAL}\n", rules.number());
+        Self::found_with(&(cycle + example), "20", databases)
+    }
+
+    /// The same for a cluster with this policy file, at this speed.
+    pub(crate) fn found_with(policies: &str, speed: &str, databases: &[Option<String>; REPLICAS]) -> Self {
+        let (turn, folder) = (turn(), folder());
+        let first = free_ports(2 * 4);
+        let address = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let places = databases.iter().zip((first..).step_by(2));
+        let replicas: Vec<ReplicaPlace> = places
+            .map(|(database, port)| ReplicaPlace {
+                peer: address(port),
+                http: address(port + 1),
+                database_url_file: database.as_ref().map(|_| PathBuf::from("database.url")),
+            })
+            .collect();
+        let http = replicas.iter().map(|replica| replica.http).collect();
+        let founding = Founding {
+            folder: folder.path().join("cluster"),
+            policies: PolicyFile::parse("policy.toml", policies).expect("it is sound"),
+            speed: speed.parse().expect("it is a speed"),
+            replicas,
+            now: wall_clock(),
+        };
+        let (layout, ..) = found(&founding).expect("the folder is empty");
+        let cluster =
+            Self { folder, layout, http, running: (0..REPLICAS).map(|_| None).collect(), _turn: turn };
+        for (place, url) in databases.iter().enumerate() {
+            if let Some(url) = url {
+                cluster.write_database_url(place, url);
+            }
+        }
+        cluster
+    }
+
+    /// Four parties found a cluster, each in its own folder. Only the draft and the root go from one to the next.
+    pub(crate) fn found_by_parties() -> Self {
+        let (turn, folder) = (turn(), folder());
+        let layout = Layout::of(folder.path().join("cluster"));
+        let [draft, root] = ["draft.toml", "root.json"].map(|name| folder.path().join(name));
+        let first = free_ports(2 * 4);
+        let homes: Vec<PathBuf> = (0..REPLICAS).map(|place| layout.replica(place)).collect();
+        let ports = (first..).step_by(2);
+        for ((place, home), port) in homes.iter().enumerate().zip(ports.clone()) {
+            fs::create_dir_all(home).expect("the folder is ours");
+            let [party, operator] = ["p", "o"].map(|name| format!("{name}{place}"));
+            let own = [
+                ("acme", &*party),
+                ("ada=", &format!("{operator}=")),
+                ("10.0.0.1:7100", &format!("127.0.0.1:{port}")),
+            ];
+            guide("1. Keys", &own).iter().for_each(|command| drop(at(home, &[&draft], command)));
+        }
+        fs::write(homes[1].join("policy.toml"), quick_policies()).expect("the folder is ours");
+        for command in guide("2. Policies", &[("acme", "p1")]) {
+            at(&homes[1], &[&draft], &command);
+        }
+        let said = at(&homes[0], &[&draft], "root show draft.toml");
+        let fingerprint = said.lines().last().and_then(|line| line.split_once(": ")).expect("it is told").1;
+        for home in &homes[..3] {
+            assert_eq!(at(home, &[&draft], "root show draft.toml"), said, "all parties see the same");
+            for command in guide("3. Root", &[("FINGERPRINT", &fingerprint.replace(' ', ""))]) {
+                at(home, &[&draft, &root], &command);
+            }
+        }
+        let mut http = Vec::new();
+        for (home, port) in homes.iter().zip(ports) {
+            let address = SocketAddr::from(([127, 0, 0, 1], port + 1));
+            let commands = guide("4. Replicas", &[]);
+            at(home, &[&draft, &root], &format!("{} --http {address}", commands[0]));
+            assert_eq!(commands[1], "run --config replica.toml");
+            let config = fs::read_to_string(home.join("replica.toml")).expect("it was written");
+            assert!(!config.contains("../"), "it reads its own folder alone: {config}");
+            http.push(address);
+        }
+        Self { folder, layout, http, running: (0..REPLICAS).map(|_| None).collect(), _turn: turn }
+    }
+
+    pub(crate) fn write_database_url(&self, place: usize, url: &str) {
+        let path = self.layout.replica(place).join("database.url");
+        fs::write(&path, url).expect("the folder is ours");
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("it is ours");
+    }
+
+    pub(crate) fn start(&mut self, place: usize) {
+        self.start_without_waiting(place);
+        self.eventually(&format!("r{place} to answer"), || self.status(place));
+    }
+
+    pub(crate) fn start_without_waiting(&mut self, place: usize) {
+        let log = |kind: &str| {
+            let path = self.log(place, kind);
+            File::options().create(true).append(true).open(path).expect("the folder is ours")
+        };
+        let child = quorate()
+            .args(["-o", "jsonl", "run", "--config"])
+            .arg(self.layout.replica_config(place))
+            .env(END_WITH_PARENT, "1")
+            .stdin(Stdio::piped())
+            .stdout(log("jsonl"))
+            .stderr(log("log"))
+            .spawn()
+            .expect("the binary starts");
+        self.running[place] = Some(child);
+    }
+
+    /// How a replica ended, once it has.
+    pub(crate) fn ended(&mut self, place: usize) -> Option<ExitStatus> {
+        self.running[place].as_mut().and_then(|child| child.try_wait().expect("it is a child"))
+    }
+
+    /// Ends a replica as a failing machine would.
+    pub(crate) fn kill(&mut self, place: usize) {
+        let mut child = self.running[place].take().expect("it runs");
+        child.kill().expect("it is a child");
+        child.wait().expect("it is a child");
+    }
+
+    pub(crate) fn log(&self, place: usize, kind: &str) -> PathBuf {
+        self.folder.path().join(format!("r{place}.{kind}"))
+    }
+
+    pub(crate) fn status(&self, place: usize) -> Option<StatusSnapshot> {
+        serde_json::from_slice(&http::get(self.http[place], "/v1/status")?).ok()
+    }
+
+    /// What a replica told of a kind, over all its starts.
+    pub(crate) fn events(&self, place: usize, kind: &str) -> Vec<Value> {
+        let text = fs::read_to_string(self.log(place, "jsonl")).unwrap_or_default();
+        let all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        all.filter(|event| event["event"] == kind).collect()
+    }
+
+    /// The newest plan that a replica serves to agents, as it serves it.
+    pub(crate) fn newest_plan(&self, place: usize) -> Option<Value> {
+        let body = http::get(self.http[place], &format!("/v1/plans?target={TARGET}"))?;
+        let answer: Value = serde_json::from_slice(&body).ok()?;
+        answer["plans"].as_array()?.last().cloned()
+    }
+
+    pub(crate) fn segments(&self, place: usize) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.layout.replica(place).join("journal")).expect("the replica has run");
+        let mut segments: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
+        segments.retain(|path| path.extension().is_some_and(|extension| extension == "journal"));
+        segments.sort();
+        segments
+    }
+
+    pub(crate) fn checkpoint(&self, place: usize) -> Option<Height> {
+        Some(self.status(place)?.checkpoint?.height)
+    }
+
+    /// Waits for so many more checkpoints at a replica.
+    pub(crate) fn checkpoints(&self, place: usize, count: u64) -> Height {
+        let from = self.checkpoint(place).map_or(0, Height::number);
+        let wanted = Height::new(from + count * INTERVAL);
+        self.eventually(&format!("a checkpoint at {wanted} of r{place}"), || {
+            self.checkpoint(place).filter(|height| *height >= wanted)
+        })
+    }
+
+    /// Waits until a replica has certified the same state as another at a height above one.
+    pub(crate) fn agree_above(&self, one: usize, other: usize, above: Height) {
+        let states = |place| {
+            let told = self.events(place, "checkpoint").into_iter();
+            told.filter_map(|told| Some((told["height"].as_u64()?, told["state"].as_str()?.to_owned())))
+                .filter(|(height, _)| *height > above.number())
+                .collect::<Vec<_>>()
+        };
+        self.eventually(&format!("r{one} and r{other} to certify one state above {above}"), || {
+            let theirs = states(other);
+            states(one).into_iter().find(|state| theirs.contains(state))
+        });
+    }
+
+    pub(crate) fn eventually<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
+        poll(look).unwrap_or_else(|| {
+            let tail = |path: &Path| {
+                let text = fs::read_to_string(path).unwrap_or_default();
+                text.lines().rev().take(6).collect::<Vec<_>>().join("\n")
+            };
+            let logs: Vec<String> = (0..self.http.len()).map(|place| tail(&self.log(place, "log"))).collect();
+            let said: Vec<_> = (0..self.http.len()).map(|place| self.status(place)).collect();
+            panic!("waited in vain for {what}:\n{}\n{said:#?}", logs.join("\n"))
+        })
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for child in self.running.iter_mut().flatten() {
+            // It may have ended by itself; then there is nothing left to end.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// The commands under a heading of docs/deploy.md, as somebody types them whose names and addresses are these.
+pub(crate) fn guide(heading: &str, own: &[(&str, &str)]) -> Vec<String> {
+    let page = include_str!("../../../docs/deploy.md");
+    let below = page.split(&format!("## {heading}\n")).nth(1).expect("the heading is there");
+    let block =
+        below.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("commands follow");
+    let typed = own.iter().fold(block.to_owned(), |text, (example, own)| text.replace(example, own));
+    typed.lines().map(|line| line.strip_prefix("quorate ").expect("it is ours").to_owned()).collect()
+}
+
+/// Runs a command in a party's folder, which gets these files before and gives them back; nothing else leaves it.
+pub(crate) fn at(home: &Path, shared: &[&PathBuf], command: &str) -> String {
+    asking(&[], home, shared, command)
+}
+
+/// The same, for a command that speaks to these replicas.
+pub(crate) fn asking(replicas: &[SocketAddr], home: &Path, shared: &[&PathBuf], command: &str) -> String {
+    let own = |file: &PathBuf| home.join(file.file_name().expect("it has a name"));
+    for file in shared.iter().filter(|file| file.exists()) {
+        fs::copy(file, own(file)).expect("the folder is ours");
+    }
+    let replicas: Vec<String> = replicas.iter().map(|address| format!("http://{address}")).collect();
+    let mut program = quorate();
+    program.current_dir(home).args(command.split(' ')).env("QUORATE_REPLICAS", replicas.join(","));
+    let done = program.output().expect("the binary starts");
+    // A check says by 3 that more owners must sign.
+    let is_well = done.status.success() || command.starts_with("root check") && done.status.code() == Some(3);
+    assert!(is_well, "{command}: {}", String::from_utf8_lossy(&done.stderr));
+    for file in shared.iter().filter(|file| own(file).exists()) {
+        fs::copy(own(file), file).expect("the folder is ours");
+    }
+    String::from_utf8(done.stdout).expect("it is text")
+}
+
+/// The example's policies twenty times as fast, without owners and agents.
+fn quick_policies() -> String {
+    let text = include_str!("../../../examples/policies/airflow.toml");
+    let file = PolicyFile::parse("policy.toml", text).expect("the example is sound");
+    let nobody = SecretKey::from_seed(&[1; 32]).public();
+    let agents = file.targets_without_agent().map(|target| (target.clone(), nobody)).collect();
+    let completion = Completion { agents, owner: Some("nobody".to_owned()), rules: Rules::NEWEST };
+    let genesis = file.genesis(&completion).expect("it is complete");
+    let text = policy_text(&scaled(&genesis, "20".parse().expect("it is a speed")));
+    text.lines()
+        .filter(|line| !line.starts_with("agent = ") && !line.starts_with("owner = "))
+        .collect::<Vec<_>>()
+        .join("\n")
+}

@@ -1,0 +1,32 @@
+//! Tests of the `quorate` binary and of several crates together, most of them against real processes and a real Postgres.
+//!
+//! They are one program so that the harness is compiled and linked once. To run one module: `cargo test --test integration epochs::`.
+#![cfg(feature = "service")]
+
+mod actuators;
+mod agents;
+mod backtest;
+mod checkpoints;
+mod cli;
+mod conduct;
+mod decisions;
+mod dev;
+mod documents;
+mod epochs;
+mod evidence;
+mod faults;
+mod fleets;
+mod harness;
+mod http;
+mod key_in_use;
+mod kill_loop;
+mod operators;
+mod otlp_clients;
+mod private_postgres;
+mod relay;
+mod released;
+mod scaling;
+mod store;
+mod stress;
+mod traffic;
+mod wrong_input;

@@ -1,0 +1,442 @@
+//! Operators' requests to a cluster of real processes: a stop in the middle of an incident, a resume, what is replayed, and
+//! keys of agents.
+//!
+//! Invariant: every wait is for a condition, none is for a time.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Child, Output, Stdio},
+};
+
+use crate::harness::{
+    cluster::{AGENT, Cluster, Options, REPLICAS, TARGET, quorate},
+    http,
+};
+use quorate_api::status::{StatusSnapshot, TargetStatus};
+use quorate_config::{
+    founding::Layout,
+    key_file::{read_secret_key, write_secret_key},
+};
+use quorate_documents::{head::Mode, root::VerifiedRoot};
+use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection};
+use quorate_replica::api::OPENAPI;
+use quorate_runtime::{http::openapi_check as openapi, lifecycle::END_WITH_PARENT};
+use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
+use serde_json::Value;
+
+/// A backlog that breaks the example policy's threshold of 20.
+const BACKLOG: i64 = 30;
+
+/// Plans may follow each other within seconds.
+fn quick() -> Options {
+    let policy = vec![
+        (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
+        (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
+        ("plans_per_hour = 6", "plans_per_hour = 600"),
+    ];
+    Options { policy, ..Options::default() }
+}
+
+/// Runs a command of an operator against all replicas.
+fn operate(cluster: &Cluster, operator: usize, words: &[&str]) -> Output {
+    cluster.command(Some(operator), words).output().expect("the command runs")
+}
+
+/// What a command that succeeded told.
+fn told(output: &Output) -> Value {
+    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
+    let lines = String::from_utf8_lossy(&output.stdout);
+    serde_json::from_str(lines.lines().last().unwrap_or_default()).expect("it tells JSON objects")
+}
+
+/// The command was refused, and says these words.
+fn refused(output: &Output, words: &str) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(4), "{said}");
+    assert!(said.contains(words), "{words:?} is not in {said}");
+}
+
+/// The target's mode, its newest plan, and who stopped it, as a replica says.
+fn target(cluster: &Cluster, place: usize) -> Option<(Mode, u64, Vec<String>)> {
+    let line = line_of(cluster.status(place)?);
+    let stops = line.stopped_by.into_iter().map(|stop| stop.operator).collect();
+    Some((line.mode, line.seq.number(), stops))
+}
+
+/// Waits until every replica shows it. What an operator's command has told is true at f+1 of them; the others may be behind.
+fn everywhere(cluster: &Cluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
+    cluster.eventually(&format!("every replica to show {what}"), || {
+        (0..REPLICAS).all(|place| cluster.status(place).is_some_and(&is_shown)).then_some(())
+    });
+}
+
+/// What a status says of the target.
+fn line_of(status: StatusSnapshot) -> TargetStatus {
+    let line = status.targets.into_iter().find(|line| line.target.as_str() == TARGET);
+    line.expect("the cluster has the target")
+}
+
+/// An agent of the test's own, with a pool of three slots.
+struct OwnAgent {
+    process: Child,
+    events: PathBuf,
+}
+
+impl OwnAgent {
+    fn start(cluster: &Cluster, key: &Path) -> Self {
+        let events = cluster.folder().join("own-agent.jsonl");
+        let mut command = quorate();
+        command.args(["-o", "jsonl", "agent", "run", "--target", TARGET]);
+        command.args(["--actuator", "worker-pool", "--slots", "3", "--key"]).arg(key);
+        command.arg("--root").arg(Layout::of(cluster.folder().to_owned()).root());
+        command.arg("--state-dir").arg(cluster.folder().join("own-agent"));
+        for place in 0..REPLICAS {
+            command.args(["--replica", &format!("http://{}", cluster.http(place))]);
+        }
+        command.env(END_WITH_PARENT, "1").stdin(Stdio::piped());
+        command.stdout(File::create(&events).expect("the folder is ours"));
+        Self { process: command.spawn().expect("the agent starts"), events }
+    }
+
+    fn events(&self, event: &str) -> Vec<Value> {
+        let text = fs::read_to_string(&self.events).unwrap_or_default();
+        let all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        all.filter(|line| line["event"] == event).collect()
+    }
+}
+
+impl Drop for OwnAgent {
+    fn drop(&mut self) {
+        // It may have ended by itself; then there is nothing left to end.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn a_stop_reaches_an_agent_that_has_not_yet_applied_and_a_resume_lets_only_the_next_plan_through() {
+    // The target's agent is the test's own, so that the plan is logged before any agent is there to apply it.
+    let key = SecretKey::from_seed(&[77; 32]);
+    let agent_line =
+        format!("plans_per_hour = 600\nagent = \"{}\"", Digest::from_bytes(key.public().to_bytes()));
+    let mut options = quick();
+    options.policy[2].1 = agent_line.leak();
+    let mut cluster = Cluster::start(&options);
+    let engine = cluster.engine();
+    engine.wait_for_slots(BACKLOG);
+    cluster.told("r0", "plan_logged", |_| true);
+
+    // An operator of another owner stops it; the head that says so is certified when the command ends.
+    let stopped = told(&operate(&cluster, 1, &["stop", "--target", TARGET]));
+    let line = &stopped["targets"][0];
+    assert_eq!((&line["target"], &line["mode"]), (&TARGET.into(), &"hold".into()));
+    assert!(line["head"].as_u64() > Some(0) && line["signers"].as_u64() >= Some(3), "{line}");
+    everywhere(&cluster, "the stop", |status| line_of(status).mode == Mode::Hold);
+    let (mode, held, stops) = target(&cluster, 0).expect("it answers");
+    assert_eq!((mode, stops), (Mode::Hold, vec!["operator-1".to_owned()]));
+    assert!(held > 0);
+    let key_file = cluster.folder().join("own-agent.key");
+    write_secret_key(&key_file, &key).expect("the folder is ours");
+    let agent = OwnAgent::start(&cluster, &key_file);
+    cluster.eventually("the agent to say that it is on hold", || {
+        let idle = agent.events("idle");
+        idle.iter().any(|idle| idle["why"].as_str().is_some_and(|why| why.contains("on hold"))).then_some(())
+    });
+
+    // A replica that was killed still knows it; meanwhile windows close with the symptom, and nothing is planned.
+    cluster.kill(&[3]);
+    cluster.restart(3);
+    cluster.eventually("the restarted replica to know the stop", || {
+        let (mode, seq, stops) = target(&cluster, 3)?;
+        (mode == Mode::Hold && seq == held && stops == ["operator-1"]).then_some(())
+    });
+    let closed = cluster.events("r0", "window_final").len();
+    cluster.eventually("more windows with the symptom", || {
+        (cluster.events("r0", "window_final").len() > closed + 4).then_some(())
+    });
+    assert_eq!(target(&cluster, 0).expect("it answers").1, held, "nothing was logged");
+
+    // Another owner's operator may not resume it. The owner's may; the earlier plan stays on hold.
+    refused(&operate(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
+    let resumed = told(&operate(&cluster, 0, &["resume", "--target", TARGET]));
+    assert_eq!(resumed["request"]["kind"], "resume");
+    cluster.told("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(held));
+    let applied =
+        cluster.eventually("the next plan to be applied", || agent.events("applied").first().cloned());
+    assert!(
+        applied["seq"].as_u64() > Some(held),
+        "the plan from before the stop is never applied: {applied}"
+    );
+    assert_eq!(target(&cluster, 0).map(|(mode, ..)| mode), Some(Mode::Act));
+}
+
+/// Operators of two owners must approve what the policy plans.
+fn approved_by_two() -> Options {
+    let mut options = quick();
+    options.policy.push((
+        r#"risk = "low""#,
+        "risk = \"low\"\napprovals = { needed = 2, within = \"10m\", owner = true }",
+    ));
+    options
+}
+
+#[test]
+fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it() {
+    let cluster = Cluster::start(&approved_by_two());
+    let engine = cluster.engine();
+    engine.wait_for_slots(BACKLOG);
+    let logged = cluster.told("r0", "plan_logged", |_| true);
+    let digest = logged["digest"].as_str().expect("it names the plan").to_owned();
+    let awaits = |status: StatusSnapshot, logged: &Value| {
+        let line = line_of(status);
+        logged["digest"] == line.plan.to_string() && line.awaits.is_some()
+    };
+    everywhere(&cluster, "that the plan waits", |status| awaits(status, &logged));
+    cluster.told(AGENT, "idle", |idle| idle["why"].as_str().is_some_and(|why| why.contains("not approved")));
+
+    refused(&operate(&cluster, 2, &["plan", "approve", "ffffffff"]), "no plan with a digest");
+    let name = &digest[..12];
+    let first = operate(&cluster, 2, &["plan", "approve", name]);
+    let shown: Value =
+        serde_json::from_slice(first.stdout.split(|byte| *byte == b'\n').next().unwrap_or_default())
+            .expect("it shows the plan first");
+    assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &TARGET.into()));
+    assert_eq!(told(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
+    refused(&operate(&cluster, 2, &["plan", "approve", name]), "operators of other owners must");
+    assert!(cluster.events(AGENT, "applied").is_empty(), "nothing is applied on one owner's word");
+    assert_eq!(told(&operate(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"], "act");
+    let applied = cluster.told(AGENT, "applied", |_| true);
+    assert_eq!(applied["seq"], logged["cycle"]);
+
+    // The next one is withdrawn by one operator.
+    let next = cluster.told("r0", "plan_logged", |next| next["cycle"].as_u64() > logged["cycle"].as_u64());
+    everywhere(&cluster, "that the next plan waits", |status| awaits(status, &next));
+    let name = next["digest"].as_str().expect("it names the plan");
+    assert_eq!(told(&operate(&cluster, 1, &["plan", "reject", name]))["targets"][0]["mode"], "waiting");
+    refused(&operate(&cluster, 0, &["plan", "approve", name]), "no plan with a digest");
+    assert_eq!(cluster.events(AGENT, "applied").len(), 1);
+    answers_as_described(&cluster);
+}
+
+/// What a replica with a history answers is what the API's document says.
+fn answers_as_described(cluster: &Cluster) {
+    let document: Value = serde_json::from_str(OPENAPI).expect("it is JSON");
+    let paths = document["paths"].as_object().expect("paths have names").iter();
+    let fetched = paths.filter(|(path, methods)| methods.get("get").is_some() && !path.contains('{'));
+    let plans = format!("/v1/plans?target={TARGET}");
+    let targets = fetched.map(|(path, _)| if path == "/v1/plans" { plans.as_str() } else { path });
+    for target in targets.chain(["/v1/roots/1", "/v1/roots/9"]) {
+        let (status, body) = http::ask(cluster.http(0), target).expect("it answers");
+        assert_eq!(openapi::objection(&document, ("GET", target), (status, None), &body), None);
+    }
+}
+
+#[test]
+fn a_replayed_resume_lifts_no_later_stop() {
+    let cluster = Cluster::start(&Options::default());
+    let _engine = cluster.engine();
+    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
+    told(&operate(&cluster, 0, &["stop", "--all", "--revoke"]));
+    // The resume as it goes over the wire, for whoever listens.
+    let layout = Layout::of(cluster.folder().to_owned());
+    let root = fs::read(layout.root()).expect("the cluster is founded");
+    let root = VerifiedRoot::first(&root).expect("the cluster runs with it");
+    let counter = quorate_runtime::clock::wall_clock().as_millis();
+    let target_id = TargetId::new(TARGET).expect("a valid name");
+    let stop = cluster.eventually("r0 to say who stopped the target", || {
+        line_of(cluster.status(0)?).stopped_by.into_iter().next()
+    });
+    let resume = OperatorRequest {
+        v: 1,
+        cluster: root.committee().cluster(),
+        epoch: root.committee().epoch(),
+        counter,
+        expires_at: UnixMillis::new(counter + 60_000),
+        request: OperatorAction::Resume {
+            targets: Selection::These([target_id].into()),
+            seen: [(stop.keyid, stop.counter)].into(),
+        },
+    };
+    let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
+    let envelope = resume.sign(&key).to_json();
+    let send = |place| http::post(cluster.http(place), "/v1/operator-requests", &envelope);
+    assert_eq!(send(0).map(|(status, _)| status), Some(202));
+    let digest = Digest::of(&resume.to_bytes());
+    cluster.eventually("the resume to be committed", || {
+        let answer = http::get(cluster.http(2), &format!("/v1/operator-requests/{digest}"))?;
+        let outcome: Value = serde_json::from_slice(&answer).ok()?;
+        (outcome["status"] == "committed").then_some(())
+    });
+    assert_eq!(target(&cluster, 2).expect("it answers").2, [""; 0]);
+
+    told(&operate(&cluster, 0, &["stop", "--target", TARGET]));
+    everywhere(&cluster, "the later stop", |status| line_of(status).mode == Mode::Hold);
+    for place in 0..REPLICAS {
+        // It is told what became of the first, and is not ordered again.
+        assert_eq!(send(place).map(|(status, _)| status), Some(200), "r{place}");
+    }
+    // One that was signed before that stop and withheld until after it lifts nothing, though it is in time.
+    let counter_now = quorate_runtime::clock::wall_clock().as_millis();
+    let withheld = OperatorRequest { counter: counter_now, ..resume.clone() };
+    let late = http::post(cluster.http(0), "/v1/operator-requests", &withheld.sign(&key).to_json());
+    let (status, answer) = late.expect("it answers");
+    assert_eq!(status, 409);
+    assert!(String::from_utf8_lossy(&answer).contains("after the stops that this resume names"));
+    let older = OperatorRequest { counter: counter - 1, ..resume };
+    let replayed = http::post(cluster.http(1), "/v1/operator-requests", &older.sign(&key).to_json());
+    let (status, answer) = replayed.expect("it answers");
+    assert_eq!(status, 409);
+    assert!(String::from_utf8_lossy(&answer).contains("is not above"), "it says what to do");
+    assert_eq!(target(&cluster, 1).expect("it answers").2, ["operator-0"]);
+    refused(&operate(&cluster, 0, &["stop", "--all", "--counter", "5"]), "--counter");
+    // A request that was signed where the clock was a year ahead locks nobody out.
+    let ahead = (quorate_runtime::clock::wall_clock().as_millis() + 31_536_000_000).to_string();
+    told(&operate(&cluster, 1, &["stop", "--all", "--counter", &ahead]));
+    told(&operate(&cluster, 1, &["stop", "--all"]));
+}
+
+#[test]
+fn receipts_count_from_an_enrolled_key_and_from_no_other() {
+    let cluster = Cluster::start(&Options::default());
+    let engine = cluster.engine();
+    let key_file = cluster.folder().join("spare.key");
+    let key_name = key_file.display().to_string();
+    let made = quorate().args(["-o", "jsonl", "agent", "keygen", "--out", &key_name]).output();
+    let made = told(&made.expect("the command runs"));
+    let public_key = format!("{key_name}.pub");
+    let enroll = ["agent", "enroll", "--target", TARGET, "--agent-key", &public_key];
+    refused(&operate(&cluster, 1, &enroll), "belongs to owner-0");
+    let secret_given = ["agent", "enroll", "--target", TARGET, "--agent-key", &key_name];
+    refused(&operate(&cluster, 0, &secret_given), "secret");
+    told(&operate(&cluster, 0, &enroll));
+    let bound = |place: usize| {
+        let line = cluster.status(place)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
+        Some(line.agents.iter().map(Digest::to_string).collect::<Vec<_>>())
+    };
+    let spare = made["keyid"].as_str().expect("it told").to_owned();
+    let both = cluster.eventually("all replicas to know the key", || {
+        (0..REPLICAS).all(|place| bound(place).is_some_and(|keys| keys.contains(&spare))).then(|| bound(0))
+    });
+    let genesis_key = both.into_iter().flatten().find(|keyid| *keyid != spare).expect("the first is bound");
+
+    // The running agent's key is taken back: it acts, and its receipts count no more.
+    told(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key]));
+    refused(&operate(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]), "only key");
+    engine.wait_for_slots(BACKLOG);
+    cluster.told(AGENT, "applied", |_| true);
+    cluster.eventually("its receipts to be refused and counted", || {
+        let refused = (0..REPLICAS).filter_map(|place| cluster.status(place)).flat_map(|said| said.refused);
+        refused.into_iter().find(|line| line.document == "receipt" && line.reason == "unbound_key")
+    });
+    assert!(cluster.events("r0", "receipt_logged").is_empty());
+}
+
+/// A policy that acts on a backlog of more than eight tasks, where the example's waits for twenty.
+const EARLIER: (&str, &str) = ("above = \"20\"", "above = \"8\"");
+
+#[test]
+fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_from_them() {
+    let mut cluster = Cluster::start(&quick());
+    let engine = cluster.engine();
+    engine.wait_for_slots(10);
+    cluster.told("r0", "window_final", |told| told["series"] != 0 && told["reports"] == REPLICAS);
+    let ask = |words: &[&str]| {
+        let mut command = quorate();
+        command.args(["-o", "jsonl", "policy"]).args(words);
+        for place in 0..REPLICAS {
+            command.args(["--replica", &format!("http://{}", cluster.http(place))]);
+        }
+        command.output().expect("the command runs")
+    };
+    let shown = ask(&["show"]);
+    assert_eq!(shown.status.code(), Some(0), "{}", String::from_utf8_lossy(&shown.stderr));
+    let in_force = String::from_utf8(shown.stdout).expect("it is a text");
+    assert!(in_force.contains(EARLIER.0), "{in_force}");
+    let file = cluster.folder().join("wanted.toml");
+    fs::write(&file, in_force.replace(EARLIER.0, EARLIER.1)).expect("the folder is ours");
+    let file = file.display().to_string();
+
+    // One owner's signature changes nothing yet, and a replica that was killed still knows it.
+    let first = told(&operate(&cluster, 0, &["policy", "apply", &file]));
+    assert_eq!((&first["in_force"], &first["owners_missing"]), (&false.into(), &2.into()), "{first}");
+    let again = told(&operate(&cluster, 0, &["policy", "apply", &file]));
+    assert_eq!(again["owners_missing"], 2, "twice by one is once: {again}");
+    everywhere(&cluster, "the signature", |status| status.policies.waiting.len() == 1);
+    let diff = told(&ask(&["diff", &file]));
+    let changed = &diff["changes"]["policies"][0];
+    assert_eq!(changed["keys"]["when.above"], serde_json::json!(["\"20\"", "\"8\""]), "{diff}");
+    assert_eq!(diff["signed_by"], serde_json::json!(["operator-0"]));
+    let wanted = diff["policies"].clone();
+
+    // What stands in the genesis for good.
+    let moved = cluster.folder().join("moved.toml");
+    fs::write(&moved, in_force.replace("series_limit = 10000", "series_limit = 9999")).expect("it is ours");
+    let moved = moved.display().to_string();
+    refused(&operate(&cluster, 1, &["policy", "apply", &moved]), "series_limit: 10000 -> 9999");
+    // What stands while there is the target.
+    let agent = in_force.lines().find(|line| line.starts_with("agent = ")).expect("a target has an agent");
+    let other = Digest::from_bytes(SecretKey::from_seed(&[9; 32]).public().to_bytes());
+    fs::write(&moved, in_force.replace(agent, &format!("agent = \"{other}\""))).expect("it is ours");
+    refused(&ask(&["diff", &moved]), "but not another kind, unit, owner or first agent");
+
+    told(&operate(&cluster, 1, &["policy", "apply", &file]));
+    assert!(cluster.events("r0", "policies_changed").is_empty());
+    let last = told(&operate(&cluster, 3, &["policy", "apply", &file]));
+    assert_eq!((&last["in_force"], &last["policies"]), (&true.into(), &wanted), "{last}");
+    assert_eq!(last["signed_by"].as_array().map(Vec::len), Some(3), "{last}");
+    let logged = cluster.told("r0", "plan_logged", |_| true);
+
+    cluster.kill(&[2]);
+    cluster.restart(2);
+    for place in 0..REPLICAS {
+        let policies = cluster.eventually("every replica to go by the new policies", || {
+            let policies = cluster.status(place)?.policies;
+            (wanted == policies.in_force.to_string()).then_some(policies)
+        });
+        assert_eq!((policies.signed_by.len(), policies.waiting.len()), (3, 0), "r{place}");
+    }
+    // The plan follows from the bundle alone, which holds the policies that were in force.
+    let cycle = logged["cycle"].to_string();
+    let replica = format!("http://{}", cluster.http(1));
+    let replayed = quorate().args(["plan", "replay", &cycle, "--replica", &replica]).output();
+    let replayed = replayed.expect("the command runs");
+    assert_eq!(replayed.status.code(), Some(0), "{}", String::from_utf8_lossy(&replayed.stderr));
+}
+
+#[test]
+fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_own() {
+    let mut cluster = Cluster::start(&quick());
+    let in_force = || {
+        let mut command = quorate();
+        command.args(["-o", "jsonl", "policy", "show", "--replica", &format!("http://{}", cluster.http(0))]);
+        let shown = command.output().expect("the command runs");
+        assert_eq!(shown.status.code(), Some(0), "{}", String::from_utf8_lossy(&shown.stderr));
+        String::from_utf8(shown.stdout).expect("it is a text")
+    };
+    let file = cluster.folder().join("wanted.toml");
+    let apply = |operator, text: &str| {
+        fs::write(&file, text).expect("the folder is ours");
+        operate(&cluster, operator, &["policy", "apply", &file.display().to_string()])
+    };
+    let first = in_force();
+    let less = told(&apply(0, &first.replace("max = 12", "max = 11")));
+    assert_eq!((&less["in_force"], &less["signed_by"]), (&true.into(), &serde_json::json!([])), "{less}");
+    let narrowed = in_force();
+    assert!(narrowed.contains("max = 11"), "{narrowed}");
+
+    let target = narrowed.split("\n\n").find(|table| table.starts_with("[[target]]"));
+    let added = target.expect("there is a target").replace(TARGET, "airflow/added");
+    let wanted = format!("{narrowed}\n{added}\n");
+    for operator in [1, 3] {
+        let told = told(&apply(operator, &wanted));
+        assert_eq!((&told["in_force"], &told["must_sign"]), (&false.into(), &serde_json::json!(["owner-0"])));
+    }
+    assert_eq!(told(&apply(0, &wanted))["in_force"], true);
+
+    cluster.kill(&[2]);
+    cluster.restart(2);
+    everywhere(&cluster, "the new target", |status| {
+        status.targets.iter().any(|line| line.target.as_str() == "airflow/added")
+    });
+}

@@ -1,0 +1,149 @@
+//! What released versions signed and stored, read by this one: to the same bytes. Invariant: nothing in `data/released` is ever written
+//! anew.
+
+use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc};
+
+use bytes::BytesMut;
+use flate2::read::GzDecoder;
+use quorate_config::{Completion, PolicyFile, policy_text};
+use quorate_consensus::{Config, Input, Output, Recovery, ViewTimes};
+use quorate_consensus_io::{task, transport::Frame};
+use quorate_cycle::{Cycle, CycleConfig};
+use quorate_disk::{SALT_BYTES, Salt};
+use quorate_documents::{
+    certified::Certified, genesis::Genesis, head::Head, plan::Plan, root::VerifiedRoot, rules::Rules,
+};
+use quorate_plan::EvidenceBundle;
+use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey};
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
+
+fn read(name: &str) -> Vec<u8> {
+    std::fs::read(Path::new(FOLDER).join(name)).expect("it is in the folder")
+}
+
+fn unpacked(name: &str) -> Vec<u8> {
+    let (packed, mut bytes) = (File::open(Path::new(FOLDER).join(name)).expect("it is there"), Vec::new());
+    GzDecoder::new(packed).read_to_end(&mut bytes).expect("it is gzip");
+    bytes
+}
+
+fn root() -> VerifiedRoot {
+    VerifiedRoot::first(&read("root.json")).expect("its owners signed it")
+}
+
+fn genesis() -> Genesis {
+    let file = PolicyFile::read(&Path::new(FOLDER).join("genesis.toml")).expect("it is a policy file");
+    file.genesis(&Completion::default()).expect("nothing is missing in a founded one")
+}
+
+#[test]
+fn a_genesis_without_a_number_is_of_rules_1_and_still_the_one_that_its_owners_signed() {
+    let genesis = genesis();
+    assert_eq!(genesis.rules, Rules::One);
+    root().check_genesis(&genesis).expect("the root commits to it");
+    let written = policy_text(&genesis);
+    assert_eq!(written.as_bytes(), read("genesis.toml"), "the first programs read no other text");
+    let bytes = borsh::to_vec(&genesis).expect("in memory");
+    assert_eq!(borsh::from_slice::<Genesis>(&bytes).ok(), Some(genesis));
+}
+
+#[test]
+fn a_released_plan_verifies_and_is_computed_again_from_its_evidence() {
+    let root = root();
+    let plan = Certified::<Plan>::verify(&read("plan.json"), root.committee()).expect("a quorum signed it");
+    Certified::<Head>::verify(&read("head.json"), root.committee()).expect("a quorum signed it");
+    let bundle = EvidenceBundle::from_bytes(&read("evidence.bundle")).expect("it is a bundle");
+    assert_eq!(bundle.digest(), plan.document().evidence);
+    let replayed = bundle.replay();
+    let signed = Envelope::from_json(&read("plan.json")).expect("it is an envelope");
+    assert_eq!(replayed.plans[0].to_bytes(), signed.unverified_body());
+    assert_eq!(replayed.bundle, Some(read("evidence.bundle")));
+}
+
+/// The roots that the cluster's quorum certified at its checkpoints.
+const CERTIFIED: [(u64, &str); 2] = [
+    (256, "2019914f66dbf1ff737b407d067b942479366c168582e3923bcccfe73db5e11a"),
+    (512, "be5399de65f07cc748c05be3cacb1f15ab04057e2d300597a80a09a7bb50fcd8"),
+];
+
+#[test]
+fn a_released_journal_opens_and_folds_to_the_states_that_its_quorum_certified() {
+    let (root, genesis) = (root(), genesis());
+    let key: Digest = String::from_utf8_lossy(&read("replica.key")).trim().parse().expect("64 digits");
+    let key = SecretKey::from_seed(key.as_bytes());
+    let committee = Arc::new(root.committee().clone());
+    let me = committee.place_of(&key.public()).expect("it is a member's key");
+    let folder = tempfile::tempdir().expect("a folder");
+    let segment = unpacked("0000000000000002.journal.gz");
+    std::fs::write(folder.path().join("0000000000000002.journal"), segment).expect("it can be written");
+    std::fs::write(folder.path().join("begun"), []).expect("it can be written");
+
+    let config = Config {
+        committee: Arc::clone(&committee),
+        me,
+        key: key.clone(),
+        times: ViewTimes::default(),
+        checkpoint_interval: genesis.parameters.checkpoint_interval,
+    };
+    let (_, recovered) =
+        task::open(config, folder.path(), Salt::new([0; SALT_BYTES])).expect("the journal is whole");
+    let operators = root.operators().clone();
+    let mut cycle = Cycle::new(CycleConfig { former: Vec::new(), genesis, committee, operators, me, key })
+        .expect("it is sound");
+    let base = recovered.base.expect("older blocks have left the journal");
+    cycle.install(&base.snapshot.to_bytes()).expect("the state is of this form");
+    let mut certified = vec![(base.checkpoint.height().number(), cycle.root().to_string())];
+    for committed in recovered.blocks {
+        cycle.commit(&committed.block);
+        while cycle.poll_output().is_some() {}
+        let height = committed.block.height().number();
+        if height.is_multiple_of(256) {
+            certified.push((height, cycle.root().to_string()));
+        }
+    }
+    assert_eq!(certified, CERTIFIED.map(|(height, root)| (height, root.to_owned())));
+}
+
+/// What one of four heard from the others, who did without it: when, from whom, and the frame.
+type Heard = Vec<(u64, u16, Vec<u8>)>;
+
+#[test]
+fn a_replica_reads_the_frames_of_released_ones_and_follows_them() {
+    let (heard, committed): (Heard, Vec<Digest>) =
+        borsh::from_slice(&unpacked("frames.borsh.gz")).expect("it was recorded");
+    let key = |place: u8| SecretKey::from_seed(&[place + 1; 32]);
+    let members = (0..4).map(|place| key(place).public()).collect();
+    let committee = Committee::new(Digest::of(b"released"), Epoch::new(1), members).expect("distinct keys");
+    let config = Config {
+        committee: Arc::new(committee),
+        me: ReplicaIndex::new(3),
+        key: key(3),
+        times: ViewTimes::default(),
+        checkpoint_interval: 4,
+    };
+    let (mut core, mut follows, mut kinds) = (Recovery::new(config).finish(), Vec::new(), BTreeSet::new());
+    for (at, from, bytes) in heard {
+        let (now, from) = (Millis::new(at), ReplicaIndex::new(from));
+        if core.next_timeout().is_some_and(|due| due <= now) {
+            core.handle(now, Input::Timer).expect("it is no message");
+        }
+        let frame = Frame::take(&mut BytesMut::from(&bytes[..])).expect("it is one").expect("it is whole");
+        assert_eq!(frame.to_bytes(), bytes, "released replicas would read the same");
+        let Frame::Data(data) = frame else { continue };
+        let said: task::Frame = borsh::from_slice(&data).expect("it is known");
+        assert_eq!(borsh::to_vec(&said).expect("in memory"), data);
+        if let task::Frame::Consensus(message) = said {
+            kinds.insert(data[1]);
+            let refused = core.handle(now, Input::Message { from, message });
+            assert!(refused.is_ok_and(|()| true) || at == 60_000, "what honest ones say is sound");
+        }
+        while let Some(output) = core.poll_output() {
+            if let Output::Commit(block) = output {
+                follows.push(block.block.id());
+            }
+        }
+    }
+    assert_eq!(follows, committed);
+    assert_eq!(kinds.len(), 13, "one of each kind is among them");
+}

@@ -1,0 +1,409 @@
+//! Whose database it is, what keeps a replica from it, and tables that come and go with the days.
+
+use super::*;
+use flate2::read::GzDecoder;
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::causes::with_causes;
+use std::io::Read as _;
+
+#[tokio::test]
+async fn a_database_serves_one_replica_of_one_cluster_and_never_an_earlier_epoch() {
+    let (mut writer, _, url) = fresh_store().await;
+    let others = [
+        StoreIdentity { key: Digest::of(b"another key"), ..identity() },
+        StoreIdentity { cluster: Digest::of(b"other"), ..identity() },
+        StoreIdentity { epoch: Epoch::new(1), ..identity() },
+    ];
+    for other in others {
+        let refused = open(&url, other).await.expect_err("it belongs to another");
+        assert_eq!(refused.trouble(), StoreTrouble::RefusedIdentity);
+        let ConnectError::WrongReplica { cluster, epoch, replica } = refused else { panic!("{refused:?}") };
+        assert_eq!(StoreIdentity { cluster, epoch, replica, ..identity() }, identity());
+    }
+    assert_eq!(writer.apply(&block(1, vec![]), SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+}
+
+#[tokio::test]
+async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_views_are_others() {
+    let (mut writer, _, url) = fresh_store().await;
+    let last = block(1, vec![]);
+    writer.apply(&last, SIGNED).await.expect("it is next");
+    writer.close().await;
+
+    let genesis = Digest::of(b"the block that the epoch begins with");
+    let next = StoreIdentity {
+        epoch: identity().epoch.next(),
+        replica: ReplicaIndex::new(0),
+        begins: Some((last.header.height, genesis)),
+        ..identity()
+    };
+    let mut writer = open(&url, next).await.expect("it is the same replica's");
+    let found = writer.applied();
+    assert_eq!(
+        (found.height, found.signed_epoch, found.signed_view),
+        (last.header.height, identity().epoch, SIGNED)
+    );
+    let mut first = block(2, vec![]);
+    first.header.parent = genesis;
+    let signed = View::new(1);
+    assert_eq!(writer.apply(&first, signed).await.expect("it is next"), ApplyOutcome::Applied);
+    writer.close().await;
+    let applied = open(&url, next).await.expect("it is the same replica's").applied();
+    assert_eq!((applied.signed_epoch, applied.signed_view), (next.epoch, signed));
+    assert!(open(&url, identity()).await.is_err(), "an epoch that is over does not come back");
+}
+
+#[tokio::test]
+async fn what_keeps_a_replica_from_its_database_says_whether_to_wait_and_never_repeats_a_password() {
+    let (_, _, url) = fresh_store().await;
+    let (server, _) = url.split_once("&user=").expect("the URL names the user");
+    let cases = [
+        (url.replace("%2Fsocket", "%2Felsewhere"), StoreTrouble::Unreachable),
+        ("postgres://bob:hunter2@127.0.0.1:1/none".to_owned(), StoreTrouble::Unreachable),
+        (url.replace("test_", "missing_"), StoreTrouble::Refused),
+        (format!("{server}&user=stranger&password=hunter2&sslmode=disable"), StoreTrouble::Refused),
+        ("postgres://bob:hunter2@:port/".to_owned(), StoreTrouble::Refused),
+        ("postgres://bob:hunter2@host:hunter2/".to_owned(), StoreTrouble::Refused),
+        ("postgres://bob@host/db?sslmode=disable&pasword=hunter2".to_owned(), StoreTrouble::Refused),
+        ("postgres://bob:hun?ter2@host/db".to_owned(), StoreTrouble::Refused),
+    ];
+    for (url, trouble) in cases {
+        let refused = open(&url, identity()).await.expect_err("nobody is there");
+        assert_eq!(refused.trouble(), trouble, "{url}: {refused:?}");
+        let told = format!("{} {refused:?}", with_causes(&refused));
+        assert!(!told.contains("hunter2") && !told.contains("ter2@"), "{told}");
+    }
+}
+
+#[tokio::test]
+async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
+    let (mut first, _, url) = fresh_store().await;
+    first.apply(&block(1, vec![]), SIGNED).await.expect("it is next");
+    let refused = open(&url, identity()).await.expect_err("the first one writes");
+    assert_eq!(refused.trouble(), StoreTrouble::InUse);
+    let told = refused.to_string();
+    assert!(told.contains("in use by quorate r1 (process 77) (session "), "{told}");
+    assert_eq!(first.apply(&block(2, vec![]), SIGNED).await.expect("it still writes"), ApplyOutcome::Applied);
+    // Without a goodbye, as when its process is killed.
+    drop(first);
+    let mut second = loop {
+        match open(&url, identity()).await {
+            Ok(second) => break second,
+            Err(ConnectError::InUse { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(other) => panic!("{other:?}"),
+        }
+    };
+    assert_eq!((second.applied().height, second.applied().signed_view), (Height::new(2), SIGNED));
+    assert_eq!(second.apply(&block(3, vec![]), SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+}
+
+#[tokio::test]
+async fn a_writer_that_lost_its_lock_is_shut_out_by_the_next_one() {
+    let (mut first, _, url) = fresh_store().await;
+    // What a pooler that hands sessions on between transactions does.
+    sqlx::raw_sql("UPDATE replica_meta SET generation = generation + 1")
+        .execute(&mut PgConnection::connect(&url).await.expect("the server answers"))
+        .await
+        .expect("it is one row");
+    let refused = first.apply(&block(1, vec![]), SIGNED).await.expect_err("a newer process has the database");
+    assert!(matches!(refused, ApplyError::Superseded), "{refused:?}");
+}
+
+#[tokio::test]
+async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
+    let newer = "INSERT INTO _sqlx_migrations (version, description, success, checksum, execution_time)
+                 VALUES (9000, 'later', true, '\\x00', 0)";
+    let other = "UPDATE _sqlx_migrations SET checksum = '\\x00' WHERE version = 7";
+    let rows = [(newer, "are of version 9000"), (other, "its migration 7 is not this program's")];
+    for (change, told) in rows {
+        let (writer, _, url) = fresh_store().await;
+        writer.close().await;
+        let mut connection = PgConnection::connect(&url).await.expect("the server answers");
+        sqlx::raw_sql(AssertSqlSafe(change.to_owned())).execute(&mut connection).await.expect("it is a row");
+        let refused = open(&url, identity()).await.expect_err("they are not this program's");
+        assert_eq!(refused.trouble(), StoreTrouble::RefusedTables);
+        assert!(refused.to_string().contains(told), "{refused}");
+        let generation: i64 = sqlx::query_scalar("SELECT generation FROM replica_meta")
+            .fetch_one(&mut connection)
+            .await
+            .expect("it is there");
+        assert_eq!(generation, 1, "nothing was claimed");
+    }
+}
+
+/// The programs of rules 1 refuse a database in which a migration stands that they do not know.
+#[tokio::test]
+async fn what_was_added_is_recorded_where_the_programs_of_rules_1_do_not_look() {
+    let (writer, _, url) = fresh_store().await;
+    writer.close().await;
+    let mut connection = PgConnection::connect(&url).await.expect("the server answers");
+    for (query, newest) in [
+        ("SELECT max(version) FROM _sqlx_migrations", 50_i64),
+        ("SELECT min(version) FROM _quorate_additions", 1),
+    ] {
+        let found: i64 = sqlx::query_scalar(query).fetch_one(&mut connection).await.expect("it has rows");
+        assert_eq!(found, newest, "{query}");
+    }
+    open(&url, identity()).await.expect("nothing is added twice").close().await;
+}
+
+#[tokio::test]
+async fn a_program_returns_to_a_database_that_a_newer_one_added_to() {
+    let (writer, _, url) = fresh_store().await;
+    writer.close().await;
+    let mut connection = PgConnection::connect(&url).await.expect("the server answers");
+    sqlx::raw_sql(
+        "INSERT INTO _quorate_additions (version, description, success, checksum, execution_time)
+         VALUES (9000, 'later', true, '\\x00', 0)",
+    )
+    .execute(&mut connection)
+    .await
+    .expect("it is a row");
+    open(&url, identity()).await.expect("what was added is no reason to refuse").close().await;
+}
+
+#[tokio::test]
+async fn a_table_that_somebody_locks_is_told_as_locked_and_nothing_of_the_block_is_stored() {
+    let (mut writer, _, url) = fresh_store().await;
+    let mut other = PgConnection::connect(&url).await.expect("the server answers");
+    let mut blocking = other.begin().await.expect("the server answers");
+    sqlx::query("LOCK TABLE series IN ACCESS EXCLUSIVE MODE")
+        .execute(&mut *blocking)
+        .await
+        .expect("it is free");
+    let first = block(1, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
+    let refused = writer.apply(&first, SIGNED).await.expect_err("the table is locked");
+    assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
+    blocking.rollback().await.expect("the server answers");
+    assert_eq!(count(&url, "block_headers").await, 0);
+    assert_eq!(writer.apply(&first, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+}
+
+#[tokio::test]
+async fn days_are_made_ahead_and_dropped_when_they_are_too_old_while_others_are_read() {
+    let (mut writer, store, url) = fresh_store().await;
+    let day = Millis::from_secs(86_400);
+    let window = |days| Change::WindowClosed(closed_window(MIDNIGHT.minus(day.times(days)), 5 - days));
+    let old = vec![Change::TimeMoved(MIDNIGHT), Change::Malformed, window(4)];
+    writer.apply(&block(1, old), SIGNED).await.expect("it is next");
+    writer.apply(&block(2, (0..4).rev().map(window).collect()), SIGNED).await.expect("it is next");
+    let mut reader = PgConnection::connect(&url).await.expect("the server answers");
+    let keep = NonZeroU32::new(2).expect("two");
+    let mut dropped = 0;
+    loop {
+        let swept = writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way");
+        dropped += swept.dropped;
+        sqlx::query("SELECT * FROM dashboard_values")
+            .fetch_all(&mut reader)
+            .await
+            .expect("it is not in the way");
+        if !swept.has_more {
+            break;
+        }
+    }
+    assert_eq!(dropped, 8, "two days of four tables");
+    assert_eq!(count(&url, "refusals").await, 0, "what was refused before the windows that are left");
+    let left: Vec<String> =
+        partitions(&url).await.into_iter().filter(|name| name.starts_with("read")).collect();
+    assert_eq!(left, ["readings_20261118", "readings_20261119", "readings_20261120", "readings_20261121"]);
+    let all = store.windows().await;
+    assert_eq!(all.iter().map(|window| window.cycle).collect::<Vec<_>>(), [3, 4, 5]);
+    writer
+        .apply(&block(3, vec![Change::WindowClosed(closed_window(MIDNIGHT.plus(day), 6))]), SIGNED)
+        .await
+        .expect("its day was made ahead");
+}
+
+#[tokio::test]
+async fn a_day_that_somebody_reads_for_long_is_dropped_by_a_later_sweep() {
+    let (mut writer, _, url) = fresh_store().await;
+    let old = MIDNIGHT.minus(Millis::from_secs(86_400 * 9));
+    let window = Change::WindowClosed(closed_window(old, 1));
+    writer.apply(&block(1, vec![Change::TimeMoved(MIDNIGHT), window]), SIGNED).await.expect("it is next");
+    let mut other = PgConnection::connect(&url).await.expect("the server answers");
+    let mut reading = other.begin().await.expect("the server answers");
+    sqlx::query("SELECT count(*) FROM merged_windows").execute(&mut *reading).await.expect("it answers");
+    let keep = NonZeroU32::new(3).expect("three");
+    let refused = writer.sweep(keep, MIDNIGHT).await.expect_err("the day is being read");
+    assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
+    let next = block(2, vec![Change::WindowClosed(closed_window(MIDNIGHT, 2))]);
+    assert_eq!(writer.apply(&next, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    reading.rollback().await.expect("the server answers");
+    let swept = writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way");
+    assert_eq!((swept.dropped, swept.has_more), (3, false));
+    assert!(partitions(&url).await.iter().all(|name| !name.ends_with("20261111")));
+}
+
+#[tokio::test]
+async fn a_days_table_that_was_detached_and_not_dropped_goes_and_its_day_takes_rows_again() {
+    let (mut writer, _, url) = fresh_store().await;
+    let keep = NonZeroU32::new(30).expect("thirty");
+    writer.apply(&block(1, vec![Change::TimeMoved(MIDNIGHT)]), SIGNED).await.expect("it is next");
+    writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way");
+    assert_eq!(writer.drop_leftovers().await.expect("nobody is in the way").dropped, 0);
+    let mut other = PgConnection::connect(&url).await.expect("the server answers");
+    sqlx::raw_sql("ALTER TABLE readings DETACH PARTITION readings_20261120")
+        .execute(&mut other)
+        .await
+        .expect("nobody is in the way");
+    let next = block(2, vec![Change::WindowClosed(closed_window(MIDNIGHT, 1))]);
+    writer.apply(&next, SIGNED).await.expect_err("the day has no table that takes its rows");
+
+    writer.close().await;
+    let mut writer = open(&url, identity()).await.expect("the other connection is gone");
+    // Somebody looks at the table itself: it is left for the next time.
+    let mut reading = other.begin().await.expect("the server answers");
+    sqlx::query("SELECT * FROM readings_20261120").execute(&mut *reading).await.expect("it answers");
+    let refused = writer.drop_leftovers().await.expect_err("the table is being read");
+    assert_eq!(refused.trouble(), StoreTrouble::Locked, "{refused:?}");
+    reading.rollback().await.expect("the server answers");
+    assert_eq!(writer.sweep(keep, MIDNIGHT).await.expect("nobody is in the way").dropped, 1);
+    assert_eq!(writer.apply(&next, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    assert!(partitions(&url).await.contains(&"readings_20261120".to_owned()));
+}
+
+#[tokio::test]
+async fn rows_of_the_earlier_tables_are_still_there_after_the_upgrade() {
+    let url = fresh_database().await;
+    let mut connection = PgConnection::connect(&url).await.expect("the server answers");
+    sqlx::migrate!().run_to(18, &mut connection).await.expect("the earlier tables");
+    let rows = include_str!("../../data/store_rows_of_version_18.sql");
+    sqlx::raw_sql(rows).execute(&mut connection).await.expect("rows of that version");
+    let tables = [
+        "block_headers",
+        "series",
+        "merged_windows",
+        "window_values",
+        "readings",
+        "window_gaps",
+        "findings",
+        "plans",
+        "certificates",
+        "certificate_signatures",
+        "heads",
+        "receipts",
+        "refusals",
+    ];
+    let mut before = Vec::new();
+    for table in tables {
+        before.push(rows_of(&url, table).await);
+    }
+    let mut writer = open(&url, identity()).await.expect("it is upgraded");
+    for (table, before) in tables.iter().zip(before) {
+        assert!(!before.is_empty(), "{table} has rows to lose");
+        let after = rows_of(&url, table).await;
+        assert_eq!(after.len(), before.len(), "{table}");
+        // New columns come last.
+        let is_kept = |(after, before): (&String, &String)| after.starts_with(before.trim_end_matches(')'));
+        assert!(after.iter().zip(&before).all(is_kept), "{table}: {after:?}, not {before:?}");
+    }
+    let applied = writer.applied();
+    assert_eq!(
+        (applied.height, applied.digest, applied.signed_view),
+        (Height::new(2), digest_at(2), View::ZERO)
+    );
+    let store = Reader(url.clone());
+    let findings = store.findings().await;
+    assert_eq!(findings.iter().map(|found| found.cycle).collect::<Vec<_>>(), [2, 2, 1]);
+    assert_eq!(store.plan_state().await, "applied");
+    let mut window = closed_window(MIDNIGHT.plus(WINDOW), 3);
+    // A statistic that the earlier tables did not know, in a partition that was made then.
+    window.series.insert(series("later"), BTreeMap::from([(Statistic::P50, interval(1, 2, 3))]));
+    let next = block(3, vec![Change::WindowClosed(window)]);
+    assert_eq!(writer.apply(&next, SIGNED).await.expect("it is next"), ApplyOutcome::Applied);
+    // A second start finds nothing to upgrade.
+    writer.close().await;
+    assert_eq!(open(&url, identity()).await.expect("it opens").applied().height, Height::new(3));
+}
+
+/// The database of replica 0 in `data/released/41e5dad`, as `pg_dump --inserts` wrote it.
+const RELEASED: &[u8] = include_bytes!("../../data/released/41e5dad/tables.sql.gz");
+
+#[tokio::test]
+async fn a_database_of_the_first_release_opens_whole() {
+    let (url, mut rows) = (fresh_database().await, String::new());
+    GzDecoder::new(RELEASED).read_to_string(&mut rows).expect("it is text");
+    let mut connection = PgConnection::connect(&url).await.expect("the server answers");
+    sqlx::raw_sql(AssertSqlSafe(rows)).execute(&mut connection).await.expect("rows of that release");
+    let tables =
+        ["block_headers", "window_values", "readings", "heads", "merged_windows", "findings", "series"];
+    let mut before = Vec::new();
+    for table in tables {
+        before.push(count(&url, table).await);
+    }
+
+    let root = include_bytes!("../../data/released/41e5dad/root.json");
+    let committee = VerifiedRoot::first(root).expect("its owners signed it").committee().clone();
+    let replica = ReplicaIndex::new(0);
+    let key = committee.key(replica).expect("it has replicas").id();
+    let identity =
+        StoreIdentity { cluster: committee.cluster(), epoch: committee.epoch(), replica, key, begins: None };
+    let mut writer = open(&url, identity).await.expect("it is upgraded");
+    assert_eq!(writer.applied().height, Height::new(748));
+    let newest = writer.newest_documents(1).await.expect("the server answers");
+    let plan = Certified::<Plan>::verify(&newest.plans[0], &committee).expect("a quorum signed it");
+    assert_eq!(plan.document().seq.number(), 31);
+    for (table, before) in tables.iter().zip(before) {
+        assert_eq!((before > 0, count(&url, table).await), (true, before), "{table}");
+    }
+}
+
+#[tokio::test]
+async fn the_dashboards_queries_are_answered_by_these_tables() {
+    let (mut writer, _, url) = fresh_store().await;
+    writer.set_budget(budget::PACKING);
+    writer
+        .apply(&block(1, vec![Change::WindowClosed(budget::large_window(MIDNIGHT, 1))]), SIGNED)
+        .await
+        .expect("it is next");
+    let mut connection = PgConnection::connect(&url).await.expect("the server answers");
+    let dashboard: serde_json::Value =
+        serde_json::from_str(include_str!("../../../dashboards/decisions.json")).expect("it is JSON");
+    let mut asked = 0;
+    let mut rest = vec![&dashboard];
+    while let Some(value) = rest.pop() {
+        let queries = ["rawSql", "query"].into_iter().filter_map(|name| value.get(name)?.as_str());
+        for query in queries.filter(|query| query.starts_with("SELECT")) {
+            // What Grafana puts in the place of its macro and its variables.
+            let query = query.replace("$__timeFilter(", "now() > (").replace("$statistic", "last");
+            let query = query.replace("$series", "queued");
+            let answered = sqlx::query(AssertSqlSafe(query.clone())).fetch_all(&mut connection).await;
+            let rows = answered.unwrap_or_else(|error| panic!("{query}: {error}"));
+            assert!(!query.contains("dashboard_values") || rows.len() == 1, "{query}");
+            asked += 1;
+        }
+        match value {
+            serde_json::Value::Array(items) => rest.extend(items),
+            serde_json::Value::Object(fields) => rest.extend(fields.values()),
+            serde_json::Value::Null
+            | serde_json::Value::Bool(_)
+            | serde_json::Value::Number(_)
+            | serde_json::Value::String(_) => {}
+        }
+    }
+    assert_eq!(asked, 10);
+}
+
+/// Whoever restores a backup under a running replica first makes an empty database, then tables, rows and, last of all, keys.
+#[tokio::test]
+async fn a_database_that_is_being_restored_is_left_alone() {
+    let empty = fresh_database().await;
+    let again = async |url: &str| Writer::reconnect(url, identity(), WINDOW, "quorate r1 (process 77)").await;
+    let refused = again(&empty).await.expect_err("it held blocks a moment ago");
+    assert!(matches!(refused, ConnectError::Emptied), "{refused:?}");
+    assert_eq!(refused.trouble(), StoreTrouble::NotWriting);
+    let mut connection = PgConnection::connect(&empty).await.expect("the server answers");
+    let tables = "SELECT count(*) FROM information_schema.tables WHERE table_schema = 'public'";
+    let made: i64 = sqlx::query_scalar(tables).fetch_one(&mut connection).await.expect("it is a number");
+    assert_eq!(made, 0, "nothing stands in the backup's way");
+    open(&empty, identity()).await.expect("a new database is taken").close().await;
+
+    let without_key = "ALTER TABLE replica_meta DROP CONSTRAINT replica_meta_pkey";
+    sqlx::raw_sql(without_key).execute(&mut connection).await.expect("it has one");
+    for refused in [open(&empty, identity()).await, again(&empty).await] {
+        assert!(matches!(refused, Err(ConnectError::Restoring)), "{refused:?}");
+    }
+    let with_key = "ALTER TABLE replica_meta ADD PRIMARY KEY (singleton)";
+    sqlx::raw_sql(with_key).execute(&mut connection).await.expect("the rows are distinct");
+    again(&empty).await.expect("it is complete").close().await;
+}
