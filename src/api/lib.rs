@@ -1,7 +1,6 @@
-//! The wire types of a replica's HTTP API, and the client that calls it.
+//! The HTTP API that replicas, relays and agents serve: its wire types, its access control ([`entrance`], [`tokens`]) and its [`client`].
 //!
-//! Replicas, agents and the CLI share these types, so this module must not depend on any of them. The names and doc comments of the
-//! types are the source of the schemas in `docs/openapi.json`.
+//! The names and doc comments of the wire types are the source of the schemas in `docs/openapi.json`.
 
 pub mod client;
 pub mod entrance;

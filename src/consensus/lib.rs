@@ -5,11 +5,6 @@
 //! replica's task and the simulator drive the very same type. The committee chooses the protocol: [`hotstuff`], of which there are two,
 //! or [`pbft`]. What stands beside them here is the same for all; `machine` joins the two.
 //!
-//! # For other programs
-//!
-//! [`local::LocalCommittee`] has a whole committee in one process. `examples/` begins with that, one file for each protocol, and goes on to
-//! replicas that agree over TCP and keep journals (`over_tcp.rs`).
-//!
 //! What lasts: that which is committed is proven by a [`CommittedBlock`]'s certificate, and [`QuorumCertificate::verify`] needs only the
 //! [`Committee`](quorate_types::Committee) for that; drivers carry out [`Output`]s in order, and hold back what leaves until what was to be persisted
 //! before it is durable. New variants of [`Output`], [`Input`] and [`Message`] may come with any release.

@@ -1,8 +1,7 @@
-//! What the journal asks of a disk: append-only files in one flat folder.
+//! Append-only files in one flat directory, for the consensus journal and the relay's queue.
 //!
-//! It is not a file system: no folders, no overwriting, no renaming. There are two implementations: files, in
-//! `files`, and the simulator's, which loses and tears what was not synced. Invariant: nothing counts as
-//! durable that the rules of [`Disk`] do not promise.
+//! [`Disk`] has no subdirectories, overwriting or renaming. `FileDisk` implements it on real files. The simulator's implementation loses
+//! and tears whatever was not synced. Invariant: only what [`Disk`] promises counts as durable.
 
 #[cfg(feature = "files")]
 mod direct;

@@ -1,8 +1,6 @@
-//! The knowledge base: the model that the stages of the control loop share, the fold that builds the
-//! replicated state from committed commands, and the Postgres store behind it.
+//! The knowledge base: the [`fold`], which builds the replicated state from committed commands, and the types it reads and writes.
 //!
-//! The model and the fold are pure: equal logs give equal state. Only `store` touches the world, and the
-//! fold never reads it.
+//! Equal logs give equal state. `quorate-store` copies that state to Postgres, and the fold never reads it back.
 
 pub mod conduct;
 pub mod evidence;

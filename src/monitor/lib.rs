@@ -1,10 +1,7 @@
 //! Monitor: samples become series, and series become summaries of windows.
 //!
-//! The way of the data: a body is decoded by its `form` (`otlp`, `remote_write`, `plain_json`; what they share is in
-//! `body`) into a [`Batch`] of points; [`Monitor::ingest`] sorts them into series and windows; [`Monitor::close`]
-//! sums a window up, which [`Cycle::report`](quorate_cycle::Cycle::report) signs. That much is pure: the same samples in any order and batching
-//! give byte-identical summaries. The `door` is what the network sees, `task` owns the monitor behind it;
-//! `recording` reads what a door once received.
+//! [`Monitor::ingest`] sorts a [`Batch`] of points into series and windows, and [`Monitor::close`] sums up a window for the replica's
+//! report. The same samples, in any order and batching, give byte-identical summaries. `quorate-ingest` receives and decodes requests.
 //!
 //! Each source that policies or tokens name has a `share` of its own, and all others have one together: what one posts changes
 //! nothing of what another gives. From rules 2 on a share keeps samples only of the series that policies and targets name

@@ -1,6 +1,6 @@
-//! What every long-running process of this program needs: a clock, durable files, signals, logs and traces.
+//! What every long-running process needs: the clock, durable files, signals, logs, traces, HTTP, and errors in configuration files.
 //!
-//! It decides nothing of what the processes do. Invariant: only here is the wall clock read.
+//! Invariant: only this crate reads the wall clock.
 
 pub mod causes;
 pub mod clock;

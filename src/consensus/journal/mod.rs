@@ -1,8 +1,8 @@
 //! The journal: the local record of all that must be durable before a message that depends on it leaves.
 //!
 //! It keeps typed, opaque entries in the order of their appending and gives them back at the next start. It
-//! knows no vote and no block: [`crate`] decides what an entry means and when it must be synced.
-//! It reads no clock, and only `files` and `direct` touch the world: everything else works over the trait [`Disk`].
+//! knows no vote and no block: [`History`](crate::History) decides what an entry means and when it must be synced.
+//! It reads no clock and does all I/O through the trait [`Disk`](quorate_disk::Disk).
 //! Invariant: what [`Journal::open`] hands out is exactly what was appended, in order, without a gap, and
 //! reaches at least as far as the last sync that was reported as done; or it refuses and says why.
 //!

@@ -1,6 +1,6 @@
-//! HTTP as all processes speak it: the bounded server and client, TLS, tokens, and the files that they follow.
+//! The HTTP server and client of every process, with TLS and certificate reloading.
 //!
-//! It knows paths and scopes and no document. Invariant: whatever a client or a server on the other side does, time and memory are bounded.
+//! Invariant: time and memory are bounded, whatever the other side does.
 
 pub mod client;
 #[cfg(any(test, feature = "testing"))]
