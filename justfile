@@ -199,12 +199,15 @@ scaling-on-traces directory:
     done
     cargo test --locked --test integration -- --ignored on_real_traces
 
-# Rewrites docs/openapi.json, docs/metrics.md, the table of docs/conduct.md, the list of all messages and tests/transcripts
+# Rewrites docs/openapi.json, docs/metrics.md, the table of docs/conduct.md and the list of all messages
 references:
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric has_its_own_version
-    QUORATE_WRITE_REFERENCES=1 cargo test --locked --test determinism
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --lib -- the_document_is_what_the_routes the_page_has_every_metric
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --test tidy -- every_message
     QUORATE_WRITE_REFERENCES=1 cargo test --locked --profile sim -p quorate-sim --test conduct
+
+# Rewrites tests/transcripts. A test whose digest changed still fails, until the new digest is pinned in its source
+transcripts:
+    QUORATE_WRITE_REFERENCES=1 cargo test --locked --no-fail-fast --lib --test determinism -- has_its_own_version the_same_bytes_on_every_machine
 
 # The demo on ports of its own, its documents verified once more by the verifier in Python
 demo:

@@ -4,7 +4,7 @@
 //!
 //! A digest holds every plan that was logged, every finding, and the replicated state at the end. It changes when one of their
 //! encodings does, or a rule; its transcript in `tests/transcripts/` shows how. Those of rules 1 are released and never change. Whoever
-//! changes what the state or a detector remembers raises the `version` in `knowledge::fold::state::encoding` as well.
+//! changes what the state or a detector remembers raises `Rules::state_version` as well.
 
 #[path = "support/transcript.rs"]
 mod transcript;
@@ -282,7 +282,7 @@ fn check(
 
 #[test]
 fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
-    // The digests are also pinned here, where `just references` cannot rewrite them.
+    // The digests are also pinned here, where `just transcripts` cannot rewrite them.
     let pinned = [(Rules::One, "7bc3b9e16af893c8a16622f"), (Rules::Two, "7620ca4a79930a7d916dda5")];
     for (rules, expected) in pinned {
         let (totals, digest) = check("airflow", rules, airflow(), Recording::of(AIRFLOW, 12), 4);

@@ -5,8 +5,8 @@
 //! Invariant: a [`Threshold`] or [`Absence`] finding holds for every value in the merged interval, so f replicas alone can neither
 //! make one nor hide one that all others see.
 //!
-//! [`Threshold`]: crate::knowledge::finding::Symptom::Threshold
-//! [`Absence`]: crate::knowledge::finding::Symptom::Absence
+//! [`Threshold`]: quorate_documents::finding::Symptom::Threshold
+//! [`Absence`]: quorate_documents::finding::Symptom::Absence
 //!
 //! The detectors in [`series`] look at samples of one series; a policy's condition shows them the values of closed windows.
 //!

@@ -559,8 +559,8 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
     assert_eq!(certified.digest(), others[0].digest);
 }
 
-/// Whoever changes the form of a snapshot raises its `version` in `knowledge::fold::state::encoding` and pins here what it is then:
-/// a replica of another form must refuse it, not misread it.
+/// When the format of a snapshot changes, raise `Rules::state_version` and pin the new digest here. A replica must refuse another
+/// format, not misread it.
 #[test]
 fn the_form_of_a_snapshot_has_its_own_version() {
     let pinned = [

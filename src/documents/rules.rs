@@ -61,8 +61,8 @@ impl Rules {
 
     /// Returns the format version of the fold's encoded state, which must be distinct for each version of the rules.
     ///
-    /// `cycle::tests` pins the digest of a sample state: when the digest changes, so must this number. The format of
-    /// rules 1 is released and never changes.
+    /// Tests of `cycle` and `knowledge` pin the digests of sample states: when one changes, so must this number.
+    /// The format of rules 1 is released and never changes.
     pub const fn state_version(self) -> u32 {
         match self {
             Self::One => 10,
@@ -139,7 +139,7 @@ capabilities! {
     /// A report names the sources it missed samples of and counts for all others. Otherwise any miss voids it.
     reports_name_missed_sources since 2;
     /// A report names the sources that a relay has not confirmed, instead of treating them as silent (MERGE-11).
-    reports_name_unheard_sources since 2;
+    reports_name_unconfirmed_sources since 2;
     /// A sample refused for too many samples or sources counts as missed.
     counts_overflow_as_missed since 2;
     /// A report carries only a selection of the series, and the state stores the recent selections (MERGE-12).

@@ -7,7 +7,7 @@ pub mod evidence;
 pub mod fold;
 pub mod log;
 pub mod operator_request;
-mod store_trouble;
+mod store_failure;
 pub mod windows;
 
-pub use store_trouble::StoreTrouble;
+pub use store_failure::StoreTrouble;

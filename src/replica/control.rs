@@ -107,7 +107,7 @@ pub(crate) struct Control {
     /// The state of consensus and the links, sampled on each beat.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
-    /// What stands outside of the cluster, which the board shows.
+    /// External dependencies, shown in the status.
     outside: Outside,
     /// While the journal's blocks are applied again, nothing is sent: it was sent before.
     replaying: bool,

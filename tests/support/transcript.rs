@@ -1,6 +1,6 @@
 //! Readable transcripts of golden digests, stored in `tests/transcripts/`.
 //!
-//! A digest shows that something changed, and the diff of its transcript shows what. `just references`
+//! A digest shows that something changed, and the diff of its transcript shows what. `just transcripts`
 //! rewrites the files.
 
 use std::{env, fs, path::Path};
@@ -23,7 +23,7 @@ pub(crate) fn assert_matches(name: &str, lines: &[String], digest: &str) {
     let [pinned, actual] = [&pinned, &actual].map(|text| text.lines().nth(same).unwrap_or("(end of file)"));
     assert!(
         pinned == actual,
-        "{}:{} differs\npinned: {pinned}\nactual: {actual}\nIf the change is intended, run `just references` and review the diff.",
+        "{}:{} differs\npinned: {pinned}\nactual: {actual}\nIf the change is intended, run `just transcripts` and review the diff.",
         path.display(),
         same + 1,
     );

@@ -336,7 +336,7 @@ impl Owner {
     /// Rules 1 take whatever does not come for silent.
     fn unheard(&self, window: WindowIndex) -> BTreeSet<SourceId> {
         let length = self.monitor.window();
-        if !self.monitor.rules().reports_name_unheard_sources() {
+        if !self.monitor.rules().reports_name_unconfirmed_sources() {
             return BTreeSet::new();
         }
         self.relays.unheard(window.start(length), window.close(length), (self.clock)())

@@ -2,7 +2,7 @@
 //!
 //! Protobuf is read in place, since most of a body (histograms' buckets, descriptions, exemplars) is not
 //! counted; JSON is read leniently, since clients write numbers as strings and enumerations as names. Both
-//! feed one assembler (`monitor::body`), so that a body counts the same in either form. Nothing here keeps state
+//! feed one assembler (`body`), so that a body counts the same in either form. Nothing here keeps state
 //! or knows HTTP. Invariant: a body that is malformed anywhere is refused whole; a point that cannot be counted is refused
 //! alone, with a reason.
 

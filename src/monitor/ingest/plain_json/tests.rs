@@ -238,8 +238,7 @@ proptest! {
 
     #[test]
     fn any_text_is_read_or_refused(text in "[\\PC\\n]{0,200}", at in any::<prop::sample::Index>(), new in any::<u8>()) {
-        let may_be_valid = text.contains(['{', '[']) || text.trim().is_empty();
-        prop_assert!(read(&text).is_err() || may_be_valid, "accepted text without an object or a list");
+        prop_assert!(read(&text).is_err() || text.contains("samples"), "accepted text without samples");
         let good = br#"{"source":"s","samples":[{"name":"m","at_ms":1,"value":1,"kind":"gauge","attributes":{"a":"b"}}]}"#;
         let mut changed = good.to_vec();
         let at = at.index(changed.len());
