@@ -30,7 +30,7 @@ use quorate_consensus::{
 };
 use quorate_documents::{
     advice::{ADVICE_TYPE, Advice},
-    certified::Certified,
+    certified::{Certified, assume_verified},
     finding::Finding,
     genesis::{Genesis, GenesisError},
     head::{HEAD_TYPE, Head},
@@ -584,6 +584,7 @@ impl Cycle {
         self.outputs.push_back(Output::Seal(seal));
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the collector has verified each signature")]
     fn take(&mut self, said: Vec<Certification>) {
         for certification in said {
             match certification {
@@ -591,7 +592,7 @@ impl Cycle {
                     SubjectKind::Plan => {
                         let envelope_json = envelope.to_json();
                         // A peer that comes back may endorse again what was logged long ago.
-                        if let Ok(certified) = Certified::<Plan>::collected(envelope)
+                        if let Ok(certified) = assume_verified::<Plan>(envelope)
                             && !self.state.is_logged(&certified.document().target, certified.document().seq)
                         {
                             self.await_logging(subject, envelope_json, &certified);
@@ -599,12 +600,12 @@ impl Cycle {
                         }
                     }
                     SubjectKind::Head => {
-                        if let Ok(certified) = Certified::collected(envelope) {
+                        if let Ok(certified) = assume_verified(envelope) {
                             self.outputs.push_back(Output::HeadCertified(Box::new(certified)));
                         }
                     }
                     SubjectKind::Advice => {
-                        if let Ok(certified) = Certified::collected(envelope) {
+                        if let Ok(certified) = assume_verified(envelope) {
                             let (policy, advice) = (subject.of, Box::new(certified));
                             self.outputs.push_back(Output::AdviceCertified { policy, advice });
                         }

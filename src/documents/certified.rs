@@ -150,15 +150,6 @@ impl<T: QuorumDocument> Certified<T> {
         Ok(Self { document, digest: Digest::of(&signed.body), signers: signed.signers, envelope })
     }
 
-    /// This replica's own document, with the quorum of signatures that its collector has verified one by one (CERT-2, CERT-4). To verify
-    /// them again would cost a quarter of all that a replica does at rest. A plan is verified again when it is logged.
-    pub fn collected(envelope: Envelope) -> Result<Self, serde_json::Error> {
-        let body = envelope.unverified_body();
-        let (document, digest) = (serde_json::from_slice(body)?, Digest::of(body));
-        let signers = envelope.signatures().iter().map(|(signer, _)| *signer).collect();
-        Ok(Self { document, digest, signers, envelope })
-    }
-
     /// The document.
     #[must_use]
     pub const fn document(&self) -> &T {
@@ -182,6 +173,17 @@ impl<T: QuorumDocument> Certified<T> {
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
     }
+}
+
+/// Wraps this replica's own document without checking its signatures, which the collector has verified one by one (CERT-2, CERT-4).
+///
+/// Verifying them again would cost a quarter of an idle replica's CPU time. A plan is verified again when it is logged. This is a free
+/// function so that the public library, which exports [`Certified`], has no way around verification.
+pub fn assume_verified<T: QuorumDocument>(envelope: Envelope) -> Result<Certified<T>, serde_json::Error> {
+    let body = envelope.unverified_body();
+    let (document, digest) = (serde_json::from_slice(body)?, Digest::of(body));
+    let signers = envelope.signatures().iter().map(|(signer, _)| *signer).collect();
+    Ok(Certified { document, digest, signers, envelope })
 }
 
 #[cfg(test)]
