@@ -121,7 +121,7 @@ pub mod certify {
 pub mod cli {
     pub use quorate_cli::{ClientFlags, ExitCode, Failure, main};
     pub mod agent {
-        pub use quorate_cli::services::agent::Arguments;
+        pub use quorate_cli::services::agent::{Arguments, run};
     }
     pub mod analyze {
         pub use quorate_cli::tools::analyze::{Arguments, run};

@@ -81,6 +81,7 @@ pub(crate) fn folder() -> TempDir {
 }
 
 /// A permit to run one cluster. Dropping it lets the next cluster start.
+#[derive(Debug)]
 pub(crate) struct Turn(());
 
 /// Waits until another cluster may start.

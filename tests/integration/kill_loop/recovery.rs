@@ -231,7 +231,7 @@ impl Drop for Measured {
 
 /// A cluster without a database, some of whose replicas have a long journal.
 struct Founded {
-    _turn: crate::harness::cluster::Turn,
+    _turn: harness::cluster::Turn,
     _folder: tempfile::TempDir,
     files: Vec<PathBuf>,
     http: Vec<SocketAddr>,
