@@ -46,8 +46,7 @@ impl Drop for TemporaryFolder {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             tracing::warn!(
-                target: LOG_TARGET,
-                path = %self.0.display(), %error, "the bench's folder is left"
+                target: LOG_TARGET, path = %self.0.display(), %error, "the bench's folder is left"
             );
         }
     }

@@ -102,6 +102,7 @@ impl PolicyFile {
     }
 
     /// Its genesis, to look at: owners and agents' keys in it are stand-ins.
+    #[doc(hidden)]
     pub const fn outline(&self) -> &Genesis {
         &self.outline
     }

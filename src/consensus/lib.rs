@@ -153,6 +153,9 @@ pub mod journal;
 pub mod limits;
 pub mod local;
 pub mod pbft;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod testing;
 
 pub use chain::{
     block::{Block, Header, Payload},

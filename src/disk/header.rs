@@ -20,6 +20,7 @@ impl Salt {
     }
 
     /// What only who knows the salt can compute of these bytes, for one purpose.
+    #[doc(hidden)]
     pub fn digest(&self, purpose: u8, covered: &[u8]) -> Digest {
         let mut hasher = Hasher::default();
         hasher.update(&self.0);

@@ -63,6 +63,7 @@ impl Rules {
     ///
     /// Tests of `cycle` and `knowledge` pin the digests of sample states: when one changes, so must this number.
     /// The format of rules 1 is released and never changes.
+    #[doc(hidden)]
     pub const fn state_version(self) -> u32 {
         match self {
             Self::One => 10,
@@ -71,6 +72,7 @@ impl Rules {
     }
 
     /// Reads the number that something begins with, if it has one, and gives the reader of what follows.
+    #[doc(hidden)]
     pub fn read<R: io::Read>(reader: &mut R) -> io::Result<(Self, impl io::Read)> {
         let first = <[u8; 8]>::deserialize_reader(reader)?;
         let mut begun = std::io::Cursor::new(first);

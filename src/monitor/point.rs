@@ -244,9 +244,11 @@ pub struct Batch {
     refused_by_source: RefusedBySource,
     examples: Examples,
     /// Of which metrics the request says whether they only rise.
+    #[doc(hidden)]
     pub metric_types: Vec<(String, bool)>,
     /// The events of a request of lineage, which has no points.
     #[cfg(feature = "lineage")]
+    #[doc(hidden)]
     pub events: Vec<quorate_lineage::Event>,
 }
 
@@ -261,17 +263,20 @@ pub struct Mark {
 impl Batch {
     /// An empty batch with room for a body of so many bytes. An identity takes about as many bytes as its
     /// point; a point of a counter takes some 150.
+    #[doc(hidden)]
     pub fn for_body(bytes: usize) -> Self {
         let points = bytes / 128;
         Self { identities: Vec::with_capacity(bytes), entries: Vec::with_capacity(points), ..Self::default() }
     }
 
     /// Whether another point would be one too many, or one too large.
+    #[doc(hidden)]
     pub const fn is_full(&self) -> bool {
         self.entries.len() >= MAX_POINTS || self.used_bytes() >= MAX_BATCH_BYTES
     }
 
     /// Where it stands, to go back to.
+    #[doc(hidden)]
     pub const fn mark(&self) -> Mark {
         Mark {
             entries: self.entries.len(),
@@ -281,6 +286,7 @@ impl Batch {
     }
 
     /// Takes out what was added since `mark`.
+    #[doc(hidden)]
     pub fn go_back(&mut self, mark: Mark) {
         self.entries.truncate(mark.entries);
         self.identities.truncate(mark.identities);
@@ -288,6 +294,7 @@ impl Batch {
     }
 
     /// Adds a point of the series whose canonical bytes these are. The caller answers for the bytes.
+    #[doc(hidden)]
     pub fn push_encoded(&mut self, identity: &[u8], sample: Sample, continues: bool) {
         if let Measure::Growth(_, amount) = &sample.measure {
             self.bucket_count += amount.bucket_count();

@@ -383,8 +383,7 @@ impl Reader {
         self.skipped += 1;
         if self.skipped.is_power_of_two() {
             tracing::warn!(
-                target: LOG_TARGET,
-                so_far = self.skipped, why, "skipped a record of the Kafka topic"
+                target: LOG_TARGET, so_far = self.skipped, why, "skipped a record of the Kafka topic"
             );
         }
     }

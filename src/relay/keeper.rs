@@ -302,8 +302,7 @@ impl<D: Disk> Turns<D> {
         let before = self.status.send_replace(self.queue.status());
         match (&before.broken, &self.status.borrow().broken) {
             (None, Some(error)) => tracing::warn!(
-                target: LOG_TARGET,
-                %error, "the queue cannot be written; the door refuses"
+                target: LOG_TARGET, %error, "the queue cannot be written; the door refuses"
             ),
             (Some(_), None) => tracing::info!(target: LOG_TARGET, "the queue is written again"),
             (None, None) | (Some(_), Some(_)) => {}

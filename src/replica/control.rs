@@ -379,8 +379,7 @@ impl Control {
         let own = own.root();
         let detail = format!("at height {height} a quorum certified the state {certified}; here it is {own}");
         tracing::error!(
-            target: LOG_TARGET,
-            %height, %certified, %own, "this replica's state is not the certified one"
+            target: LOG_TARGET, %height, %certified, %own, "this replica's state is not the certified one"
         );
         self.gate.diverge(height);
         self.board.diverged(detail.clone(), self.me, clock::wall_clock());

@@ -102,8 +102,7 @@ impl Replica {
                     }
                     Err(error @ ReplicaError::Ending { .. }) => {
                         tracing::warn!(
-                            target: LOG_TARGET,
-                            %error, "a peer of a later epoch does not prove it"
+                            target: LOG_TARGET, %error, "a peer of a later epoch does not prove it"
                         );
                         Ok(())
                     }

@@ -262,8 +262,7 @@ impl Running {
         self.links.shutdown().await;
         if tokio::time::timeout(std::time::Duration::from_secs(5), end(self.store)).await.is_err() {
             tracing::warn!(
-                target: LOG_TARGET,
-                "the store was not finished in time; the rest follows at the next start"
+                target: LOG_TARGET, "the store was not finished in time; the rest follows at the next start"
             );
         }
     }

@@ -36,6 +36,7 @@ impl fmt::Display for ConfigError {
 
 impl ConfigError {
     /// An error that lies in no one place of the file.
+    #[doc(hidden)]
     pub fn of_file(file: &str, message: impl Into<String>) -> Self {
         Self { file: file.to_owned(), place: None, message: message.into() }
     }

@@ -89,8 +89,7 @@ pub fn tell_ready() {
 fn tell_supervisor(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(
-            target: LOG_TARGET,
-            %error, "cannot tell the supervisor how this process is; check NOTIFY_SOCKET"
+            target: LOG_TARGET, %error, "cannot tell the supervisor how this process is; check NOTIFY_SOCKET"
         );
     }
 }

@@ -52,6 +52,7 @@ impl Digest {
     }
 
     /// The first 16 bytes as numbers, for tables.
+    #[doc(hidden)]
     pub fn first_words(&self) -> [u64; 2] {
         let (words, _) = self.0.as_chunks();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]

@@ -138,6 +138,7 @@ impl Envelope {
     }
 
     /// Decodes as strictly an envelope of any size, which the caller has bounded.
+    #[doc(hidden)]
     pub fn from_large_json(bytes: &[u8]) -> Option<Self> {
         from_strict_json::<WireEnvelope>(bytes).ok()?.decode(bytes.len()).ok()
     }

@@ -12,7 +12,6 @@ pub enum OnOff {
     Off,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields by reference")]
 /// Writes `on` or `off`.
 pub fn serialize<S: Serializer>(is_on: &bool, serializer: S) -> Result<S::Ok, S::Error> {
     if *is_on { OnOff::On } else { OnOff::Off }.serialize(serializer)

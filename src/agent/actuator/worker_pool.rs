@@ -323,12 +323,10 @@ async fn export(client: &HttpClient, address: &str, request: ExportMetricsServic
     match client.post(&url, "application/x-protobuf", request.encode_to_vec(), EXPORT_BOUNDS).await {
         Ok(answer) if answer.status.is_success() => {}
         Ok(answer) => tracing::warn!(
-            target: LOG_TARGET,
-            %url, status = %answer.status, "the worker pool's metrics were refused"
+            target: LOG_TARGET, %url, status = %answer.status, "the worker pool's metrics were refused"
         ),
         Err(error) => tracing::warn!(
-            target: LOG_TARGET,
-            %url, %error, "the worker pool's metrics were not taken"
+            target: LOG_TARGET, %url, %error, "the worker pool's metrics were not taken"
         ),
     }
 }

@@ -107,14 +107,12 @@ fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
         Ok(now) => match running.differences(&now).as_slice() {
             [] => {}
             changed => tracing::warn!(
-                target: LOG_TARGET,
-                "restart this replica to use what has changed: {}", changed.join(", ")
+                target: LOG_TARGET, "restart this replica to use what has changed: {}", changed.join(", ")
             ),
         },
         Err(error) => {
             tracing::error!(
-                target: LOG_TARGET,
-                "the changed configuration would be refused at a restart: {error}"
+                target: LOG_TARGET, "the changed configuration would be refused at a restart: {error}"
             );
         }
     }

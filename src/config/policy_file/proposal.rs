@@ -109,6 +109,7 @@ impl Listing {
     }
 
     /// Compares it with a policy file, as far as targets are `in_scope`. A new table also gets `more_keys`.
+    #[doc(hidden)]
     pub fn propose(
         &self,
         source: Source<'_>,

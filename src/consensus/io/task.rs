@@ -449,8 +449,7 @@ impl<D: Disk> Task<D> {
                 }
             }
             Err(error) => tracing::error!(
-                target: LOG_TARGET,
-                %error, "a peer cannot be answered from the journal"
+                target: LOG_TARGET, %error, "a peer cannot be answered from the journal"
             ),
         }
     }
@@ -478,12 +477,10 @@ impl<D: Disk> Task<D> {
                 self.input(None, Input::Reloaded(height));
             }
             Ok(None) => tracing::warn!(
-                target: LOG_TARGET,
-                %height, "the certified state is not here; the next one may be"
+                target: LOG_TARGET, %height, "the certified state is not here; the next one may be"
             ),
             Err(error) => tracing::error!(
-                target: LOG_TARGET,
-                %error, "the certified state cannot be read from the journal"
+                target: LOG_TARGET, %error, "the certified state cannot be read from the journal"
             ),
         }
         Ok(())
@@ -499,8 +496,7 @@ impl<D: Disk> Task<D> {
         if !self.history.install(checkpoint.clone(), &snapshot, restated)? {
             let height = checkpoint.height().number();
             tracing::error!(
-                target: LOG_TARGET,
-                height, "the journal has no base at the installed checkpoint"
+                target: LOG_TARGET, height, "the journal has no base at the installed checkpoint"
             );
         }
         self.begin_at(checkpoint, snapshot);
@@ -517,8 +513,7 @@ impl<D: Disk> Task<D> {
                 self.leaving.extend(again);
             }
             Err(error) => tracing::error!(
-                target: LOG_TARGET,
-                %error, "committed blocks cannot be read from the journal"
+                target: LOG_TARGET, %error, "committed blocks cannot be read from the journal"
             ),
         }
     }
@@ -646,8 +641,7 @@ impl<D: Disk> Task<D> {
             && *times > self.status.failed_removals
         {
             tracing::warn!(
-                target: LOG_TARGET,
-                times, %error, "the next checkpoint tries again to remove what is old"
+                target: LOG_TARGET, times, %error, "the next checkpoint tries again to remove what is old"
             );
             self.status.failed_removals = *times;
         }

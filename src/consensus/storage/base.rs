@@ -69,21 +69,21 @@ pub enum RestatedSafety {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct HotStuffSafety {
     /// The newest vote.
-    pub vote: Option<Vote>,
+    pub(crate) vote: Option<Vote>,
     /// The newest timeout.
-    pub timeout: Option<Timeout>,
+    pub(crate) timeout: Option<Timeout>,
     /// The current view's own proposal; its block is one of those above the checkpoint.
-    pub proposal: Option<(BlockId, StoredProposal)>,
+    pub(crate) proposal: Option<(BlockId, StoredProposal)>,
     /// The newest view with an own proposal.
-    pub proposed: View,
+    pub(crate) proposed: View,
     /// The newest own checkpoint statements.
-    pub checkpoints: Vec<CheckpointVote>,
+    pub(crate) checkpoints: Vec<CheckpointVote>,
     /// The highest QC, which in HotStuff-2 is also the lock.
-    pub high_qc: QuorumCertificate,
+    pub(crate) high_qc: QuorumCertificate,
     /// The highest TC.
-    pub high_tc: Option<TimeoutCertificate>,
+    pub(crate) high_tc: Option<TimeoutCertificate>,
     /// A view that was signed in and is not in the journal (rule CONS-R2).
-    pub forgotten: Option<View>,
+    pub(crate) forgotten: Option<View>,
 }
 
 /// What a replica restates in a base.

@@ -314,8 +314,7 @@ impl Door {
             IngestAnswer::Refused { status, why, .. } => {
                 if self.told_refused.is_due(self.monitor.now()) {
                     tracing::warn!(
-                        target: LOG_TARGET,
-                        status = status.as_u16(), why, "a telemetry request is refused"
+                        target: LOG_TARGET, status = status.as_u16(), why, "a telemetry request is refused"
                     );
                 }
                 &self.counters.refused
@@ -323,8 +322,7 @@ impl Door {
             IngestAnswer::Overloaded(_) => {
                 if self.told_overloaded.is_due(self.monitor.now()) {
                     tracing::warn!(
-                        target: LOG_TARGET,
-                        "more telemetry comes than can be taken; requests are turned away"
+                        target: LOG_TARGET, "more telemetry comes than can be taken; requests are turned away"
                     );
                 }
                 &self.counters.overloaded

@@ -103,8 +103,7 @@ impl Endorsements {
             }
             Err(error) => {
                 tracing::error!(
-                    target: LOG_TARGET,
-                    %height, %error, "there is no checkpoint: the journal is not pruned"
+                    target: LOG_TARGET, %height, %error, "there is no checkpoint: the journal is not pruned"
                 );
             }
         }

@@ -152,12 +152,10 @@ impl Events {
                     });
                 }
                 Change::ReportRefused { replica, why } => tracing::debug!(
-                    target: LOG_TARGET,
-                    %replica, ?why, "a report is void"
+                    target: LOG_TARGET, %replica, ?why, "a report is void"
                 ),
                 Change::PlanRefused { plan, why } => tracing::debug!(
-                    target: LOG_TARGET,
-                    ?plan, ?why, "a plan is not logged"
+                    target: LOG_TARGET, ?plan, ?why, "a plan is not logged"
                 ),
                 Change::ReceiptRefused { target, why } => {
                     tracing::warn!(target: LOG_TARGET, ?target, ?why, "a receipt changes nothing");
@@ -168,8 +166,7 @@ impl Events {
                     replicas: next.committee().size().replicas(),
                 }),
                 Change::RootRefused(why) => tracing::warn!(
-                    target: LOG_TARGET,
-                    %why, "a root begins no epoch"
+                    target: LOG_TARGET, %why, "a root begins no epoch"
                 ),
                 Change::EvidenceRefused { offender, why } => {
                     tracing::debug!(target: LOG_TARGET, %offender, %why, "evidence changes nothing");

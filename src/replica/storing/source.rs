@@ -66,8 +66,7 @@ impl Source {
                 Ok(Next::Blocks(blocks)) if blocks.is_empty() => {}
                 Ok(next) => return Ok(next),
                 Err(error) => tracing::warn!(
-                    target: LOG_TARGET,
-                    %error, "the epoch before is not stored to its end"
+                    target: LOG_TARGET, %error, "the epoch before is not stored to its end"
                 ),
             }
         }

@@ -227,8 +227,7 @@ impl StoreTask {
             let state = StoreState::Trouble(trouble);
             if progress.state != state {
                 tracing::warn!(
-                    target: LOG_TARGET,
-                    state = trouble.as_str(), failure = words, "blocks are not stored"
+                    target: LOG_TARGET, state = trouble.as_str(), failure = words, "blocks are not stored"
                 );
             }
             progress.retries += 1;
@@ -375,8 +374,7 @@ impl StoreTask {
             }
             Err(error @ ApplyError::Statement(_)) if error.trouble() != StoreTrouble::Unreachable => {
                 tracing::warn!(
-                    target: LOG_TARGET,
-                    error = %with_causes(&error), "old days are dropped later"
+                    target: LOG_TARGET, error = %with_causes(&error), "old days are dropped later"
                 );
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)
@@ -393,8 +391,7 @@ async fn record(writer: &mut Writer, head: &Certified<Head>) -> Result<(), Failu
         // It is superseded by the next one.
         None => {
             tracing::warn!(
-                target: LOG_TARGET,
-                error = %with_causes(&error), "a certified head was not recorded"
+                target: LOG_TARGET, error = %with_causes(&error), "a certified head was not recorded"
             );
             Ok(())
         }

@@ -59,8 +59,7 @@ where
                     sender.send_replace(newest);
                 }
                 Err(error) => tracing::error!(
-                    target: LOG_TARGET,
-                    "the last good {what} stays in use: {error}"
+                    target: LOG_TARGET, "the last good {what} stays in use: {error}"
                 ),
             }
         }

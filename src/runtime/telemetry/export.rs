@@ -129,8 +129,7 @@ impl Exporter {
         match tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await {
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(error))) => tracing::warn!(
-                target: LOG_TARGET,
-                %error, "the last spans were not delivered"
+                target: LOG_TARGET, %error, "the last spans were not delivered"
             ),
             Ok(Err(error)) => tracing::warn!(target: LOG_TARGET, %error, "the last spans were not delivered"),
             Err(_) => tracing::warn!(target: LOG_TARGET, "the last spans were not delivered in time"),
@@ -155,8 +154,7 @@ impl<E: SpanExporter> SpanExporter for Outage<E> {
             attempt.failed(error, None);
             if !was_away {
                 tracing::warn!(
-                    target: LOG_TARGET,
-                    collector = self.collector, %error, "traces are not delivered"
+                    target: LOG_TARGET, collector = self.collector, %error, "traces are not delivered"
                 );
             }
         } else if attempt.answered() {

@@ -248,8 +248,7 @@ pub(super) fn reachable(checked: Result<(), ActuatorError>) -> Result<(), Failur
         Err(error) => {
             let error = with_causes(&error);
             tracing::warn!(
-                target: LOG_TARGET,
-                "{error}; the agent starts all the same and tries again with each plan"
+                target: LOG_TARGET, "{error}; the agent starts all the same and tries again with each plan"
             );
             Ok(())
         }

@@ -78,8 +78,7 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
                 Ok((Opened { history, .. }, _)) => past = Some(history),
                 Err(error) => {
                     tracing::warn!(
-                        target: LOG_TARGET,
-                        %error, "the journal of the epoch before cannot be read"
+                        target: LOG_TARGET, %error, "the journal of the epoch before cannot be read"
                     );
                     return;
                 }

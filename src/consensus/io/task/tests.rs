@@ -11,14 +11,13 @@ use super::{
 };
 use crate::transport::{BUFFER_BYTES, Inbox, Links, LinksConfig, Past};
 use quorate_consensus::{
-    Command, Config, HotStuffSafety, Message, Restated, RestatedSafety, Share, Snapshot, StableCheckpoint,
-    ViewTimes,
+    Command, Config, Message, Restated, RestatedSafety, Share, Snapshot, StableCheckpoint, ViewTimes,
     certify::{Endorsement, Subject, SubjectKind},
     journal::{Identity, JournalConfig},
     limits::{MAX_GOSSIP_COMMANDS, MAX_PENDING_COMMANDS, MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},
 };
 use quorate_disk::{Disk, FileDisk, SALT_BYTES, Salt, testing::MemoryDisk};
-use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, UnixMillis, View};
+use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, UnixMillis};
 
 const INTERVAL: u64 = 4;
 
@@ -107,16 +106,7 @@ impl<D: Disk> Task<D> {
 
 /// What a base restates does not matter to a base that is written already.
 fn restated<D>(task: &Task<D>) -> Restated {
-    let safety = HotStuffSafety {
-        vote: None,
-        timeout: None,
-        proposal: None,
-        proposed: View::ZERO,
-        checkpoints: Vec::new(),
-        high_qc: task.core.high_qc().get().clone(),
-        high_tc: None,
-        forgotten: None,
-    };
+    let safety = quorate_consensus::testing::empty_safety(task.core.high_qc().get().clone());
     Restated { safety: RestatedSafety::HotStuff(Box::new(safety)), uncommitted: Vec::new() }
 }
 

@@ -112,8 +112,7 @@ impl Tls {
             match expired {
                 Some(error) if has_one.load(Relaxed) => return Err(error),
                 Some(error) => tracing::error!(
-                    target: LOG_TARGET,
-                    "{error}: clients will refuse it; put a new one in its place"
+                    target: LOG_TARGET, "{error}: clients will refuse it; put a new one in its place"
                 ),
                 None => {}
             }

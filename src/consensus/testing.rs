@@ -1,0 +1,18 @@
+//! Values with private fields, for the tests of other crates.
+
+use crate::{HotStuffSafety, QuorumCertificate};
+use quorate_types::View;
+
+/// Returns the safety record of a replica that has signed nothing.
+pub fn empty_safety(high_qc: QuorumCertificate) -> HotStuffSafety {
+    HotStuffSafety {
+        vote: None,
+        timeout: None,
+        proposal: None,
+        proposed: View::ZERO,
+        checkpoints: Vec::new(),
+        high_qc,
+        high_tc: None,
+        forgotten: None,
+    }
+}
