@@ -17,9 +17,9 @@ fmt:
 clippy:
     cargo clippy --locked --workspace --all-targets -- -D warnings
 
-# The pure cores compile without anything that touches the world; in CI the simulator's build shows it
+# The library compiles without `service`. It uses the simulator's profile, to share most of that build
 cores:
-    cargo check --locked -p quorate --lib --no-default-features
+    cargo build --locked --profile sim -p quorate --lib --no-default-features --features simulator
 
 # The simulator over seeds and committee sizes, built alone so that no feature leaks into the cores
 sim: && commit-seeds
@@ -38,7 +38,7 @@ sim-hours:
 determinism:
     #!/usr/bin/env bash
     set -euo pipefail
-    check() { cargo test --locked -p quorate --no-default-features --target-dir target/determinism --test determinism; }
+    check() { cargo test --locked -p quorate-sim --target-dir target/determinism --test determinism; }
     for level in 0 1 2 3 s; do
         CARGO_PROFILE_DEV_OPT_LEVEL=$level check
     done
