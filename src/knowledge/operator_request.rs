@@ -57,9 +57,6 @@ pub struct OperatorRequest {
     pub request: OperatorAction,
 }
 
-// The name by which released programs know it.
-pub use OperatorAction as Request;
-
 /// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "OperatorRequest"))]

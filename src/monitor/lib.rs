@@ -35,8 +35,8 @@ pub use intake::{
 };
 // The name by which released programs know it.
 pub use point::{
-    Amount, Batch, Example, Examples, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, Measure,
-    MetricKind as Kind, MetricKind, Point, Refused, RefusedBySource, Sample, Temporality, UnixNanos,
+    Amount, Batch, Example, Examples, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, Measure, MetricKind,
+    Point, Refused, RefusedBySource, Sample, Temporality, UnixNanos,
 };
 pub use quota::{OverQuota, OverQuotas};
 pub use reason::Reason;

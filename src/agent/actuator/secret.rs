@@ -49,6 +49,7 @@ pub enum SecretError {
 
 impl SecretSource {
     /// Reads it anew: a file may be replaced while the process runs.
+    #[doc(hidden)]
     pub fn read(&self) -> Result<Secret, SecretError> {
         let (place, text) = match self {
             Self::File(path) => {

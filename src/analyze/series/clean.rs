@@ -12,9 +12,6 @@ use quorate_types::{Quantity, UnixMillis};
 const DAY: u64 = 288;
 const SPACING_MS: u64 = 300_000;
 
-// The name by which released programs know it.
-pub use CleanSeries as Kind;
-
 /// The kinds of clean series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum CleanSeries {

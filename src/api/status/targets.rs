@@ -52,6 +52,7 @@ pub struct TargetStatus {
 impl TargetStatus {
     /// A target of the genesis, before its first plan.
     #[must_use]
+    #[doc(hidden)]
     pub fn without_plan(target: &Target) -> Self {
         Self {
             target: target.id.clone(),

@@ -335,6 +335,7 @@ impl Operations {
     }
 
     /// FOLD-A3: takes the counter of a receipt by this key; `None` when it counts no more.
+    #[doc(hidden)]
     pub fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<Turn> {
         self.permit(place)?.take_receipt_counter(key, counter)
     }

@@ -195,6 +195,7 @@ impl SpeaksFor {
     ///
     /// # Errors
     /// What to tell the client.
+    #[doc(hidden)]
     pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
         let Some(Self(sources)) = extensions.get() else { return Ok(()) };
         let Some(other) = batch.other_source(sources) else { return Ok(()) };
