@@ -1,7 +1,7 @@
 //! `quorate dev` as a tool that people run daily: committees of any size, folders of every kind, databases of one's
 //! own, and kills at any moment.
 //!
-//! Real processes, one cluster at a time. Invariant: a moment to kill at is drawn, everything else is waited for by
+//! Real processes. Invariant: a moment to kill at is drawn, everything else is waited for by
 //! its condition.
 
 use std::{

@@ -1,6 +1,6 @@
 //! Faults of real processes: replicas killed with SIGKILL, one at a time, two, all at once, and one that lies.
 //!
-//! Each test runs a cluster of real processes, one cluster at a time. The adversary is a program of its own. Invariant: every wait is for a condition, none is for a time.
+//! Each test runs a cluster of real processes. The adversary is a program of its own. Invariant: every wait is for a condition, none is for a time.
 
 use std::{
     fs,

@@ -22,7 +22,7 @@ const WITHOUT_CIRCLES: [&str; 8] = [
     "src/knowledge/",
 ];
 
-/// The paths that each module names, by its place: `src/cli/plan` stands in `src/cli/inspect/plan.rs` or `src/cli/plan/mod.rs`.
+/// The paths that each module names, by its place: `src/cli/cluster` is `src/cli/cluster.rs` or `src/cli/cluster/mod.rs`.
 type Named = BTreeMap<String, Vec<Vec<String>>>;
 
 /// All breaches in these files, each a path and its text.

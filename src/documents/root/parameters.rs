@@ -1,6 +1,6 @@
 //! What an epoch's root says of the parameters (rule FOLD-N9): replicas build their parts from these, so they hold for a whole epoch.
 //!
-//! All others change within an epoch, by [`TimesChange`](quorate_knowledge::operator_request::times_change::TimesChange).
+//! All others change within an epoch, by an operator's `TimesChange`.
 
 use serde::{Deserialize, Serialize};
 

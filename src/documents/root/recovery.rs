@@ -1,6 +1,6 @@
 //! Where an epoch begins when the one before it has lost its quorum (rule FOLD-N8).
 //!
-//! It proves nothing: the owners sign it, and whoever drafts it has the [closings](quorate_consensus::Closing) that do.
+//! It proves nothing: the owners sign it, and whoever drafts it has the closings that do.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! Telemetry of our own process: logs on standard error and traces of control cycles over OTLP/HTTP.
 //!
-//! Metrics are not here: `/metrics` serves them from [`quorate_replica::metrics`]. Nothing that the control loop
+//! Metrics are not here: `/metrics` serves them from `quorate_replica::metrics`. Nothing that the control loop
 //! decides depends on telemetry: a full queue or a collector that is down costs spans, never progress.
 //! Invariant: every exported span's parent is exported by the same process.
 

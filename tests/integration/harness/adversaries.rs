@@ -1,7 +1,7 @@
 //! The adversaries' program, `quorate-byzantine`, built by the test that needs it with the cargo that built the test, so
 //! that `cargo test` alone is enough on a clean clone.
 //!
-//! Invariant: it is of the same build as the replicas.
+//! Invariant: it is built from the same sources as the replicas.
 
 use std::{
     env,

@@ -3,8 +3,6 @@
 //!
 //! Invariant: everything here is the same in every run, so that its bytes can be committed as vectors.
 
-#![allow(dead_code, reason = "each test binary uses a part of it")]
-
 use quorate_documents::{
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
     plan::{
