@@ -61,7 +61,21 @@ const UNSOUND_PAUSE: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// [`JournalError`] when the journal takes nothing more: the process must end.
-pub async fn run(
+pub async fn run(opened: Opened, links: LinkSender, inbox: Inbox, ends: Ends) -> Result<(), JournalError> {
+    run_boxed(opened, links, inbox, ends).await
+}
+
+/// Boxes the future so that it is compiled here, fully optimised, and not in the crate that awaits it.
+fn run_boxed(
+    opened: Opened,
+    links: LinkSender,
+    inbox: Inbox,
+    ends: Ends,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<(), JournalError>> + Send>> {
+    Box::pin(event_loop(opened, links, inbox, ends))
+}
+
+async fn event_loop(
     opened: Opened,
     links: LinkSender,
     mut inbox: Inbox,

@@ -80,7 +80,21 @@ pub struct Server {
 
 impl Server {
     /// Serves until `stop` is true, then drains for a bounded time.
-    pub async fn serve(self, listener: TcpListener, router: Router, mut stop: channel::Receiver<bool>) {
+    pub async fn serve(self, listener: TcpListener, router: Router, stop: channel::Receiver<bool>) {
+        self.serve_boxed(listener, router, stop).await;
+    }
+
+    /// Boxes the future so that it is compiled here, fully optimised, and not in the crate that awaits it.
+    fn serve_boxed(
+        self,
+        listener: TcpListener,
+        router: Router,
+        stop: channel::Receiver<bool>,
+    ) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.accept_all(listener, router, stop))
+    }
+
+    async fn accept_all(self, listener: TcpListener, router: Router, mut stop: channel::Receiver<bool>) {
         let Self { bounds, tls, counters } = self;
         let places = Places::new(&bounds, Arc::clone(&counters));
         let drain = bounds.drain;
