@@ -304,9 +304,9 @@
 //! earlier windows. Which reports those are, and the agreed time at which it closes, may depend on the
 //! order: a report that is ordered after the window's closing is refused.
 //!
-//! [`Change::EpochEnded`]: super::change::Change::EpochEnded
-//! [`Change::Malformed`]: super::change::Change::Malformed
-//! [`Change::TimeMoved`]: super::change::Change::TimeMoved
+//! [`Change::EpochEnded`]: crate::log::change::Change::EpochEnded
+//! [`Change::Malformed`]: crate::log::change::Change::Malformed
+//! [`Change::TimeMoved`]: crate::log::change::Change::TimeMoved
 
 mod agreed_time;
 mod approvals;

@@ -80,7 +80,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_open(File::open(path)?)
 }
 
-/// As [`read`], for a file that holds a secret.
+/// As `read`, for a file that holds a secret.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let unreadable = |source| SecretFileError::Unreadable { path: path.to_owned(), source };
     read_open(open_secret(path)?).map_err(unreadable)
