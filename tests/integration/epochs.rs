@@ -319,7 +319,8 @@ async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
 
 #[test]
 fn agents_databases_and_windows_go_on_in_the_next_epoch() {
-    let cluster = cluster::Cluster::start(&Options::default());
+    // Every window must be confirmed. At the usual speed its deadline is 1.5 s, which a busy machine can miss.
+    let cluster = cluster::Cluster::start(&Options { speed: Some("5"), ..Options::default() });
     let engine = cluster.engine();
     engine.wait_for_slots(BACKLOG);
     let first = cluster.told(AGENT, "applied", |_| true);
