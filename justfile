@@ -5,6 +5,9 @@ set shell := ["bash", "-euo", "pipefail", "-c"]
 # Checked queries are compared with the checked-in `.sqlx`, never with whatever database is at hand.
 export SQLX_OFFLINE := "true"
 
+# Building the simulator's tests builds this too. `cargo run` would build every crate again, with other features.
+simulator := env("CARGO_TARGET_DIR", "target") / "sim/quorate-sim"
+
 [private]
 default:
     @just --list
@@ -24,11 +27,12 @@ cores:
 # The simulator over seeds and committee sizes, built alone so that no feature leaks into the cores
 sim: && commit-seeds
     cargo test --locked --profile sim --no-fail-fast -p quorate-sim
-    cargo run --locked --profile sim --quiet -p quorate-sim -- --seeds 150
+    {{simulator}} --seeds 150
 
 # 150 seeds from the number that the commit's id begins with, so that each commit covers new ground; without git, from 300
 commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev/null || echo 12c)"`:
-    cargo run --locked --profile sim --quiet -p quorate-sim -- --first {{first}} --seeds 150
+    cargo test --locked --profile sim --quiet --no-run -p quorate-sim
+    {{simulator}} --first {{first}} --seeds 150
 
 # Three hundred simulated hours and more on other seeds: most of an hour on two cores, not part of CI
 sim-hours:
