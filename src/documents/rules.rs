@@ -23,8 +23,10 @@ pub enum Rules {
     /// Those of clusters whose genesis has no number.
     #[default]
     One,
-    /// Those of new clusters.
+    /// The rules that added fleets, selections and conduct.
     Two,
+    /// The rules of new clusters. They may still change until release 0.2.0.
+    Three,
 }
 
 /// The prefix of a number. An unnumbered genesis starts with its window length, which is never zero.
@@ -32,7 +34,7 @@ const NEVER_UNNUMBERED: [u8; 8] = [0; 8];
 
 impl Rules {
     /// What new clusters are founded with.
-    pub const NEWEST: Self = Self::Two;
+    pub const NEWEST: Self = Self::Three;
 
     /// The rules to assume when an encoding or a response has no number.
     pub const OLDEST: Self = Self::One;
@@ -46,6 +48,7 @@ impl Rules {
         match self {
             Self::One => 1,
             Self::Two => 2,
+            Self::Three => 3,
         }
     }
 
@@ -55,6 +58,7 @@ impl Rules {
         match number {
             1 => Some(Self::One),
             2 => Some(Self::Two),
+            3 => Some(Self::Three),
             _ => None,
         }
     }
@@ -62,12 +66,13 @@ impl Rules {
     /// Returns the format version of the fold's encoded state, which must be distinct for each version of the rules.
     ///
     /// Tests of `cycle` and `knowledge` pin the digests of sample states: when one changes, so must this number.
-    /// The format of rules 1 is released and never changes.
+    /// The formats of rules 1 and 2 are released and never change.
     #[doc(hidden)]
     pub const fn state_version(self) -> u32 {
         match self {
             Self::One => 10,
             Self::Two => 17,
+            Self::Three => 18,
         }
     }
 
@@ -135,6 +140,8 @@ capabilities! {
     has_fixed_default_grace since 2;
     /// The tolerated clock skew has an upper limit. Otherwise it is the whole grace.
     caps_clock_tolerance since 2;
+    /// The statistic that a policy reads decides the type of a remote-write metric that has no metadata (REMOTE-7).
+    policies_decide_metric_types since 3;
 
     // Reports
 
@@ -152,6 +159,10 @@ capabilities! {
     report_quotas_count_series since 2;
     /// A selector matches attributes of different types that print alike, such as `429` and `"429"` (MERGE-10).
     selectors_compare_as_text since 2;
+    /// A value from a report that may lack samples is a bound, and the report always counts for what it has (MERGE-14).
+    partial_values_are_bounds since 3;
+    /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range (MERGE-15).
+    quantiles_are_intervals since 3;
 
     // Analysis
 
@@ -171,6 +182,10 @@ capabilities! {
     keeps_a_slot_for_backlog since 2;
     /// A capacity model keeps what it learned when its settings change but its series do not (ANA-W7).
     keeps_retuned_capacity_models since 2;
+    /// A symptom starts or ends only when the whole interval says so. Otherwise the median decides (ANA-T1, ANA-X3).
+    symptoms_follow_the_whole_interval since 3;
+    /// Policies may use `inactive` (FOLD-R8).
+    has_inactivity_condition since 3;
 
     // The fold
 
@@ -196,6 +211,10 @@ capabilities! {
     orders_roots_without_acceptance since 2;
     /// The next root may change the parameters.
     roots_change_parameters since 2;
+    /// A replica loses no standing because a source sends it more series than the others, or nothing at all (MERGE-16).
+    excuses_uneven_telemetry since 3;
+    /// Agents of earlier releases cannot follow these rules, so a cluster moves to them only on request.
+    requires_upgraded_agents since 3;
 }
 
 /// What a numbered encoding begins with: nothing under rules 1.
