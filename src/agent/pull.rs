@@ -24,7 +24,8 @@ use tokio::{sync::Semaphore, task::JoinSet};
 
 use crate::fault::{Fault, FaultKind};
 use quorate_api::{Heads, Plans};
-use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, TARGET_HEADER};
+use quorate_documents::rules::Rules;
+use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{
     edge::EdgeLimits,
     edges::{SharedEdge, UnderWay},
@@ -176,7 +177,8 @@ impl HeadQuestion {
                 (String::new(), headers, usize::from(*count))
             }
         };
-        let headers = headers.into_iter().map(|(name, value)| {
+        let rules = (RULES_HEADER, Rules::NEWEST.number().to_string());
+        let headers = headers.into_iter().chain([rules]).map(|(name, value)| {
             (
                 HeaderName::from_static(name),
                 HeaderValue::try_from(value).expect("names and numbers are ASCII"),
@@ -512,4 +514,22 @@ fn parse<T: serde::de::DeserializeOwned + Serialize>(answer: &HttpAnswer) -> Res
 fn said(answer: &HttpAnswer) -> Fault {
     let text = String::from_utf8_lossy(&answer.body);
     Fault::new(FaultKind::Status, format_args!("{}: {text}", answer.status))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::{HeadQuestion, RULES_HEADER, Rules, Shards};
+    use quorate_documents::fixtures::target;
+    use quorate_types::{KeyId, Shard};
+
+    #[test]
+    fn every_request_for_heads_states_the_newest_rules() {
+        let one = Shards::Of { target: target(), shard: Shard::new(0) };
+        for shards in [one, Shards::First { agent: KeyId::ZERO, count: 2 }] {
+            let (_, headers, _) = HeadQuestion { shards, after: BTreeMap::new(), wait_seconds: 1 }.request();
+            assert_eq!(headers[RULES_HEADER], Rules::NEWEST.number().to_string());
+        }
+    }
 }

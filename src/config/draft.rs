@@ -50,7 +50,7 @@ pub struct Draft {
     expires: String,
     /// How many owners must sign a root; a quorum of them when absent.
     owners_needed: Option<u32>,
-    /// By which rules the next epoch goes; the newest when absent.
+    /// The rules of the next epoch; [`Self::default_rules`] when absent.
     rules: Option<u32>,
     /// By which protocol its committee agrees; as before when absent, like the next three.
     protocol: Option<Protocol>,
@@ -253,9 +253,32 @@ impl Draft {
             }
         };
         let parties = in_force.owners.iter().map(party).collect();
-        let rules = Some(Rules::NEWEST.number());
+        let rules = Some(Self::default_rules(in_force.rules));
         let (protocol, owners_needed) = (Some(in_force.protocol), Some(in_force.owner_threshold));
         Self { parties, rules, protocol, owners_needed, ..Self::new(until) }
+    }
+
+    /// Returns the rules that a next root gets unless others are requested: those in force, or newer ones that need no upgrade
+    /// of agents.
+    ///
+    /// A first root does not state its rules, so [`Self::of`] and [`Self::next`] assume the oldest. In the first epoch, pass the
+    /// rules of the genesis to this function and the result to [`Self::set_rules`].
+    #[must_use]
+    pub fn default_rules(in_force: Option<u32>) -> u32 {
+        let known = (Rules::OLDEST.number()..=Rules::NEWEST.number()).filter_map(Rules::numbered);
+        let compatible = known.filter(|rules| !rules.requires_upgraded_agents());
+        compatible.map(Rules::number).fold(in_force.unwrap_or_default(), u32::max)
+    }
+
+    /// Returns the number of the rules that the draft states, if any.
+    #[must_use]
+    pub const fn rules(&self) -> Option<u32> {
+        self.rules
+    }
+
+    /// Sets the rules of the next epoch. [`Self::next`] refuses an unknown number.
+    pub const fn set_rules(&mut self, number: u32) {
+        self.rules = Some(number);
     }
 
     /// Has the next committee agree by another protocol.
@@ -429,7 +452,7 @@ impl Draft {
     pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
         let Members { owners, replicas, operators } = self.members(Some(in_force))?;
-        let rules = self.rules.unwrap_or(Rules::NEWEST.number());
+        let rules = self.rules.unwrap_or_else(|| Self::default_rules(in_force.rules));
         Rules::numbered(rules).ok_or(DraftError::Rules(rules))?;
         let replicas = in_places(&in_force.replicas, replicas);
         let root = Root {
@@ -574,8 +597,8 @@ fn signature(hex: &str) -> Option<Signature> {
 mod tests {
     use super::{Completion, Draft, DraftError, PolicyFile, Role};
     use quorate_documents::{
-        fixtures::verified_root,
-        root::{EpochParameters, Root},
+        fixtures::{next_root, owner_keys, seal, verified_root},
+        root::{EpochParameters, ROOT_TYPE, Root, VerifiedRoot},
         rules::Rules,
     };
     use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
@@ -694,11 +717,27 @@ mod tests {
         let text = draft.to_string();
         for (text, why) in [
             (text.replace(&hex(50).to_string(), &hex(51).to_string()), "has not signed this entry"),
-            (text.replace("rules = 2", "rules = 9"), "rules = 9: this program knows rules 1 to 2"),
+            (text.replace("rules = 2", "rules = 9"), "rules = 9: this program knows rules 1 to 3"),
             (format!("checkpoint_interval = 9\n{text}"), "checkpoint_interval is 9, and must be at least"),
         ] {
             let refused = read(&text).expect("it can be read").next(&before).expect_err("it is wrong");
             assert!(refused.to_string().contains(why), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_next_root_keeps_the_rules_in_force_but_leaves_rules_1() {
+        let (first, addresses) = (verified_root(), ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned));
+        for (in_force, expected) in [(1, 2), (2, 2), (3, 3)] {
+            let envelope =
+                seal(ROOT_TYPE, Root { rules: Some(in_force), ..next_root() }.to_bytes(), &owner_keys());
+            let before = VerifiedRoot::following(first.before(), &envelope).expect("it follows");
+            let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
+            assert_eq!(draft.rules(), Some(expected));
+            draft.rules = None;
+            assert_eq!(draft.next(&before).expect("it is complete").rules, Some(expected));
+            draft.set_rules(3);
+            assert_eq!(draft.next(&before).expect("it is complete").rules, Some(3));
         }
     }
 }

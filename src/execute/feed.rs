@@ -30,6 +30,10 @@ pub const AGENT_HEADER: &str = "quorate-agent";
 /// parameter because the first released replicas refuse unknown ones; they ignore this and send all heads at once.
 pub const HEADS_HEADER: &str = "quorate-heads-after";
 
+/// The header in which an agent states the number of the newest rules that it can follow. Replicas use it to refuse a root that
+/// would leave a running agent behind.
+pub const RULES_HEADER: &str = "quorate-rules";
+
 /// How many cycles' evidence bundles are kept. Older ones are in the knowledge base.
 pub const BUNDLES_KEPT: usize = 64;
 

@@ -238,6 +238,31 @@ fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
     (1..REPLICAS).for_each(|place| cluster.agree_above(0, place, above));
 }
 
+#[test]
+fn a_cluster_moves_to_rules_3_only_on_request_and_past_old_agents_only_by_force() {
+    let mut cluster = Cluster::found_by(Rules::Two, &[const { None }; REPLICAS]);
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    let change = Change::to(&cluster, 2);
+    let run = |command: &str| asking(&cluster.http, cluster.folder.path(), &[], &change.typed(command));
+    let kept = run("cluster propose next.toml");
+    assert!(kept.contains("by rules 2") && kept.contains("--rules 3"), "{kept}");
+    let moved = run("cluster propose next.toml --rules 3");
+    assert!(moved.contains("rules: 2, then 3"), "{moved}");
+
+    // An agent of the first release polls f + 1 replicas.
+    for address in &cluster.http[..2] {
+        http::get(*address, "/v1/heads?shard=0&after=0&wait=0").expect("it runs");
+    }
+    assert_eq!(submit_the_same(&cluster, &change).wait().expect("it is a child").code(), Some(4));
+    run("cluster submit root-2.json --force");
+    (0..REPLICAS).for_each(|place| epoch(&cluster, place, 2));
+    let series = http::get(cluster.http[0], "/v1/series").expect("it runs");
+    assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 3);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwards() {
     let database = fresh_database().await;

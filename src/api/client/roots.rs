@@ -55,6 +55,29 @@ impl OperatorClient {
         &self,
         before: &VerifiedRoot,
         root: &VerifiedRoot,
+        progress: impl FnMut(&str, &Handed),
+    ) -> Result<usize, OperatorClientError> {
+        self.post_root("roots", before, root, progress).await
+    }
+
+    /// Submits a root like [`Self::submit_root`], even if active agents are too old for its rules.
+    ///
+    /// # Errors
+    /// Those of [`Self::submit_root`].
+    pub async fn force_root(
+        &self,
+        before: &VerifiedRoot,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &Handed),
+    ) -> Result<usize, OperatorClientError> {
+        self.post_root("roots?force=true", before, root, progress).await
+    }
+
+    async fn post_root(
+        &self,
+        route: &str,
+        before: &VerifiedRoot,
+        root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &Handed),
     ) -> Result<usize, OperatorClientError> {
         let (majority, mut handed) = (self.given() / 2 + 1, BTreeMap::new());
@@ -63,7 +86,7 @@ impl OperatorClient {
         for _ in 0..2 {
             for (place, url) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
-                let said = match post(&self.client, &self.edges[place], url, "roots", body).await {
+                let said = match post(&self.client, &self.edges[place], url, route, body).await {
                     Ok(answer) => {
                         let (is_ordered, more) = read(&answer, before, &signed);
                         is_queued |= is_ordered;

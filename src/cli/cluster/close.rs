@@ -37,7 +37,8 @@ pub(crate) fn close(
     let mut member = Membership::read(&config).map_err(run::failure)?;
     let draft = Draft::read(file).map_err(Failure::configuration)?;
     let closing = member.close(epoch).map_err(run::failure)?;
-    let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config)));
+    let rules = member.root.root().rules.unwrap_or(member.genesis.rules.number());
+    let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config), Some(rules)));
     draft.close(&closing, &member.root);
     draft.write(file).map_err(failure)?;
     let (replica, height) = (closing.vote.voter.to_string(), closing.vote.checkpoint.height);

@@ -118,9 +118,11 @@ fn agents(
     Ok(agents)
 }
 
-/// The draft of a root that changes nothing of this one but how long it is trusted.
-pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String]) -> Draft {
-    Draft::of(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME))
+/// Drafts a root that renews this one. `rules` are those in force, which a first root does not state.
+pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String], rules: Option<u32>) -> Draft {
+    let mut draft = Draft::of(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME));
+    draft.set_rules(Draft::default_rules(rules));
+    draft
 }
 
 /// How a draft's trouble ends a command.

@@ -7,6 +7,7 @@ use std::{
     collections::BTreeSet,
     fmt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use serde::Serialize;
@@ -27,15 +28,19 @@ use crate::{
     setup::root::{digits, read_draft, refused, sign_into, spaced},
 };
 use quorate_api::client::Surroundings;
-use quorate_config::{ReplicaFlags, draft::Draft, key_file::read_secret_key};
+use quorate_config::{Completion, PolicyFile, ReplicaFlags, draft::Draft, key_file::read_secret_key};
 use quorate_documents::{
     genesis::some_names,
     root::{EpochParameters, Root, RootReplica, VerifiedRoot},
+    rules::Rules,
 };
 use quorate_knowledge::{conduct::Standby, fold::is_standby};
 use quorate_types::{
     CommitteeSize, Digest, Envelope, Epoch, Height, Protocol, PublicKey, TargetId, Utc, span_text,
 };
+
+/// Extra time to read the rules in force, because a replica that is down can use up `--timeout` first.
+const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 const PROPOSE: &str = "\
 Examples:
@@ -50,13 +55,15 @@ Examples:
       has the next committee agree by another protocol
   quorate cluster propose next.toml --protocol pbft --standby
       the same, but only once the threat level recommends it
+  quorate cluster propose next.toml --rules 3
+      moves the cluster to newer rules; upgrade all replicas and agents first
   quorate cluster sign next.toml --after root.json --owner-key owner.key --root root-2.json --fingerprint ...
   quorate cluster submit root-2.json
       once enough owners have signed: the next epoch begins
 
 A root also ends: propose and sign one that changes nothing in good time.
 
-Exit codes: 0 done, 1 the replicas do not agree, 4 refused, 78 the draft is not complete.";
+Exit codes: 0 done, 1 the replicas do not agree, 2 usage, 4 refused, 78 the draft is not complete.";
 
 /// What can be done with the committee of a running cluster.
 #[derive(Debug, clap::Subcommand)]
@@ -77,6 +84,9 @@ pub(crate) enum NextCommand {
         /// Let the root wait until the threat level recommends that protocol
         #[arg(long, requires = "protocol")]
         standby: bool,
+        /// Move the cluster to these rules [default: the rules in force, or 2 under rules 1]
+        #[arg(long, value_name = "N", conflicts_with = "standby")]
+        rules: Option<u32>,
         /// The root in force, to ask nobody [default: what the replicas say]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
@@ -144,15 +154,26 @@ pub(crate) enum NextCommand {
     Submit {
         /// The next root
         file: PathBuf,
+        /// Move to newer rules even if active agents are too old for them; such agents may roll their plans back
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         replicas: ReplicaArguments,
     },
 }
 
+/// The epoch that a draft follows.
+struct CurrentEpoch {
+    root: VerifiedRoot,
+    around: Surroundings,
+    /// The rules in force. A first root does not state them, so they are unknown if no replicas were reached.
+    rules: Option<u32>,
+}
+
 /// The draft in a file, or a new one by which everything stays as it is.
-fn draft_after(file: &Path, root: &VerifiedRoot, around: &Surroundings) -> Result<Draft, Failure> {
+fn draft_after(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
     let draft = Draft::read(file).map_err(Failure::configuration)?;
-    Ok(draft.unwrap_or_else(|| new_draft(root, &around.addresses)))
+    Ok(draft.unwrap_or_else(|| new_draft(&current.root, &current.around.addresses, current.rules)))
 }
 
 fn key_of(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
@@ -182,30 +203,36 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
             })?;
             Ok(ExitCode::Done)
         }
-        NextCommand::Propose { file, protocol, standby, after, replicas } => {
-            let (root, around) = before(after.as_deref(), replicas, output)?;
-            if let Some(protocol) = protocol {
-                let mut draft = draft_after(&file, &root, &around)?;
-                draft.agree_by(protocol, standby);
+        NextCommand::Propose { file, protocol, standby, rules, after, replicas } => {
+            let current = before(after.as_deref(), replicas, output)?;
+            if protocol.is_some() || rules.is_some() {
+                let mut draft = draft_after(&file, &current)?;
+                if let Some(protocol) = protocol {
+                    draft.agree_by(protocol, standby);
+                }
+                if let Some(rules) = rules {
+                    check_rules(rules, current.rules).map_err(Failure::usage)?;
+                    draft.set_rules(rules);
+                }
                 draft.write(&file).map_err(failure)?;
             }
-            propose(&file, &root, around, output)
+            propose(&file, current, output)
         }
         NextCommand::Remove { file, old, after, replicas } => {
-            let (root, around) = before(after.as_deref(), replicas, output)?;
-            let mut draft = draft_after(&file, &root, &around)?;
-            draft.remove(key_of(&old, &root)?).map_err(failure)?;
+            let current = before(after.as_deref(), replicas, output)?;
+            let mut draft = draft_after(&file, &current)?;
+            draft.remove(key_of(&old, &current.root)?).map_err(failure)?;
             draft.write(&file).map_err(failure)?;
-            propose(&file, &root, around, output)
+            propose(&file, current, output)
         }
         NextCommand::Replace { file, old, with: (address, key), after, replicas } => {
-            let (root, around) = before(after.as_deref(), replicas, output)?;
-            let lost = key_of(&old, &root)?;
-            let mut draft = draft_after(&file, &root, &around)?;
+            let current = before(after.as_deref(), replicas, output)?;
+            let lost = key_of(&old, &current.root)?;
+            let mut draft = draft_after(&file, &current)?;
             let key = read_secret_key(&key).map_err(Failure::refused)?;
             draft.replace(lost, &address, &key).map_err(failure)?;
             draft.write(&file).map_err(failure)?;
-            propose(&file, &root, around, output)
+            propose(&file, current, output)
         }
         NextCommand::Sign { draft, after, owner_key, root, fingerprint } => {
             let before = read_root(&after)?;
@@ -220,7 +247,7 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
         NextCommand::Close { file, epoch, replica } => {
             close::close(&file, Epoch::new(epoch), *replica, output)
         }
-        NextCommand::Submit { file, replicas } => wait_for(submit(&file, replicas, output)),
+        NextCommand::Submit { file, force, replicas } => wait_for(submit(&file, force, replicas, output)),
     }
 }
 
@@ -234,37 +261,72 @@ async fn in_force(
     Ok((root, around))
 }
 
-fn before(
-    after: Option<&Path>,
-    replicas: ReplicaArguments,
-    output: Output,
-) -> Result<(VerifiedRoot, Surroundings), Failure> {
-    let Some(after) = after else { return wait_for(in_force(replicas, output)) };
-    let root = read_root(after)?;
-    let addresses = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
-    Ok((root, Surroundings { addresses, unheard: Vec::new() }))
+/// Reads the current epoch from the replicas.
+async fn fetch_current(arguments: ReplicaArguments, output: Output) -> Result<CurrentEpoch, Failure> {
+    let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
+    let around = client.surroundings(&root, progress(output)).await;
+    let mut rules = root.root().rules;
+    if rules.is_none() {
+        // A failure is not fatal: a cluster that has lost most of its replicas needs a next root most of all.
+        let served = client.extended(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
+        let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
+        let genesis = file.and_then(|file| file.genesis(&Completion::default()).ok());
+        rules = genesis.map(|genesis| genesis.rules.number());
+    }
+    Ok(CurrentEpoch { root, around, rules })
 }
 
-fn propose(
-    file: &Path,
-    root: &VerifiedRoot,
-    Surroundings { addresses, unheard }: Surroundings,
-    output: Output,
-) -> Result<ExitCode, Failure> {
-    let draft = match Draft::read(file).map_err(Failure::configuration)? {
+fn before(after: Option<&Path>, replicas: ReplicaArguments, output: Output) -> Result<CurrentEpoch, Failure> {
+    let Some(after) = after else { return wait_for(fetch_current(replicas, output)) };
+    let root = read_root(after)?;
+    let addresses = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+    let rules = root.root().rules;
+    Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules })
+}
+
+/// Checks that a cluster can move from the rules in force, if they are known, to the requested ones.
+fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
+    let (oldest, newest) = (Rules::OLDEST.number(), Rules::NEWEST.number());
+    anyhow::ensure!(
+        Rules::numbered(requested).is_some(),
+        "rules {requested} are unknown: this version of quorate supports rules {oldest} to {newest}"
+    );
+    let in_force = in_force.unwrap_or(oldest);
+    anyhow::ensure!(
+        requested >= in_force,
+        "the cluster runs rules {in_force} and cannot return to rules {requested}: use `--rules {in_force}`"
+    );
+    Ok(())
+}
+
+fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Result<ExitCode, Failure> {
+    let CurrentEpoch { root, around: Surroundings { addresses, unheard }, rules } = current;
+    let mut draft = match Draft::read(file).map_err(Failure::configuration)? {
         Some(draft) => draft,
         None => {
-            let draft = new_draft(root, &addresses);
+            let draft = new_draft(&root, &addresses, rules);
             draft.write(file).map_err(failure)?;
             draft
         }
     };
-    let next = draft.next(root).map_err(failure)?;
-    output.event(&Proposal { unheard, ..Proposal::of(file, root.root(), &next) })?;
+    // `cluster sign` works offline, so the draft must state a default that the root in force does not imply.
+    let default = Draft::default_rules(rules);
+    if draft.rules().is_none() && default != Draft::default_rules(root.root().rules) {
+        draft.set_rules(default);
+        draft.write(file).map_err(failure)?;
+    }
+    let next = draft.next(&root).map_err(failure)?;
+    check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::configuration)?;
+    output.event(&Proposal { unheard, ..Proposal::of(file, root.root(), rules, &next) })?;
     Ok(ExitCode::Done)
 }
 
-async fn submit(file: &Path, arguments: ReplicaArguments, output: Output) -> Result<ExitCode, Failure> {
+async fn submit(
+    file: &Path,
+    force: bool,
+    arguments: ReplicaArguments,
+    output: Output,
+) -> Result<ExitCode, Failure> {
     let bytes = read_envelope(file)?;
     let replicas = Replicas::open(arguments, output).await?;
     if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| is_standby(&bytes)) {
@@ -281,7 +343,12 @@ async fn submit(file: &Path, arguments: ReplicaArguments, output: Output) -> Res
                 .next("`quorate cluster propose` says who must sign, and what is in force")
         })?
     };
-    let served_by = client.submit_root(&root, &next, progress(output)).await.map_err(operator::failure)?;
+    let served_by = if force {
+        client.force_root(&root, &next, progress(output)).await
+    } else {
+        client.submit_root(&root, &next, progress(output)).await
+    };
+    let served_by = served_by.map_err(operator::failure)?;
     output.event(&Begun { epoch: next.committee().epoch(), served_by, asked: client.given() })?;
     Ok(ExitCode::Done)
 }
@@ -464,12 +531,18 @@ struct Proposal {
     begins_at: Option<Height>,
     /// Each change in words.
     changes: Vec<String>,
+    /// The rules in force, if they are known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules_in_force: Option<u32>,
+    /// The newest rules, if this root could move to them and does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newer_rules: Option<u32>,
     /// The targets whose agents could not follow it.
     unheard: Vec<TargetId>,
 }
 
 impl Proposal {
-    fn of(file: &Path, before: &Root, next: &Root) -> Self {
+    fn of(file: &Path, before: &Root, rules_in_force: Option<u32>, next: &Root) -> Self {
         let fingerprint = spaced(&Digest::of(&next.to_bytes()).to_string());
         // Who stays is reached where the draft says.
         let address = |old: &RootReplica| {
@@ -479,12 +552,17 @@ impl Proposal {
         let addresses: Vec<String> = before.replicas.iter().map(address).collect();
         let (before, after) = (Committee::of(before, &addresses), Committee::of(next, &[]));
         let mut changes = changes(&before, &after);
+        if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
+            changes.insert(0, format!("rules: {old}, then {new}"));
+        }
+        let newest = Rules::NEWEST.number();
+        let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
         changes.extend(
             next.standby.then(|| "stands by until the threat level recommends its protocol".to_owned()),
         );
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let (file, unheard) = (file.display().to_string(), Vec::new());
-        Self { file, fingerprint, before, after, begins_at, changes, unheard }
+        Self { file, fingerprint, before, after, begins_at, changes, rules_in_force, newer_rules, unheard }
     }
 }
 
@@ -532,7 +610,17 @@ fn changes(before: &Committee, after: &Committee) -> Vec<String> {
 
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, fingerprint, before, after, begins_at, changes, unheard } = self;
+        let Self {
+            file,
+            fingerprint,
+            before,
+            after,
+            begins_at,
+            changes,
+            rules_in_force,
+            newer_rules,
+            unheard,
+        } = self;
         let rules = after.rules.unwrap_or(1);
         writeln!(f, "{file}: epoch {}, by rules {rules}, would follow epoch {}", after.epoch, before.epoch)?;
         if let Some(height) = begins_at {
@@ -562,6 +650,19 @@ impl fmt::Display for Proposal {
         )?;
         if let Some(line) = without_agent(unheard) {
             writeln!(f, "{line}")?;
+        }
+        if rules_in_force.is_none() {
+            writeln!(
+                f,
+                "the rules in force are unknown, because a first root does not state them: if `rules` in genesis.toml is above \
+                 {rules}, pass it as --rules"
+            )?;
+        }
+        if let Some(newer) = newer_rules {
+            writeln!(
+                f,
+                "rules {newer} are available: upgrade all replicas and agents, then run `quorate cluster propose {file} --rules {newer}`"
+            )?;
         }
         write!(f, "fingerprint: {fingerprint}")
     }
@@ -613,5 +714,38 @@ impl fmt::Display for Signed {
             f,
             "; still missing: {missing} of the present owners, {missing_next} of the next\n  next: pass it on"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::{Proposal, Root, check_rules};
+    use quorate_documents::fixtures::{next_root, root};
+
+    #[test]
+    fn older_and_unknown_rules_are_refused() {
+        for (requested, in_force) in [(2, Some(2)), (3, Some(2)), (1, None)] {
+            check_rules(requested, in_force).expect("the move is possible");
+        }
+        for (requested, expected) in
+            [(1, "cannot return to rules 1"), (0, "are unknown"), (99, "are unknown")]
+        {
+            let error = check_rules(requested, Some(2)).expect_err(expected).to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_proposal_lists_a_change_of_rules_and_offers_newer_ones() {
+        let text = |in_force: Option<u32>, rules: u32| {
+            let next = Root { rules: Some(rules), ..next_root() };
+            Proposal::of(Path::new("next.toml"), &root(), in_force, &next).to_string()
+        };
+        let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
+        assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
+        assert!(moved.contains("  rules: 2, then 3") && !moved.contains("--rules"), "{moved}");
+        assert!(text(None, 2).contains("the rules in force are unknown"));
     }
 }

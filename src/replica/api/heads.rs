@@ -27,7 +27,8 @@ pub(super) fn describe(document: &mut super::Description) {
         .get("/v1/heads", "The newest certified head of each shard")
         .note(
             "To wait for many shards at once, send the header `quorate-heads-after` with a number for each shard from 0 on, \
-             such as `41,17,0`: only these shards' heads above these numbers are news.",
+             such as `41,17,0`: only these shards' heads above these numbers are news. Agents send the header `quorate-rules` \
+             with the number of the newest rules that they can follow.",
         )
         .query::<Parameters>()
         .json::<Heads>(200, "The heads by shard; none without news")
@@ -53,6 +54,7 @@ async fn heads(
 ) -> Result<Json<Heads>, ApiError> {
     note_agent(&api, &headers);
     let Query(Parameters { shard, after, wait }) = query?;
+    api.heard.note_rules(&headers, shard.is_some() && after.is_some() && wait.is_some(), wall_clock());
     let (shard, after) = (shard.map(Shard::new), HeadNumber::new(after.unwrap_or(0)));
     let known = headers.get(HEADS_HEADER).map(known_heads).transpose()?;
     let is_news = |head: &Head| {

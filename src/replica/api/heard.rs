@@ -2,29 +2,48 @@
 //!
 //! An agent names its target or its key in a header, which proves nothing and lets nobody in. The first released agents do not. Invariant:
 //! the names kept are bounded, whatever clients send.
+//!
+//! Agents also state the newest rules that they can follow. Outdated ones block a move to newer rules.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, header::USER_AGENT};
 
-use quorate_execute::feed::TARGET_HEADER;
+use quorate_documents::rules::Rules;
+use quorate_execute::feed::{AGENT_HEADER, RULES_HEADER, TARGET_HEADER};
+use quorate_runtime::clock::wall_clock;
 use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
 
 /// More than a cluster's targets; further names are not kept.
 const MAX_NAMES: usize = 16_384;
 
 /// An agent asks again within a third of the time after which heads are stale, and no answer takes longer than 30 s.
-const SILENT_AFTER: Millis = Millis::from_secs(60);
+pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
 
 /// How often the targets of a key are looked up. Its agent asks after each block while plans are logged.
 const LOOK_UP_EVERY: Millis = Millis::from_secs(5);
 
 /// When an agent of each target last asked, by this replica's clock.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct HeardAgents(Arc<Mutex<Heard>>);
+
+impl Default for HeardAgents {
+    fn default() -> Self {
+        Self::started_at(wall_clock())
+    }
+}
+
+/// How an agent identifies itself in a request for heads.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum AgentName {
+    Target(TargetId),
+    Key(KeyId),
+    /// An agent of the first release, or one whose name did not fit into the table.
+    Unnamed,
+}
 
 #[derive(Debug, Default)]
 struct Heard {
@@ -33,9 +52,51 @@ struct Heard {
     keys: BTreeMap<KeyId, UnixMillis>,
     /// When somebody last asked without a name: it may be the agent of any target.
     unnamed: Option<UnixMillis>,
+    /// The last request of each agent that lacks the newest rules, by name and stated rules (0 if it states none).
+    /// Current agents never clear an entry, because an old and a new agent can serve one target at once.
+    outdated: BTreeMap<(AgentName, u32), UnixMillis>,
+    /// When recording started.
+    started: UnixMillis,
 }
 
 impl HeardAgents {
+    /// Creates an empty record that covers the time from `started` on.
+    pub(super) fn started_at(started: UnixMillis) -> Self {
+        Self(Arc::new(Mutex::new(Heard { started, ..Heard::default() })))
+    }
+
+    /// Records a request for heads if it comes from an agent that lacks the newest rules.
+    ///
+    /// Agents of the first release send no name. They differ from the CLI and curl in that they poll one shard (`polls_a_shard`)
+    /// and send no `User-Agent`.
+    pub(super) fn note_rules(&self, headers: &HeaderMap, polls_a_shard: bool, now: UnixMillis) {
+        let text = |name: &'static str| headers.get(name).and_then(|value| value.to_str().ok());
+        let rules: u32 = text(RULES_HEADER).and_then(|number| number.parse().ok()).unwrap_or(0);
+        if rules >= Rules::NEWEST.number() {
+            return;
+        }
+        let key = text(AGENT_HEADER).and_then(|key| key.parse().ok()).map(AgentName::Key);
+        let target = text(TARGET_HEADER).and_then(|name| TargetId::new(name).ok()).map(AgentName::Target);
+        let unnamed = (polls_a_shard && !headers.contains_key(USER_AGENT)).then_some(AgentName::Unnamed);
+        let Some(name) = key.or(target).or(unnamed) else { return };
+        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entry = (name, rules);
+        let fits = heard.outdated.len() < MAX_NAMES || heard.outdated.contains_key(&entry);
+        heard.outdated.insert(if fits { entry } else { (AgentName::Unnamed, rules) }, now);
+    }
+
+    /// Returns the active agents that cannot follow `rules`.
+    pub(super) fn outdated(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
+        let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = heard.outdated.iter().filter(|(_, last)| now.since(**last) < SILENT_AFTER);
+        active.filter(|((_, known), _)| *known < rules.number()).map(|((name, _), _)| name.clone()).collect()
+    }
+
+    /// Returns whether recording has run long enough for every active agent to have sent a request.
+    pub(super) fn is_complete(&self, now: UnixMillis) -> bool {
+        now.since(self.0.lock().unwrap_or_else(PoisonError::into_inner).started) >= SILENT_AFTER
+    }
+
     /// Notes whom a request names.
     pub(super) fn note(&self, headers: &HeaderMap, now: UnixMillis) {
         let target = headers.get(TARGET_HEADER).and_then(|name| TargetId::new(name.to_str().ok()?).ok());
@@ -91,9 +152,20 @@ impl HeardAgents {
 
 #[cfg(test)]
 mod tests {
-    use super::{HeardAgents, TARGET_HEADER};
+    use super::{AgentName, HeardAgents, MAX_NAMES, RULES_HEADER, Rules, TARGET_HEADER};
     use axum::http::HeaderMap;
     use quorate_types::{TargetId, UnixMillis};
+
+    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        pairs
+            .iter()
+            .map(|(name, value)| (name.parse().expect("a header"), value.parse().expect("a value")))
+            .collect()
+    }
+
+    fn outdated(heard: &HeardAgents, rules: Rules, now: u64) -> Vec<AgentName> {
+        heard.outdated(rules, UnixMillis::new(now)).into_iter().collect()
+    }
 
     #[test]
     fn an_agent_that_asked_and_no_longer_does_is_silent() {
@@ -124,5 +196,45 @@ mod tests {
             Some(UnixMillis::new(1_000)),
             "this one has said its name"
         );
+    }
+
+    #[test]
+    fn an_old_agent_counts_for_a_minute_even_beside_a_new_one() {
+        let (heard, newest) = (HeardAgents::default(), Rules::NEWEST.number().to_string());
+        heard.note_rules(&headers(&[(TARGET_HEADER, "pool")]), true, UnixMillis::new(1_000));
+        let new = headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, newest.as_str())]);
+        heard.note_rules(&new, true, UnixMillis::new(2_000));
+        let pool = AgentName::Target(TargetId::new("pool").expect("a name"));
+        assert_eq!(outdated(&heard, Rules::NEWEST, 60_999), [pool]);
+        assert!(outdated(&heard, Rules::NEWEST, 61_000).is_empty());
+    }
+
+    #[test]
+    fn an_agent_is_outdated_only_for_rules_above_those_it_states() {
+        let heard = HeardAgents::default();
+        heard.note_rules(&headers(&[(TARGET_HEADER, "pool"), (RULES_HEADER, "2")]), true, UnixMillis::new(0));
+        assert!(outdated(&heard, Rules::Two, 0).is_empty());
+        assert_eq!(outdated(&heard, Rules::Three, 0).len(), 1);
+    }
+
+    #[test]
+    fn other_programs_do_not_count_as_unnamed_agents() {
+        let (heard, now) = (HeardAgents::default(), UnixMillis::new(0));
+        heard.note_rules(&HeaderMap::new(), false, now);
+        heard.note_rules(&headers(&[("user-agent", "curl/8.5.0")]), true, now);
+        assert!(outdated(&heard, Rules::NEWEST, 0).is_empty());
+        heard.note_rules(&HeaderMap::new(), true, now);
+        assert_eq!(outdated(&heard, Rules::NEWEST, 0), [AgentName::Unnamed]);
+    }
+
+    #[test]
+    fn old_agents_beyond_the_limit_count_as_unnamed() {
+        let heard = HeardAgents::default();
+        for index in 0..MAX_NAMES + 10 {
+            let name = format!("pool-{index}");
+            heard.note_rules(&headers(&[(TARGET_HEADER, name.as_str())]), true, UnixMillis::new(0));
+        }
+        let names = outdated(&heard, Rules::NEWEST, 0);
+        assert_eq!((names.len(), names.last()), (MAX_NAMES + 1, Some(&AgentName::Unnamed)));
     }
 }

@@ -6,25 +6,32 @@ use axum::{
     Json, Router,
     body::Bytes,
     extract::{
-        DefaultBodyLimit, Path, State,
-        rejection::{BytesRejection, PathRejection},
+        DefaultBodyLimit, Path, Query, State,
+        rejection::{BytesRejection, PathRejection, QueryRejection},
     },
     http::StatusCode,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use super::{AgentApi, ApiError, DocumentKind, Stage};
+use super::{
+    AgentApi, ApiError, DocumentKind, Stage,
+    heard::{AgentName, SILENT_AFTER},
+};
 use quorate_consensus::CLOSED;
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_cycle::Ending;
-use quorate_documents::root::VerifiedRoot;
+use quorate_documents::{
+    genesis::{Genesis, some_names},
+    root::VerifiedRoot,
+    rules::Rules,
+};
 use quorate_knowledge::{
     conduct::Standby,
-    fold::{check_ordered, is_standby, judge_root},
+    fold::{Operations, check_ordered, is_standby, judge_root},
     log::{command::ControlCommand, refusal::RootRefusal},
 };
 use quorate_runtime::clock;
@@ -46,6 +53,7 @@ pub(super) fn describe(document: &mut super::Description) {
         .refuses(&[(400, "The epoch is not a number"), (404, "This replica has no such root")]);
     document
         .post("/v1/roots", "Post the root that is to begin the next epoch")
+        .query::<Parameters>()
         .takes_json::<Envelope>("The root, signed by owners of both epochs")
         .json::<Queued>(
             200,
@@ -56,11 +64,19 @@ pub(super) fn describe(document: &mut super::Description) {
             "It waits to be ordered, or goes on from a closed epoch: its own has begun once it is served",
         )
         .refuses(&[
+            (400, "A parameter is malformed"),
             (403, "Too few owners have signed it, or it does not follow the root in force"),
-            (409, "The cluster could not go on with it"),
+            (409, "The cluster could not continue with it, or an active agent may be too old for its rules"),
             (413, "It is too large"),
             (503, "There is no room, or the replica stops: send it again after `Retry-After`, or to another"),
         ]);
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+struct Parameters {
+    /// Accept a move to newer rules even if active agents cannot follow them.
+    force: Option<bool>,
 }
 
 #[derive(Serialize)]
@@ -108,8 +124,10 @@ impl ClosedEpoch {
 #[tracing::instrument(target = LOG_TARGET, name = "root", skip_all)]
 async fn receive(
     State(api): State<AgentApi>,
+    query: Result<Query<Parameters>, QueryRejection>,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, ApiError> {
+    let Query(Parameters { force }) = query?;
     let envelope = body?;
     let newest = Arc::clone(api.feed.borrow().newest_root());
     let known = Envelope::from_json(&envelope)
@@ -124,11 +142,15 @@ async fn receive(
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let (parties, founding) = (api.members.parties(&in_force), newest.root().genesis);
     let next = judge_root(&envelope, parties, founding, &operations, Some(clock::wall_clock()));
-    let next = next.and_then(|next| match next.root().recovery {
-        Some(_) => api.closed.leave(&next, &api.members.committee).map(|()| next),
-        None => Ok(next),
-    });
     let next = next.map_err(|why| refused(&api, &why))?;
+    if force != Some(true)
+        && let Some(rules) = next.root().rules.and_then(Rules::numbered)
+    {
+        check_agents(&api, &in_force.genesis, &operations, rules)?;
+    }
+    if next.root().recovery.is_some() {
+        api.closed.leave(&next, &api.members.committee).map_err(|why| refused(&api, &why))?;
+    }
     let (epoch, digest) = (next.committee().epoch(), next.committee().root());
     if next.root().recovery.is_none() && check_ordered(&next, parties).is_err() {
         let envelope = Some(next.accept(&api.members.key));
@@ -142,6 +164,55 @@ async fn receive(
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
     api.submitter.submit(DocumentKind::Root, signer, command).await?;
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
+}
+
+/// Refuses a move to `rules` while an agent that cannot follow them is active, or may be.
+///
+/// A replica that misses the agent cannot let the move through alone: new rules need the acceptance of a quorum, and each quorum
+/// includes one of the f + 1 replicas that a working agent polls. Standby roots need no check, because they cannot change the rules.
+fn check_agents(
+    api: &AgentApi,
+    genesis: &Genesis,
+    operations: &Operations,
+    rules: Rules,
+) -> Result<(), ApiError> {
+    if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
+        return Ok(());
+    }
+    let (now, seconds) = (clock::wall_clock(), SILENT_AFTER.as_millis() / 1_000);
+    let outdated = api.heard.outdated(rules, now);
+    let has_outdated_key = |index| {
+        operations
+            .target(index)
+            .is_some_and(|permit| permit.agents().any(|key| outdated.contains(&AgentName::Key(key.id()))))
+    };
+    let mut targets: Vec<String> = genesis
+        .present_targets()
+        .filter(|(index, target)| {
+            outdated.contains(&AgentName::Target(target.id.clone())) || has_outdated_key(*index)
+        })
+        .map(|(_, target)| target.id.to_string())
+        .collect();
+    if outdated.contains(&AgentName::Unnamed) {
+        targets.push("an unnamed target (see `quorate cluster show`)".to_owned());
+    }
+    let why = if !targets.is_empty() {
+        format!(
+            "agents that are too old for {rules} are active for {}, and could roll plans back. Upgrade or stop them",
+            some_names(&targets)
+        )
+    } else if api.heard.is_complete(now) {
+        return Ok(());
+    } else {
+        format!(
+            "this replica or its epoch started less than {seconds} s ago, so it may not have seen an agent that is too old for \
+             {rules}. Check that all agents are upgraded"
+        )
+    };
+    api.refused.count(DocumentKind::Root, Stage::Api, "outdated_agents");
+    Err(ApiError::Conflict(format!(
+        "{why}, wait {seconds} s and submit the root again, or override this check with `quorate cluster submit --force`"
+    )))
 }
 
 /// Rule COND-T3.
@@ -189,23 +260,94 @@ async fn root(
 
 #[cfg(test)]
 mod tests {
-    use axum::http::StatusCode;
+    use axum::http::{HeaderMap, StatusCode};
     use serde_json::{Value, json};
     use tokio::sync::watch;
 
-    use crate::api::{InForce, testing::Replica};
+    use crate::api::{HeardAgents, InForce, testing::Replica};
     use quorate_consensus::CLOSED;
     use quorate_consensus_io::task::ConsensusStatus;
     use quorate_cycle::Ending;
     use quorate_documents::{
-        fixtures::{next_root, owner_keys, replica_keys, roots, seal, target, verified_root},
+        fixtures::{agent_key, next_root, owner_keys, replica_keys, roots, seal, target, verified_root},
         genesis::Genesis,
         root::{ROOT_TYPE, Recovery, Root, VerifiedRoot},
         rules::Rules,
     };
-    use quorate_execute::feed::Feed;
+    use quorate_execute::feed::{AGENT_HEADER, Feed, TARGET_HEADER};
     use quorate_knowledge::log::command::ControlCommand;
+    use quorate_runtime::clock::wall_clock;
     use quorate_types::{Digest, Height, UnixMillis};
+
+    /// An agent of the first release polls like this.
+    const UNNAMED_POLL: &str = "/v1/heads?shard=0&after=0&wait=0";
+
+    /// Creates a replica that has run under these rules for a long time.
+    fn running_under(rules: Rules) -> Replica {
+        let mut replica = Replica::new();
+        let genesis = Genesis { rules, ..replica.api.in_force.borrow().genesis.clone() };
+        replica.api.in_force = watch::channel(InForce::new(&genesis)).1;
+        replica.api.heard = HeardAgents::started_at(UnixMillis::new(0));
+        replica
+    }
+
+    fn root_with(rules: Rules) -> Vec<u8> {
+        seal(ROOT_TYPE, Root { rules: Some(rules.number()), ..next_root() }.to_bytes(), &owner_keys())
+    }
+
+    /// Checks that the move to rules 3 is refused with this text, and accepted when forced.
+    async fn assert_needs_force(replica: &mut Replica, expected: &str) {
+        let (status, body) = replica.post("/v1/roots", root_with(Rules::Three)).await;
+        assert_eq!(status, StatusCode::CONFLICT, "{body}");
+        assert!(
+            body["error"].as_str().is_some_and(|why| why.contains(expected) && why.contains("--force")),
+            "{body}"
+        );
+        assert_eq!(replica.refused_for("outdated_agents"), 1);
+        let (status, body) = replica.post("/v1/roots?force=true", root_with(Rules::Three)).await;
+        assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("accepted")));
+    }
+
+    #[tokio::test]
+    async fn an_old_agent_blocks_the_move_and_its_target_is_named() {
+        for (name, value) in
+            [(TARGET_HEADER, target().to_string()), (AGENT_HEADER, agent_key().public().id().to_string())]
+        {
+            let mut replica = running_under(Rules::Two);
+            let mut headers = HeaderMap::new();
+            headers.insert(name, value.parse().expect("a value"));
+            replica.api.heard.note_rules(&headers, false, wall_clock());
+            assert_needs_force(&mut replica, target().as_str()).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unnamed_agent_blocks_the_move_but_the_cli_does_not() {
+        let mut replica = running_under(Rules::Two);
+        replica.get("/v1/heads").await;
+        assert_eq!(replica.post("/v1/roots", root_with(Rules::Three)).await.0, StatusCode::OK);
+        replica.get(UNNAMED_POLL).await;
+        assert_needs_force(&mut replica, "an unnamed target").await;
+    }
+
+    #[tokio::test]
+    async fn a_replica_that_has_just_started_refuses_the_move() {
+        let mut replica = running_under(Rules::Two);
+        replica.api.heard = HeardAgents::default();
+        assert_needs_force(&mut replica, "started less than 60 s ago").await;
+    }
+
+    #[tokio::test]
+    async fn old_agents_block_no_other_root() {
+        for (before, after) in
+            [(Rules::One, Rules::Two), (Rules::Two, Rules::Two), (Rules::Three, Rules::Three)]
+        {
+            let mut replica = running_under(before);
+            replica.get(UNNAMED_POLL).await;
+            let (status, body) = replica.post("/v1/roots", root_with(after)).await;
+            assert!(status.is_success(), "{before} to {after}: {body}");
+        }
+    }
 
     #[tokio::test]
     async fn a_root_is_served_by_its_epoch() {
@@ -239,6 +381,7 @@ mod tests {
         // Where replicas may run older programs, a quorum sign it, too, one after the other.
         let genesis = Genesis { rules: Rules::One, ..replica.api.in_force.borrow().genesis.clone() };
         replica.api.in_force = watch::channel(InForce::new(&genesis)).1;
+        replica.api.heard = HeardAgents::started_at(UnixMillis::new(0));
         let mut envelope = signed(&next_root(), 3);
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("accepted")));
