@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{json, protobuf};
+use super::{json, protobuf, unknown};
 use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, assemble::Assembler, decompress};
 use quorate_monitor::Batch;
 
@@ -82,8 +82,11 @@ pub fn decode_within(
         Format::Protobuf => {
             let mut assembler = Assembler::for_body(plain.len());
             match protobuf::read_request(&plain, &mut assembler) {
-                Ok(true) => Ok(assembler.finish()),
-                Ok(false) => Err(malformed("it has no resource_metrics".to_owned())),
+                Ok(true) => finish(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
+                Ok(false) => {
+                    let why = unknown::find_in_protobuf(&plain);
+                    Err(malformed(why.unwrap_or_else(|| "it has no resource_metrics".to_owned())))
+                }
                 Err(error) => Err(malformed(error.to_string())),
             }
         }
@@ -92,7 +95,20 @@ pub fn decode_within(
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
             let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
             request.read(&mut assembler);
-            Ok(assembler.finish())
+            finish(assembler, || unknown::find_in_json(json::without_mark(text.as_bytes())))
+                .map_err(malformed)
         }
     }
+}
+
+/// Returns the batch, or an error message if the body has no points at all and an unknown field may be hiding them.
+fn finish(assembler: Assembler<'_>, find_unknown: impl FnOnce() -> Option<String>) -> Result<Batch, String> {
+    let batch = assembler.finish();
+    if batch.is_empty()
+        && batch.refused().is_empty()
+        && let Some(why) = find_unknown()
+    {
+        return Err(why);
+    }
+    Ok(batch)
 }

@@ -12,7 +12,7 @@ use serde::{
 
 use self::loose::{Loose, Numbers};
 
-use super::protobuf::temporality_of;
+use super::{protobuf::temporality_of, unknown};
 use crate::body::{
     assemble::{Assembler, Attribute, Head, Histogram, Number, Quantile, Shape},
     nested,
@@ -47,7 +47,8 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     }
     // Whatever has a name has a quote.
     if request.resource_metrics.is_none() && body.contains(&b'"') {
-        return Err(serde_json::Error::custom("it has no resourceMetrics"));
+        let why = unknown::find_in_json(body);
+        return Err(serde_json::Error::custom(why.as_deref().unwrap_or("it has no resourceMetrics")));
     }
     Ok(request)
 }

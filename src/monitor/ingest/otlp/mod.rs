@@ -4,12 +4,13 @@
 //! counted; JSON is read leniently, since clients write numbers as strings and enumerations as names. Both
 //! feed one assembler (`body`), so that a body counts the same in either form. Nothing here keeps state
 //! or knows HTTP. Invariant: a body that is malformed anywhere is refused whole; a point that cannot be counted is refused
-//! alone, with a reason.
+//! alone, with a reason. Unknown fields are ignored, unless the body has no points: then it is refused, and the error names one.
 
 mod decode;
 mod json;
 mod protobuf;
 mod rewrite;
+mod unknown;
 
 #[cfg(test)]
 mod tests;

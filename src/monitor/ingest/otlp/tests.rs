@@ -451,3 +451,85 @@ fn a_request_has_a_bounded_number_of_points_and_bytes_and_the_rest_is_refused_al
     let objects = format!(r#"{{"resourceMetrics":[{}{{}}]}}"#, "{},".repeat(500_000));
     assert!(matches!(decode(objects.as_bytes(), JSON, None), Err(DecodeError::Malformed { .. })));
 }
+
+/// Returns why a body is refused as malformed.
+fn refusal(body: &[u8], content_type: Option<&str>) -> String {
+    let result = decode(body, content_type, None);
+    let Err(DecodeError::Malformed { why, .. }) = result else {
+        panic!("the body is not refused as malformed: {result:?}");
+    };
+    why
+}
+
+/// Wraps protobuf bytes in length-delimited fields with these numbers, the outermost first.
+fn nest(numbers: &[u32], inner: &[u8]) -> Vec<u8> {
+    numbers.iter().rev().fold(inner.to_vec(), |inner, number| {
+        let mut outer = Vec::new();
+        prost::encoding::bytes::encode(*number, &inner, &mut outer);
+        outer
+    })
+}
+
+#[test]
+fn a_json_body_without_points_is_refused_with_its_unknown_key() {
+    let table = [
+        (r#"{"resourceMetric":[]}"#, r#""resourceMetric" at the top level"#, "did you mean resourceMetrics?"),
+        (
+            r#"{"resourceMetrics":[{},{"scope_metrics":[]}]}"#,
+            r#""scope_metrics" in resourceMetrics[1]"#,
+            "did you mean scopeMetrics?",
+        ),
+        (
+            r#"{"resourceMetrics":[{"scopeMetrics":[{"scope":{"metrics":[]}}]}]}"#,
+            r#""metrics" in resourceMetrics[0].scopeMetrics[0].scope"#,
+            "the valid keys there are name, version, attributes, droppedAttributesCount",
+        ),
+        (
+            r#"{"resourceMetrics":[{"resource":{"x":1},"scopeMetrics":[{"metrics":[{"sum":{"data_points":[{}]}}]}]}]}"#,
+            r#""data_points" in resourceMetrics[0].scopeMetrics[0].metrics[0].sum"#,
+            "did you mean dataPoints?",
+        ),
+    ];
+    for (body, key, advice) in table {
+        let expected = format!("it has no data points, and the key {key} is unknown; {advice}");
+        assert_eq!(refusal(body.as_bytes(), JSON), expected);
+    }
+    let key = format!("a\n\u{1b}{}", "é".repeat(5_000));
+    let why = refusal(&metrics(&serde_json::json!([{key: 1}])), JSON);
+    assert!(why.contains(r#""a\n\u{1b}é"#) && why.len() < 500, "{why}");
+}
+
+#[test]
+fn a_protobuf_body_without_points_is_refused_with_its_unknown_field() {
+    let table: [(&[u32], &str); 3] = [
+        (&[2], "field number 2 at the top level"),
+        (&[1, 1_000], "field number 1000 in resourceMetrics is"),
+        (&[1, 2, 2, 4], "field number 4 in resourceMetrics.scopeMetrics.metrics is"),
+    ];
+    for (numbers, expected) in table {
+        let why = refusal(&nest(numbers, &[]), PROTOBUF);
+        assert!(why.contains(expected), "{why}");
+    }
+    // The decoder skips a scope's attributes, so only the search limits their depth.
+    let deep = nest(&[1, 2, 1, 3, 2], &nest(&[5, 1].repeat(5_000), &[]));
+    assert_eq!(decode(&deep, PROTOBUF, None).map(|batch| batch.len()), Ok(0));
+}
+
+#[test]
+fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
+    let no_points = serde_json::json!([{"name": "m", "unit": "1", "gauge": {"dataPoints": []}}]);
+    for body in [b"{}".to_vec(), metrics(&serde_json::json!([])), metrics(&no_points)] {
+        assert!(decoded(&body).is_empty());
+    }
+    for batch in in_both_forms(&metrics(&no_points)) {
+        assert!(batch.is_empty());
+    }
+    let with_extra = |point: serde_json::Value| {
+        metrics(&serde_json::json!([{"name": "m", "extra": 1, "gauge": {"dataPoints": [point]}}]))
+    };
+    assert_eq!(decoded(&with_extra(serde_json::json!({"timeUnixNano": 9, "asInt": 1}))).len(), 1);
+    let refused = decoded(&with_extra(serde_json::json!({"asInt": 1})));
+    assert_eq!(refused.refused(), &BTreeMap::from([(Reason::NoTime, 1)]));
+    let body = [nest(&[1, 2, 2, 5, 1], &[]), nest(&[1, 1_000], &[])].concat();
+    assert_eq!(decode(&body, PROTOBUF, None).map(|batch| batch.refused().len()), Ok(1));
+}

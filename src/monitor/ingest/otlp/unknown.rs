@@ -1,0 +1,263 @@
+//! The search for an unknown JSON key or protobuf field in a request that has no data points.
+//!
+//! OTLP requires receivers to ignore unknown fields, so one misspelt key can hide every point of a body. This second pass
+//! runs only when decoding found no point. It streams over the body, so its memory does not grow with the body's size.
+
+use serde::{
+    Deserializer,
+    de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
+};
+use std::fmt;
+
+use crate::body::wire::Fields;
+use quorate_runtime::config_file::nearest;
+
+/// The maximum length of a searched path. Attribute values can nest without limit, and the search is recursive.
+const MAX_STEPS: usize = 32;
+
+/// The maximum number of characters of a client's key that an error repeats.
+const MAX_KEY_CHARACTERS: usize = 80;
+
+/// Returns an error message for an unknown key in a JSON request without data points, if there is such a key.
+#[cold]
+pub(super) fn find_in_json(body: &[u8]) -> Option<String> {
+    let mut search = Search::default();
+    let seed = JsonSeed { search: &mut search, message: Message::Request };
+    // The decoder has accepted the body. An error in a value that the decoder skips only ends the search.
+    let _ = seed.deserialize(&mut serde_json::Deserializer::from_slice(body));
+    search.finish()
+}
+
+/// Returns an error message for an unknown field in a protobuf request without data points, if there is such a field.
+#[cold]
+pub(super) fn find_in_protobuf(body: &[u8]) -> Option<String> {
+    let mut search = Search::default();
+    search.walk_protobuf(Fields(body), Message::Request);
+    search.finish()
+}
+
+/// The OTLP messages that a request without data points can contain.
+#[derive(Clone, Copy)]
+enum Message {
+    Request,
+    ResourceMetrics,
+    Resource,
+    ScopeMetrics,
+    Scope,
+    Metric,
+    /// A gauge, sum, histogram or summary. The decoders read the same fields in all of them.
+    Data,
+    KeyValue,
+    AnyValue,
+    ArrayValue,
+    KeyValueList,
+}
+
+/// A field's JSON key, its protobuf number, and its message type if the search enters it.
+type Definition = (&'static str, u32, Option<Message>);
+
+impl Message {
+    const fn fields(self) -> &'static [Definition] {
+        match self {
+            Self::Request => &[("resourceMetrics", 1, Some(Self::ResourceMetrics))],
+            Self::ResourceMetrics => &[
+                ("resource", 1, Some(Self::Resource)),
+                ("scopeMetrics", 2, Some(Self::ScopeMetrics)),
+                ("schemaUrl", 3, None),
+            ],
+            Self::Resource => &[
+                ("attributes", 1, Some(Self::KeyValue)),
+                ("droppedAttributesCount", 2, None),
+                ("entityRefs", 3, None),
+            ],
+            Self::ScopeMetrics => {
+                &[("scope", 1, Some(Self::Scope)), ("metrics", 2, Some(Self::Metric)), ("schemaUrl", 3, None)]
+            }
+            Self::Scope => &[
+                ("name", 1, None),
+                ("version", 2, None),
+                ("attributes", 3, Some(Self::KeyValue)),
+                ("droppedAttributesCount", 4, None),
+            ],
+            Self::Metric => &[
+                ("name", 1, None),
+                ("description", 2, None),
+                ("unit", 3, None),
+                ("gauge", 5, Some(Self::Data)),
+                ("sum", 7, Some(Self::Data)),
+                ("histogram", 9, Some(Self::Data)),
+                ("exponentialHistogram", 10, Some(Self::Data)),
+                ("summary", 11, Some(Self::Data)),
+                ("metadata", 12, Some(Self::KeyValue)),
+            ],
+            Self::Data => {
+                &[("dataPoints", 1, None), ("aggregationTemporality", 2, None), ("isMonotonic", 3, None)]
+            }
+            Self::KeyValue => {
+                &[("key", 1, None), ("value", 2, Some(Self::AnyValue)), ("keyStrindex", 3, None)]
+            }
+            Self::AnyValue => &[
+                ("stringValue", 1, None),
+                ("boolValue", 2, None),
+                ("intValue", 3, None),
+                ("doubleValue", 4, None),
+                ("arrayValue", 5, Some(Self::ArrayValue)),
+                ("kvlistValue", 6, Some(Self::KeyValueList)),
+                ("bytesValue", 7, None),
+                ("stringValueStrindex", 8, None),
+            ],
+            Self::ArrayValue => &[("values", 1, Some(Self::AnyValue))],
+            Self::KeyValueList => &[("values", 1, Some(Self::KeyValue))],
+        }
+    }
+
+    /// Returns whether data points are nested in this message. An unknown field there is the likelier cause of their loss.
+    const fn contains_points(self) -> bool {
+        matches!(self, Self::Request | Self::ResourceMetrics | Self::ScopeMetrics | Self::Metric | Self::Data)
+    }
+
+    /// Returns the closest valid key as a suggestion, or all valid keys if none is close.
+    fn suggest(self, key: &str) -> String {
+        let keys = || self.fields().iter().map(|(name, ..)| *name);
+        match nearest(key, keys()) {
+            Some(near) => format!("did you mean {near}?"),
+            None => format!("the valid keys there are {}", keys().collect::<Vec<_>>().join(", ")),
+        }
+    }
+}
+
+/// One step of the path from the request to a nested message.
+enum Step {
+    Key(&'static str),
+    Index(usize),
+}
+
+#[derive(Default)]
+struct Search {
+    path: Vec<Step>,
+    /// The message with the best unknown field so far, and the description of that field.
+    found: Option<(Message, String)>,
+}
+
+impl Search {
+    /// Records an unknown field of the current message, unless an earlier one is at least as likely to hide points.
+    fn record(&mut self, message: Message, describe: impl FnOnce(&str) -> String) {
+        if self
+            .found
+            .as_ref()
+            .is_none_or(|(earlier, _)| message.contains_points() && !earlier.contains_points())
+        {
+            self.found = Some((message, describe(&self.location())));
+        }
+    }
+
+    fn location(&self) -> String {
+        if self.path.is_empty() {
+            return "at the top level".to_owned();
+        }
+        let steps = self.path.iter().map(|step| match step {
+            Step::Key(key) => format!(".{key}"),
+            Step::Index(index) => format!("[{index}]"),
+        });
+        format!("in {}", steps.collect::<String>().trim_start_matches('.'))
+    }
+
+    fn finish(self) -> Option<String> {
+        self.found.map(|(_, field)| format!("it has no data points, and {field}"))
+    }
+
+    fn walk_protobuf(&mut self, mut fields: Fields<'_>, message: Message) {
+        // The decoder has accepted the body. An error in a message that the decoder skips only ends that message.
+        while let Ok(Some(field)) = fields.next() {
+            match message.fields().iter().find(|(_, number, _)| *number == field.number).copied() {
+                Some((key, _, Some(inner))) if self.path.len() < MAX_STEPS => {
+                    self.path.push(Step::Key(key));
+                    self.walk_protobuf(Fields(field.bytes().unwrap_or_default()), inner);
+                    self.path.pop();
+                }
+                Some(_) => {}
+                None => self.record(message, |location| {
+                    let number = field.number;
+                    format!("field number {number} {location} is unknown; check that the client sends OTLP 1.x metrics")
+                }),
+            }
+        }
+    }
+}
+
+/// A JSON value that should be one message or a list of them.
+struct JsonSeed<'s> {
+    search: &'s mut Search,
+    message: Message,
+}
+
+impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        if self.search.path.len() < MAX_STEPS {
+            deserializer.deserialize_any(self)
+        } else {
+            deserializer.deserialize_ignored_any(IgnoredAny).map(|_| ())
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for JsonSeed<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("anything")
+    }
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        Ok(())
+    }
+    fn visit_bool<E: Error>(self, _: bool) -> Result<(), E> {
+        Ok(())
+    }
+    fn visit_u64<E: Error>(self, _: u64) -> Result<(), E> {
+        Ok(())
+    }
+    fn visit_i64<E: Error>(self, _: i64) -> Result<(), E> {
+        Ok(())
+    }
+    fn visit_f64<E: Error>(self, _: f64) -> Result<(), E> {
+        Ok(())
+    }
+    fn visit_str<E: Error>(self, _: &str) -> Result<(), E> {
+        Ok(())
+    }
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
+        let Self { search, message } = self;
+        let mut index = 0;
+        loop {
+            search.path.push(Step::Index(index));
+            let element = seq.next_element_seed(JsonSeed { search: &mut *search, message })?;
+            search.path.pop();
+            if element.is_none() {
+                return Ok(());
+            }
+            index += 1;
+        }
+    }
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let Self { search, message } = self;
+        while let Some(key) = map.next_key::<String>()? {
+            let definition = message.fields().iter().find(|(name, ..)| *name == key.as_str()).copied();
+            if definition.is_none() {
+                search.record(message, |location| {
+                    let short: String = key.chars().take(MAX_KEY_CHARACTERS).collect();
+                    format!("the key {short:?} {location} is unknown; {}", message.suggest(&short))
+                });
+            }
+            if let Some((name, _, Some(inner))) = definition {
+                search.path.push(Step::Key(name));
+                map.next_value_seed(JsonSeed { search: &mut *search, message: inner })?;
+                search.path.pop();
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(())
+    }
+}
