@@ -10,7 +10,7 @@ use serde::{
     de::{Error as _, IgnoredAny},
 };
 
-use self::loose::{Loose, Numbers};
+use self::loose::{Extreme, Loose, Numbers};
 
 use super::{protobuf::temporality_of, unknown};
 use crate::body::{
@@ -126,6 +126,8 @@ struct DataPoint {
     positive: Option<Side>,
     negative: Option<Side>,
     quantile_values: List<QuantileValue>,
+    min: Extreme,
+    max: Extreme,
 }
 
 /// The buckets on one side of zero.
@@ -282,12 +284,16 @@ impl DataPoint {
             | MetricKind::Histogram
             | MetricKind::Summary => self.explicit_buckets(),
         };
-        into.histogram(shape, self.head(), Histogram { count, sum: self.sum.to_f64(), buckets });
+        if let (MetricKind::Histogram, Some(bounds)) = (shape.kind, &self.explicit_bounds.0) {
+            into.bounds(bounds);
+        }
+        let (sum, min, max) = (self.sum.to_f64(), self.min.0, self.max.0);
+        into.histogram(shape, self.head(), Histogram { count, sum, min, max, buckets });
     }
 
     fn explicit_buckets(&self) -> Result<Buckets, BucketsError> {
         match (&self.explicit_bounds.0, &self.bucket_counts.0) {
-            (Some(bounds), Some(counts)) => Buckets::of_bounds(bounds, counts),
+            (Some(bounds), Some(counts)) => Buckets::of_explicit_bounds(bounds, counts),
             (Some(_) | None, Some(_) | None) => Err(BucketsError::Bounds),
         }
     }

@@ -139,6 +139,7 @@ fn read_histogram<'a>(
 ) -> Result<(), WireError> {
     into.begin_attributes();
     let (mut head, mut count, mut sum) = (Head::default(), 0, None);
+    let (mut min, mut max) = (None, None);
     let (mut counts, mut bounds) = (Vec::new(), Vec::new());
     while let Some(field) = point.next()? {
         match field.number {
@@ -150,11 +151,14 @@ fn read_histogram<'a>(
             7 => bounds.extend(field.fixed64s()?.map(f64::from_bits)),
             9 => read_attribute(field.message()?, into)?,
             10 => head.flags = field.varint()?,
+            11 => min = read_extreme(field),
+            12 => max = read_extreme(field),
             _ => {}
         }
     }
-    let buckets = Buckets::of_bounds(&bounds, &counts);
-    into.histogram(shape, head, Histogram { count, sum, buckets });
+    let buckets = Buckets::of_explicit_bounds(&bounds, &counts);
+    into.bounds(&bounds);
+    into.histogram(shape, head, Histogram { count, sum, min, max, buckets });
     Ok(())
 }
 
@@ -165,6 +169,7 @@ fn read_exponential_histogram<'a>(
 ) -> Result<(), WireError> {
     into.begin_attributes();
     let (mut head, mut count, mut sum) = (Head::default(), 0, None);
+    let (mut min, mut max) = (None, None);
     let (mut scale, mut zero) = (0, 0);
     let (mut negative, mut positive) = (Side::default(), Side::default());
     while let Some(field) = point.next()? {
@@ -179,12 +184,19 @@ fn read_exponential_histogram<'a>(
             8 => positive.read(field.message()?)?,
             9 => negative.read(field.message()?)?,
             10 => head.flags = field.varint()?,
+            12 => min = read_extreme(field),
+            13 => max = read_extreme(field),
             _ => {}
         }
     }
     let buckets = Buckets::of_counts(scale, zero, negative.counted(), positive.counted());
-    into.histogram(shape, head, Histogram { count, sum, buckets });
+    into.histogram(shape, head, Histogram { count, sum, min, max, buckets });
     Ok(())
+}
+
+/// Reads a histogram's `min` or `max`. Both are optional, so anything but a finite double counts as absent.
+fn read_extreme(field: Field<'_>) -> Option<f64> {
+    field.double().ok().filter(|number| number.is_finite())
 }
 
 /// The buckets on one side of zero.

@@ -533,3 +533,65 @@ fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     let body = [nest(&[1, 2, 2, 5, 1], &[]), nest(&[1, 1_000], &[])].concat();
     assert_eq!(decode(&body, PROTOBUF, None).map(|batch| batch.refused().len()), Ok(1));
 }
+
+fn delta_histogram(kind: &str, point: &serde_json::Value) -> Vec<u8> {
+    let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 1});
+    metrics(&serde_json::json!([{"name": "m", kind: data}]))
+}
+
+/// Returns the range of the p90 of the batch's only point, a histogram of four values.
+fn p90_range(batch: &Batch) -> Option<(Quantity, Quantity)> {
+    let points = points(batch);
+    let [(_, Sample { measure: Measure::Growth(_, amount), .. })] = &points[..] else {
+        panic!("not one histogram: {points:?}, {:?}", batch.refused());
+    };
+    amount.buckets.as_ref()?.quantile_range(900, 4)
+}
+
+#[test]
+fn min_and_max_narrow_a_quantile_in_either_form_and_survive_a_rewrite() {
+    let explicit = serde_json::json!({
+        "timeUnixNano": "9", "count": "4", "sum": 22.0, "min": 5.0, "max": 6.0,
+        "bucketCounts": ["0", "4", "0"], "explicitBounds": [4.0, 8.0],
+    });
+    let exponential = serde_json::json!({
+        "timeUnixNano": "9", "count": "4", "sum": 22.0, "min": 5.0, "max": 6.0,
+        "scale": 0, "positive": {"offset": 2, "bucketCounts": ["4"]},
+    });
+    let expected = Some((Quantity::from_i64(5), Quantity::from_i64(6)));
+    for (kind, point) in [("histogram", explicit), ("exponentialHistogram", exponential)] {
+        let json = delta_histogram(kind, &point);
+        let reference: ExportMetricsServiceRequest =
+            serde_json::from_slice(&json).expect("the reference reads it");
+        for (content_type, body) in [(JSON, json), (PROTOBUF, reference.encode_to_vec())] {
+            let rewritten =
+                super::map_times(&body, content_type, None, &|time| time + 1).expect("it can be read");
+            for body in [body, rewritten] {
+                let batch = decode(&body, content_type, None).expect("the body is well-formed");
+                assert_eq!(p90_range(&batch), expected, "{kind} as {content_type:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_malformed_min_or_max_counts_as_absent() {
+    let point = serde_json::json!({
+        "timeUnixNano": "9", "count": "4", "sum": 22.0, "min": "@", "max": "@",
+        "bucketCounts": ["0", "4", "0"], "explicitBounds": [4.0, 8.0],
+    });
+    let template = String::from_utf8(delta_histogram("histogram", &point)).expect("JSON is UTF-8");
+    let range = |value: &str| p90_range(&decoded(template.replace(r#""@""#, value).as_bytes()));
+    for value in ["null", "true", "[5]", r#"{"a":5}"#, r#""NaN""#, r#""-Infinity""#, r#""\ud800""#, "1e999"] {
+        assert_eq!(range(value), Some((Quantity::from_i64(4), Quantity::from_i64(8))), "{value}");
+    }
+    assert_eq!(range(r#""5.5""#), range("5.5"));
+
+    // A point with a time, and with fields 11 to 13 as varints instead of doubles.
+    let point = [0x19, 9, 0, 0, 0, 0, 0, 0, 0, 0x58, 1, 0x60, 1, 0x68, 1];
+    for kind in [9, 10] {
+        let data = [nest(&[1], &point), vec![0x10, 1]].concat();
+        let metric = [nest(&[1], b"m"), nest(&[kind], &data)].concat();
+        assert_eq!(decode(&nest(&[1, 2, 2], &metric), PROTOBUF, None).map(|batch| batch.len()), Ok(1));
+    }
+}

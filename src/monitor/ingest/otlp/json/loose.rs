@@ -7,6 +7,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{DeserializeOwned, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
+use serde_json::value::RawValue;
 use std::{fmt, marker::PhantomData};
 
 use super::Metric;
@@ -106,6 +107,18 @@ impl<'de> Visitor<'de> for LooseVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Loose, A::Error> {
         while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
         Ok(Loose::Wrong)
+    }
+}
+
+/// A histogram's `min` or `max`. Anything but a finite number, quoted or not, counts as absent.
+#[derive(Debug, Default)]
+pub(super) struct Extreme(pub(super) Option<f64>);
+
+impl<'de> Deserialize<'de> for Extreme {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // The raw text is parsed here because `serde_json` would refuse the whole body for a number such as 1e999.
+        let raw = <&RawValue>::deserialize(deserializer)?;
+        Ok(Self(raw.get().trim_matches('"').parse::<f64>().ok().filter(|number| number.is_finite())))
     }
 }
 
