@@ -16,20 +16,21 @@
 //!   (rules 2). Prometheus sends it once a minute, Vector in each body behind the samples that it speaks of. Exemplars are skipped. A native histogram, which 1.0 does not have, is refused alone.
 //! - **REMOTE-6** The labels in [`labels::REPLICA`] say which of two equal servers scraped. They are left out, so that both tell one series
 //!   (rules 2).
+//! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label, metadata, the policies in force,
+//!   its name (rules 3). A metric that policies and targets read only as a level is a gauge, and one that they read only as an increase
+//!   is a counter. If they read it both ways, the name decides. A selector that names a source applies only to that `job`.
 //!
 //! Nothing here knows HTTP or keeps state. Invariant: a body counts whole, but for the points refused alone, or not
 //! at all.
 
+mod hints;
 mod labels;
 mod types;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub(crate) use self::types::MetricTypes;
-use self::{
-    labels::Labels,
-    types::{Exceptions, rises_of},
-};
+pub(crate) use self::{hints::TypeHints, types::MetricTypes};
+use self::{labels::Labels, types::DeclaredTypes};
 use crate::body::{
     DecodeError,
     assemble::{Assembler, Attribute, Head, NO_RECORDED_VALUE, Number, SERVICE_NAME, Shape},
@@ -41,6 +42,9 @@ use quorate_monitor::{Batch, MetricKind, Reason, Temporality};
 
 /// How the names of series that only rise end.
 const RISING: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
+
+/// The label in which Prometheus 3 can send a series' type. It remains an attribute, so that a series has one identity under all rules.
+const TYPE_LABEL: &str = "__type__";
 
 /// The NaN by which Prometheus says that a series has ended.
 const STALE: u64 = 0x7ff0_0000_0000_0002;
@@ -74,12 +78,14 @@ pub(crate) struct Context {
     /// By which rules it is read.
     pub(crate) rules: Rules,
     /// What metadata said before.
-    pub(crate) types: Arc<Exceptions>,
+    pub(crate) types: Arc<DeclaredTypes>,
+    /// The types that the policies in force imply.
+    pub(crate) hints: Arc<TypeHints>,
 }
 
 impl Default for Context {
     fn default() -> Self {
-        Self { rules: Rules::NEWEST, types: Arc::default() }
+        Self { rules: Rules::NEWEST, types: Arc::default(), hints: Arc::default() }
     }
 }
 
@@ -225,20 +231,40 @@ impl<'a> Reader<'_, 'a> {
         if is_flawed {
             self.into.flawed_attribute();
         }
-        let rises = self.told.get(name).copied().unwrap_or_else(|| rises_of(&self.context.types, name));
-        let shape = if rises {
+        let mut type_label = None;
+        for (label, value) in &self.labels.attributes {
+            if *label == TYPE_LABEL {
+                type_label = Some(*value);
+            }
+            self.into.attribute(label, &Attribute::Text(value));
+        }
+        let shape = if self.rises(job, name, type_label) {
             Shape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
         } else {
             Shape::GAUGE
         };
-        for (name, value) in &self.labels.attributes {
-            self.into.attribute(name, &Attribute::Text(value));
-        }
         each(rest, 2, |sample, byte| self.sample(shape, sample, byte))?;
         each(rest, 4, |_, _| {
             self.into.refuse(Reason::UnknownKind, 1); // REMOTE-5
             Ok(())
         })
+    }
+
+    /// Returns whether a series is a counter (REMOTE-3, REMOTE-5, REMOTE-7).
+    fn rises(&self, job: Option<&str>, name: &str, type_label: Option<&str>) -> bool {
+        let Context { rules, types, hints } = self.context;
+        let policies_decide = rules.policies_decide_metric_types();
+        match type_label.filter(|_| policies_decide) {
+            Some("counter") => true,
+            Some("gauge" | "gaugehistogram") => false,
+            // The suffix separates their counters from a summary's quantiles.
+            Some("histogram" | "summary") => rises_by_name(name),
+            Some(_) | None => self
+                .told
+                .get(name)
+                .copied()
+                .unwrap_or_else(|| types.rises(name, policies_decide && hints.overrides_name(job, name))),
+        }
     }
 
     fn sample(&mut self, shape: Shape, mut sample: Message<'a>, byte: usize) -> Result<(), Malformed> {

@@ -13,7 +13,7 @@ use crate::{
     body::{DecodeError, MAX_DECOMPRESSED_BYTES},
     form::Form,
     places::{Held, Places, SpeaksFor},
-    remote_write::{Context, MetricTypes},
+    remote_write::{Context, MetricTypes, TypeHints},
 };
 use quorate_documents::rules::Rules;
 use quorate_monitor::Batch;
@@ -116,7 +116,17 @@ impl Decoding {
 
     /// The points of a body, or why there are none. What is refused for want of a place is refused at once.
     pub async fn decode(&self, encoded: Encoded, by: Option<&SpeaksFor>) -> Result<Batch, NotDecoded> {
-        let batch = self.decode_in_its_lane(encoded, by).await?;
+        self.decode_with(encoded, by, Arc::default()).await
+    }
+
+    /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type (REMOTE-7).
+    pub async fn decode_with(
+        &self,
+        encoded: Encoded,
+        by: Option<&SpeaksFor>,
+        hints: Arc<TypeHints>,
+    ) -> Result<Batch, NotDecoded> {
+        let batch = self.decode_in_its_lane(encoded, by, hints).await?;
         self.types.learn(by, &batch.metric_types);
         Ok(batch)
     }
@@ -125,8 +135,9 @@ impl Decoding {
         &self,
         encoded: Encoded,
         by: Option<&SpeaksFor>,
+        hints: Arc<TypeHints>,
     ) -> Result<Batch, NotDecoded> {
-        let context = Context { rules: self.rules, types: self.types.of(by) };
+        let context = Context { rules: self.rules, types: self.types.of(by), hints };
         let encoded = if encoded.body.len() <= QUICK_BYTES {
             let bytes = self.quick_bytes.of(by).take(encoded.body.len()).ok_or(NotDecoded::Overloaded)?;
             let held = (self.quick.enter(by).await?, bytes);

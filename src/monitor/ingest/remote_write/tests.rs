@@ -2,22 +2,24 @@
 
 use proptest::prelude::*;
 use prost::Message as _;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Context, MetricTypes, STALE, check_type, decode};
+use super::{Context, MetricTypes, STALE, TypeHints, check_type, decode};
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES},
     recording,
 };
 use quorate_documents::{
-    observation::{AttributeValue, SeriesKey, SeriesSummary},
+    genesis::{Genesis, Parameters},
+    observation::{AttributeValue, Attributes, SeriesKey, SeriesSummary},
+    policy::{Combine, Condition, Indicator, Labels, Mode, Policy, Selector, Statistic, Target, TargetKind},
     rules::Rules,
 };
 use quorate_monitor::{
     Amount, Batch, Measure, MetricKind, Monitor, MonitorParameters, Reason, SAMPLES_PER_STREAM, Sample,
     ShareLimits, Temporality, UnixNanos,
 };
-use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+use quorate_types::{Millis, Quantity, SecretKey, SourceId, TargetId, UnixMillis, WindowIndex};
 
 /// The messages as `prompb` defines them, encoded by another library.
 mod reference {
@@ -202,7 +204,7 @@ fn metadata_tells_counters_and_gauges_apart_whatever_their_names() {
     ]);
     let types = MetricTypes::default();
     let kinds = |rules, types: &MetricTypes| {
-        let context = Context { rules, types: types.of(None) };
+        let context = Context { rules, types: types.of(None), hints: Arc::default() };
         let decoded = |plain| decode(&snapped(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
         types.learn(None, &decoded(&metadata).expect("it is well-formed").metric_types);
         let batch = decoded(&samples).expect("it is well-formed");
@@ -216,6 +218,109 @@ fn metadata_tells_counters_and_gauges_apart_whatever_their_names() {
     assert_eq!(kinds(Rules::One, &types), [(gauge, 0), (rising, 0), (rising, 1)], "rules 1 learn nothing");
     assert_eq!(kinds(Rules::Two, &types), [(gauge, 0), (rising, 0), (rising, 0)], "nothing is known yet");
     assert_eq!(kinds(Rules::Two, &types), [(rising, 0), (gauge, 0), (rising, 0)]);
+}
+
+fn selector(source: Option<&str>, name: &str) -> Selector {
+    let source = source.map(|source| SourceId::new(source).expect("it is a valid name"));
+    Selector { source, name: name.to_owned(), attributes: Attributes::new() }
+}
+
+fn reading(source: Option<&str>, name: &str, statistic: Statistic) -> Policy {
+    Policy {
+        name: name.to_owned(),
+        indicator: Indicator { selector: selector(source, name), statistic, combine: Combine::Sum },
+        condition: Condition::Absence { after_milli_intervals: 2_000 },
+        action: None,
+        for_each: None,
+        over: None,
+    }
+}
+
+fn context_with(policies: Vec<Policy>, targets: Vec<Target>) -> Context {
+    let parameters = Parameters::default_times(Rules::NEWEST, Millis::from_secs(10));
+    let genesis = Genesis { policies, ..Genesis::new(Rules::NEWEST, parameters, targets, Vec::new()) };
+    Context { hints: Arc::new(TypeHints::of(&genesis)), ..Context::default() }
+}
+
+/// Returns whether a series with these labels is decoded as a counter.
+fn is_counter(context: &Context, labels: &[(&str, &str)], metadata: Vec<reference::Metadata>) -> bool {
+    let request = reference::WriteRequest { timeseries: vec![series(labels, &[(7.0, 1)])], metadata };
+    let batch = decode(&snapped(&request.encode_to_vec()), Some("snappy"), MAX_DECOMPRESSED_BYTES, context);
+    points(&batch.expect("it is well-formed"))[0].1.kind == MetricKind::RisingSum
+}
+
+#[test]
+fn policies_and_targets_decide_the_type_of_a_metric_without_metadata() {
+    let conservation = Condition::Conservation {
+        outflow: selector(None, "left"),
+        stock: selector(None, "stock_count"),
+        tolerance: Quantity::ONE,
+        over: Millis::from_secs(60),
+    };
+    let policies = vec![
+        reading(Some("temporal"), "backlog_count", Statistic::Last),
+        reading(Some("etl"), "backlog_count", Statistic::Increase),
+        reading(Some("unknown_service"), "open_total", Statistic::Max),
+        reading(None, "runs", Statistic::Increase),
+        reading(Some("etl"), "runs", Statistic::Mean),
+        reading(None, "wait_count", Statistic::P90),
+        Policy { condition: conservation, ..reading(None, "entered", Statistic::Increase) },
+    ];
+    let target = Target {
+        id: TargetId::new("pool").expect("it is a valid name"),
+        kind: TargetKind::Pool { initial: 1, min: 1, max: 2, max_step: 1 },
+        cooldown: Millis::ZERO,
+        plans_per_hour: 1,
+        owner: "owner".to_owned(),
+        agent: SecretKey::from_seed(&[1; 32]).public(),
+        seen: vec![selector(None, "slots_total")],
+        labels: Labels::new(),
+        mode: Mode::Act,
+    };
+    let context = context_with(policies, vec![target]);
+    let table = [
+        ("temporal", "backlog_count", false),
+        ("etl", "backlog_count", true),
+        ("other", "backlog_count", true),
+        ("", "open_total", false),
+        ("other", "runs", true),
+        ("etl", "runs", false),
+        ("etl", "wait_count", true),
+        ("etl", "entered", true),
+        ("etl", "left", true),
+        ("etl", "stock_count", false),
+        ("etl", "slots_total", false),
+    ];
+    let earlier = Context { rules: Rules::Two, ..context.clone() };
+    for (job, name, expected) in table {
+        let labels = [("__name__", name), ("job", job)];
+        assert_eq!(is_counter(&context, &labels, Vec::new()), expected, "{name} of {job}");
+        assert_eq!(
+            is_counter(&earlier, &labels, Vec::new()),
+            super::rises_by_name(name),
+            "{name} under rules 2"
+        );
+    }
+}
+
+#[test]
+fn a_declared_type_outranks_the_policies() {
+    let context = context_with(vec![reading(None, "runs_total", Statistic::Last)], Vec::new());
+    let name = ("__name__", "runs_total");
+    assert!(!is_counter(&context, &[name], Vec::new()));
+
+    let counter = reference::Metadata { kind: 1, name: "runs_total".to_owned(), help: String::new() };
+    assert!(is_counter(&context, &[name], vec![counter]), "metadata in the same body");
+    assert!(is_counter(&context, &[name, ("__type__", "counter")], Vec::new()));
+    assert!(!is_counter(&context, &[name, ("__type__", "unknown")], Vec::new()));
+
+    let types = MetricTypes::default();
+    types.learn(None, &[("runs_total".to_owned(), true)]);
+    let context = Context { types: types.of(None), ..context };
+    assert!(is_counter(&context, &[name], Vec::new()), "earlier metadata that agrees with the name");
+    let gauge = [name, ("__type__", "gauge")];
+    assert!(!is_counter(&context, &gauge, Vec::new()));
+    assert!(is_counter(&Context { rules: Rules::Two, ..context }, &gauge, Vec::new()));
 }
 
 /// The bodies follow these exporters' sources: Vector writes metadata behind the samples, and labels and series in the order of

@@ -1,70 +1,105 @@
-//! Metrics whose type is another than their names say, as metadata tells (REMOTE-5).
+//! The metric types that metadata declared in earlier bodies (REMOTE-5).
 //!
-//! Metadata names no job, so what it says holds for all that its speaker posts. Invariant: nothing that one speaker says changes how
-//! the samples of another are read.
+//! Metadata names no job, so it applies to everything that its client posts. Invariant: one client's metadata never changes how
+//! another client's samples are read.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
 };
 
 use super::rises_by_name;
 use crate::places::SpeaksFor;
 
-/// The most names of a speaker that are remembered; a large server has some hundred such metrics.
+/// The maximum number of names in each set of [`DeclaredTypes`]. A large server has a few thousand metric names.
 const MAX_NAMES: usize = 10_000;
 
-/// Whether each of these metrics only rises.
-pub(crate) type Exceptions = BTreeMap<String, bool>;
-
-/// What each speaker's metadata said. Copies share it.
+/// One client's metadata. The sets have separate limits, so that the many ordinary metrics cannot displace the few exceptions.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<SpeaksFor>, Arc<Exceptions>>>>);
+pub(crate) struct DeclaredTypes {
+    /// The metrics whose declared type differs from the one that their name suggests.
+    exceptions: BTreeSet<String>,
+    /// The metrics whose declared type agrees with their name, which a policy must not override (REMOTE-7).
+    confirmed: BTreeSet<String>,
+}
 
-impl MetricTypes {
-    /// What is known of a speaker's metrics.
-    pub(crate) fn of(&self, speaker: Option<&SpeaksFor>) -> Arc<Exceptions> {
-        // A speaker's part is replaced whole, so it is whole also after a panic.
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.get(&speaker.cloned()).cloned().unwrap_or_default()
+impl DeclaredTypes {
+    /// Returns whether a metric is a counter: by metadata, else by the policies, else by its name.
+    pub(super) fn rises(&self, name: &str, policies_override_name: bool) -> bool {
+        let is_exception =
+            self.exceptions.contains(name) || (policies_override_name && !self.confirmed.contains(name));
+        rises_by_name(name) != is_exception
     }
 
-    /// Takes up which of a speaker's metrics only rise.
-    pub(crate) fn learn(&self, speaker: Option<&SpeaksFor>, told: &[(String, bool)]) {
-        let known = self.of(speaker);
-        let is_news = |(name, rises): &&(String, bool)| rises_of(&known, name) != *rises;
-        let mut news = told.iter().filter(is_news).peekable();
-        if news.peek().is_none() {
-            return;
+    fn would_change(&self, name: &str, rises: bool) -> bool {
+        let is_new = |names: &BTreeSet<String>| names.len() < MAX_NAMES && !names.contains(name);
+        if rises == rises_by_name(name) {
+            self.exceptions.contains(name) || is_new(&self.confirmed)
+        } else {
+            is_new(&self.exceptions)
         }
-        let mut changed = (*known).clone();
-        for (name, rises) in news {
-            if rises_by_name(name) == *rises {
-                changed.remove(name);
-            } else if changed.len() < MAX_NAMES {
-                changed.insert(name.clone(), *rises);
-            }
+    }
+
+    fn insert(&mut self, name: &str, rises: bool) {
+        let (names, others) = if rises == rises_by_name(name) {
+            (&mut self.confirmed, &mut self.exceptions)
+        } else {
+            (&mut self.exceptions, &mut self.confirmed)
+        };
+        others.remove(name);
+        if names.len() < MAX_NAMES {
+            names.insert(name.to_owned());
         }
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.insert(speaker.cloned(), Arc::new(changed));
     }
 }
 
-/// Whether a metric only rises.
-pub(super) fn rises_of(known: &Exceptions, name: &str) -> bool {
-    known.get(name).copied().unwrap_or_else(|| rises_by_name(name))
+/// The metadata of every client. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<SpeaksFor>, Arc<DeclaredTypes>>>>);
+
+impl MetricTypes {
+    /// Returns the types that a client has declared.
+    pub(crate) fn of(&self, client: Option<&SpeaksFor>) -> Arc<DeclaredTypes> {
+        // The sets are valid after every single change, so a poisoned lock is harmless.
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(&client.cloned()).cloned().unwrap_or_default()
+    }
+
+    /// Stores a client's metadata: for each metric name, whether it is a counter.
+    pub(crate) fn learn(&self, client: Option<&SpeaksFor>, declared: &[(String, bool)]) {
+        if declared.is_empty() {
+            return;
+        }
+        // Changes are selected and limited first, because every request needs the lock.
+        let changes: Vec<_> = {
+            let known = self.of(client);
+            declared
+                .iter()
+                .filter(|(name, rises)| known.would_change(name, *rises))
+                .take(2 * MAX_NAMES)
+                .collect()
+        };
+        if changes.is_empty() {
+            return;
+        }
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let types = Arc::make_mut(all.entry(client.cloned()).or_default());
+        for (name, rises) in changes {
+            types.insert(name, *rises);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_NAMES, MetricTypes, SpeaksFor, rises_of};
+    use super::{MAX_NAMES, MetricTypes, SpeaksFor};
     use quorate_types::SourceId;
 
     #[test]
     fn each_speaker_is_read_by_what_it_said_last() {
         let types = MetricTypes::default();
         let speaker = SpeaksFor(std::sync::Arc::new([SourceId::new("etl").expect("a valid name")].into()));
-        let rises = |speaker, name| rises_of(&types.of(speaker), name);
+        let rises = |speaker, name| types.of(speaker).rises(name, false);
         assert!(!rises(None, "runs") && rises(None, "open_total"));
         types.learn(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
         assert!(rises(None, "runs") && !rises(None, "open_total"));
@@ -73,6 +108,16 @@ mod tests {
         assert!(!rises(None, "runs"));
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), true)).collect();
         types.learn(None, &many);
-        assert_eq!(types.of(None).len(), MAX_NAMES);
+        assert_eq!(types.of(None).exceptions.len(), MAX_NAMES);
+    }
+
+    #[test]
+    fn ordinary_metrics_do_not_displace_exceptions() {
+        let types = MetricTypes::default();
+        let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), false)).collect();
+        types.learn(None, &many);
+        types.learn(None, &[("runs".to_owned(), true)]);
+        assert_eq!(types.of(None).confirmed.len(), MAX_NAMES);
+        assert!(types.of(None).rises("runs", false));
     }
 }

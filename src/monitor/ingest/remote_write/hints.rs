@@ -1,0 +1,83 @@
+//! The metric types that the policies in force imply (REMOTE-7).
+
+use std::collections::BTreeMap;
+
+use super::rises_by_name;
+use crate::body::assemble::UNKNOWN_SERVICE;
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Condition, Selector, Statistic},
+};
+
+/// The metrics that policies or targets read as a different type than their names suggest.
+///
+/// Other metrics are not stored, so for most clusters the lookup for each series is in an empty map.
+#[derive(Debug, Default, PartialEq)]
+pub struct TypeHints(BTreeMap<String, Readers>);
+
+/// How the selectors that name one metric read it.
+#[derive(Debug, Default, PartialEq)]
+struct Readers {
+    any_source: Usage,
+    by_source: BTreeMap<String, Usage>,
+}
+
+/// Whether a metric is read as the type that its name suggests, as the other type, or both.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Usage {
+    as_named: bool,
+    as_other: bool,
+}
+
+impl TypeHints {
+    /// Collects the hints of all policies, template instances and targets.
+    #[must_use]
+    pub fn of(genesis: &Genesis) -> Self {
+        let mut hints = Self::default();
+        for indicator in genesis.indicators() {
+            match indicator.statistic {
+                Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => {
+                    hints.add(&indicator.selector, false);
+                }
+                Statistic::Increase => hints.add(&indicator.selector, true),
+                // Neither a gauge nor a counter has quantiles.
+                Statistic::P50 | Statistic::P90 | Statistic::P99 => {}
+            }
+        }
+        for policy in &genesis.policies {
+            if let Condition::Conservation { outflow, stock, .. } = &policy.condition {
+                hints.add(outflow, true);
+                hints.add(stock, false);
+            }
+        }
+        for selector in genesis.present_targets().flat_map(|(_, target)| &target.seen) {
+            hints.add(selector, false);
+        }
+        hints.0.retain(|_, readers| {
+            readers.any_source.as_other || readers.by_source.values().any(|usage| usage.as_other)
+        });
+        hints
+    }
+
+    fn add(&mut self, selector: &Selector, as_counter: bool) {
+        let readers = self.0.entry(selector.name.clone()).or_default();
+        let usage = match &selector.source {
+            Some(source) => readers.by_source.entry(source.as_str().to_owned()).or_default(),
+            None => &mut readers.any_source,
+        };
+        if as_counter == rises_by_name(&selector.name) {
+            usage.as_named = true;
+        } else {
+            usage.as_other = true;
+        }
+    }
+
+    /// Returns whether this job's metric is read only as the type that its name does not suggest.
+    pub(super) fn overrides_name(&self, job: Option<&str>, name: &str) -> bool {
+        self.0.get(name).is_some_and(|readers| {
+            let any = readers.any_source;
+            let own = readers.by_source.get(job.unwrap_or(UNKNOWN_SERVICE)).copied().unwrap_or_default();
+            (any.as_other || own.as_other) && !any.as_named && !own.as_named
+        })
+    }
+}
