@@ -8,7 +8,7 @@ use std::fmt;
 
 use quorate_consensus::certify::{Subject, SubjectKind};
 use quorate_cycle::Alarm;
-use quorate_documents::{genesis::some_names, plan::DesiredState, receipt::Outcome};
+use quorate_documents::{finding::Symptom, genesis::some_names, plan::DesiredState, receipt::Outcome};
 use quorate_knowledge::{conduct::Fact, evidence::EvidenceKind};
 use quorate_types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex};
 
@@ -58,7 +58,7 @@ pub enum ReplicaEvent {
         symptom: String,
         /// What was seen: `low..high`, or one number when they are equal.
         observed: Option<String>,
-        /// Against what.
+        /// The value that `observed` was compared with.
         against: Option<String>,
         /// The window's close.
         close_ms: UnixMillis,
@@ -222,16 +222,30 @@ pub enum ReplicaEvent {
     },
 }
 
-/// What a finding rests on, after a colon; empty where nothing more is known. Without a value, `against` is the longest allowed
-/// silence in seconds.
+/// Formats a finding's numbers, starting with a colon. Returns an empty string if it has none.
+///
+/// The wording is neutral because the meaning of `against` varies. For a threshold it is the bound that starts the symptom in the first
+/// window, and the bound that ends it afterwards. Without an observed value it is the longest allowed silence in seconds.
 #[must_use]
 pub fn seen(observed: Option<&str>, against: Option<&str>) -> String {
     match (observed, against) {
-        (Some(observed), Some(against)) => format!(": {observed}, clears at {against}"),
+        (Some(observed), Some(against)) => format!(": {observed}, compared with {against}"),
         (Some(observed), None) => format!(": {observed}"),
         (None, Some(allowed)) => format!(": silent for longer than {allowed} s"),
         (None, None) => String::new(),
     }
+}
+
+/// Formats a finding's numbers like [`seen`], and explains a `disputed` symptom.
+#[must_use]
+pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&str>) -> String {
+    let mut details = seen(observed, against);
+    if symptom == Symptom::Disputed.as_str() {
+        details.push_str(
+            "; the range is too wide to decide (differing reports, a histogram bucket or lost samples)",
+        );
+    }
+    details
 }
 
 /// An alarm in words.
@@ -281,7 +295,7 @@ impl fmt::Display for ReplicaEvent {
             }
             Self::Found { replica, cycle, policy, claim, symptom, observed, against, .. } => {
                 let about = policy.as_deref().or(claim.as_deref()).unwrap_or("the loop");
-                let seen = seen(observed.as_deref(), against.as_deref());
+                let seen = finding_details(symptom, observed.as_deref(), against.as_deref());
                 write!(f, "{replica} cycle {cycle}: finding {symptom} ({about}){seen}")
             }
             Self::PlanDerived { replica, cycle, target, from, to, digest } => {
@@ -337,5 +351,24 @@ impl fmt::Display for ReplicaEvent {
             }
             Self::Alarm { replica, by, detail } => write!(f, "{replica} ALARM about {by}: {detail}"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::finding_details;
+
+    #[test]
+    fn a_finding_does_not_claim_to_clear_at_the_bound_that_started_it() {
+        assert_eq!(finding_details("threshold", Some("50"), Some("30")), ": 50, compared with 30");
+        assert_eq!(finding_details("absence", None, Some("30")), ": silent for longer than 30 s");
+    }
+
+    #[test]
+    fn a_disputed_finding_names_every_possible_cause() {
+        assert_eq!(
+            finding_details("disputed", Some("1..5"), Some("2")),
+            ": 1..5, compared with 2; the range is too wide to decide (differing reports, a histogram bucket or lost samples)"
+        );
     }
 }

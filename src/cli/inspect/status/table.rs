@@ -16,7 +16,7 @@ use quorate_api::{
 };
 use quorate_documents::head::Mode;
 use quorate_knowledge::conduct::ThreatLevel;
-use quorate_replica::seen;
+use quorate_replica::finding_details;
 use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
 /// How long before its end something is told of: people get new certificates and keys in less.
@@ -174,7 +174,7 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     }
     for ((about, symptom, since), (finding, replicas)) in findings {
         let by = if finding.policy.is_some() { "found by" } else { "found of" };
-        let seen = seen(finding.observed.as_deref(), finding.against.as_deref());
+        let seen = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
         let (about, only) = (about.unwrap_or("the loop itself"), only(&replicas, lines));
         writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
     }
