@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_agent::actuator::{Secret, percent_encoded, said};
-use quorate_config::{Found, Listing};
+use quorate_config::{Found, Listing, MetricLabel};
 use quorate_runtime::http::client::{Bounds, HttpClient};
 
 /// A page of Deployments has all their pod templates.
@@ -22,6 +22,9 @@ const MAX_PAGES: usize = 1000;
 
 const CHANGED: &str = "the list changed while it was read; run the command again";
 const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
+
+/// Without this label, `{target.pool_name}` is the part of a target's name after `pool`, so most pools need none.
+const AIRFLOW_POOL_NAME: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
 
 type Things = BTreeMap<Vec<String>, Found>;
 
@@ -96,7 +99,9 @@ impl Api {
                 Engine::Dagster => pools(&self.dagster().await?, &["/concurrencyKey"], "/limit")?,
                 Engine::Kubernetes => self.deployments(namespace).await?,
             };
-            listings.push(Listing { prefix: format!("{prefix}/{kind}"), labels, found });
+            let is_airflow_pool = self.engine == Engine::Airflow && *kind == "pool";
+            let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME);
+            listings.push(Listing { prefix: format!("{prefix}/{kind}"), labels, metric_label, found });
         }
         Ok(listings)
     }
@@ -194,6 +199,11 @@ impl Api {
     }
 }
 
+/// Returns a name as Airflow reports it in metrics, where each character other than `a-z A-Z 0-9 _ . -` becomes `_`.
+fn airflow_metric_name(name: &str) -> String {
+    name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
+}
+
 fn endless() -> anyhow::Error {
     anyhow::anyhow!("the list does not end after {MAX_PAGES} pages")
 }
@@ -215,4 +225,62 @@ fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<Things
         ensure!(found.insert(values, state).is_none(), CHANGED);
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::AIRFLOW_POOL_NAME;
+    use quorate_config::{Found, Listing, MetricLabel, PolicyFile, Proposal};
+    use quorate_documents::{observation::AttributeValue, policy::Policy};
+    use quorate_runtime::config_file::Source;
+
+    const TEMPLATE: &str = include_str!("../../../../examples/policies/fleet-pools.toml");
+
+    fn discover(text: &str, pools: &[&str], metric_label: Option<MetricLabel>) -> Proposal {
+        let found = pools.iter().map(|pool| (vec![(*pool).to_owned()], Found::Slots(2))).collect();
+        let listing = Listing { prefix: "airflow/pool".to_owned(), labels: &["pool"], metric_label, found };
+        listing.propose(Source { file: "policy.toml", text }, |_| true, "").expect("the file is valid")
+    }
+
+    /// Returns the `pool_name` that each instance of the template selects.
+    fn selected_pools(text: &str) -> Vec<AttributeValue> {
+        let file = PolicyFile::parse("policy.toml", text).expect(text);
+        let pool = |policy: &Policy| {
+            let (_, value) = policy.indicator.selector.attributes.iter().next().expect("it selects a pool");
+            value.clone()
+        };
+        file.policies().iter().map(pool).collect()
+    }
+
+    #[test]
+    fn a_template_selects_a_discovered_pool_by_its_name_in_the_metrics() {
+        let long = "x".repeat(200);
+        let rows = [
+            ("extract-1.a_b", "extract-1.a_b", false),
+            ("nightly etl", "nightly_etl", true),
+            ("team/etl:1", "team_etl_1", true),
+            ("größe", "gr__e", true),
+            (long.as_str(), long.as_str(), true),
+        ];
+        for (pool, in_metrics, needs_label) in rows {
+            let text = discover(TEMPLATE, &[pool], Some(AIRFLOW_POOL_NAME)).text;
+            assert_eq!(selected_pools(&text), [AttributeValue::Text(in_metrics.to_owned())], "{text}");
+            assert_eq!(text.contains("labels = "), needs_label, "{text}");
+            let again = discover(&text, &[pool], Some(AIRFLOW_POOL_NAME));
+            assert_eq!((again.unchanged, again.passed_over.len(), again.text), (1, 0, text));
+        }
+    }
+
+    #[test]
+    fn rows_without_the_label_keep_working_and_those_that_need_it_are_reported() {
+        let pools = ["extract", "nightly etl"];
+        let text = discover(TEMPLATE, &pools, None).text;
+        assert_eq!(selected_pools(&text)[0], AttributeValue::Text("extract".to_owned()));
+
+        let again = discover(&text, &pools, Some(AIRFLOW_POOL_NAME));
+        let reported: Vec<_> = again.passed_over.values().flatten().collect();
+        assert_eq!(reported.len(), 1, "{reported:?}");
+        assert!(reported[0].as_str().starts_with("airflow/pool/nightly_etl-"), "{reported:?}");
+        assert_eq!((again.unchanged, &again.text), (2, &text));
+    }
 }
