@@ -26,6 +26,7 @@ mod private_postgres;
 mod relay;
 mod released;
 mod scaling;
+mod shipped_policies;
 mod store;
 mod stress;
 mod traffic;

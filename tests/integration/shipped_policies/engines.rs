@@ -1,0 +1,311 @@
+//! The requests that each engine sends in one window. The engines follow a script and do not react to plans.
+//!
+//! Airflow, Temporal and OpenLineage follow recordings of the real programs. Prefect and Dagster follow `examples/engines/poll.py`.
+//! Argo follows its documentation and source code.
+
+use jiff::Timestamp;
+use opentelemetry_proto::tonic::metrics::v1::Metric;
+use serde_json::{Value, json};
+
+use super::{
+    bodies::{Body, Export, Labels, with_unit},
+    timeline::{Moment, Phase},
+};
+use quorate_ingest::form::Protocol;
+use quorate_types::Millis;
+
+/// What a counter had reached when the replica started.
+const EARLIER: u32 = 1_000;
+
+/// Drops all requests during the incident, as when the sender is dead.
+pub(super) fn dead(at: Moment, bodies: Vec<Body>) -> Vec<Body> {
+    at.pick(bodies, Vec::new())
+}
+
+/// What goes wrong in Airflow during the incident.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Airflow {
+    Nothing,
+    /// Tasks wait in the pool with this name in the metrics.
+    Backlog(&'static str),
+    /// The scheduler's loop is blocked, while its exporter thread keeps running.
+    Hang,
+    /// The task of `nightly_load` is killed every 30 s. Its process sends nothing, so there is no `ti.finish`.
+    KilledTask,
+}
+
+pub(super) fn airflow(at: Moment, fault: Airflow) -> Vec<Body> {
+    let export = Export::new(at);
+    let beats = at.total(2, if fault == Airflow::Hang { 0 } else { 2 });
+    let run = |dag: &'static str| [("dag_id", dag), ("run_type", "scheduled")];
+    let mut metrics = vec![
+        export.counter("airflow.scheduler_heartbeat", &[], EARLIER + beats),
+        export.timer("airflow.dagrun.duration.success", &run("steady_etl"), EARLIER + beats / 6),
+    ];
+    for pool in ["extract_pool", "nightly_etl"] {
+        let waiting = if fault == Airflow::Backlog(pool) { at.pick(2, 37) } else { 2 };
+        metrics.push(export.gauge("airflow.pool.scheduled_slots", &[("pool_name", pool)], waiting));
+    }
+    if fault == Airflow::KilledTask && at.phase() != Phase::Healthy {
+        // The Python SDK creates a series with its first observation.
+        let export = Export { start: at.incident_start_time(), ..export };
+        let failed = at.total(0, 1).div_ceil(3);
+        metrics.push(export.timer("airflow.dagrun.duration.failed", &run("nightly_load"), failed));
+    }
+    let resource = [
+        ("service.name", "airflow"),
+        ("service.instance.id", "5d1c0f0e-7a55-4c0b-9f43-3a4b1e6c2d10"),
+        ("telemetry.sdk.language", "python"),
+        ("telemetry.sdk.name", "opentelemetry"),
+    ];
+    vec![Body::otlp(&resource, "airflow._shared.observability.metrics.otel_logger", metrics)]
+}
+
+/// What goes wrong in Argo Workflows during the incident.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Argo {
+    Nothing,
+    PendingPods,
+    Failures,
+    NoLeader,
+}
+
+/// Returns the exports of a leader and a standby controller. They have the same resource, and the standby exports last.
+pub(super) fn argo(at: Moment, fault: Argo) -> Vec<Body> {
+    let body =
+        |metrics| Body::otlp(&[("service.name", "workflows-controller")], "workflows-controller", metrics);
+    let is_leader = |export: Export, value: u32| with_unit("{leader}", export.gauge("is_leader", &[], value));
+    let export = Export::new(at);
+    let standby = body(vec![is_leader(Export { time: export.time.plus(Millis::new(500)), ..export }, 0)]);
+    if fault == Argo::NoLeader && at.phase() == Phase::Incident {
+        return vec![standby];
+    }
+    let pods =
+        |phase: &str, count: u32| with_unit("{pod}", export.gauge("pods_gauge", &[("phase", phase)], count));
+    let workflows = |phase: &str, total: u32| {
+        with_unit(
+            "{workflow}",
+            export.counter("total_count", &[("namespace", "argo"), ("phase", phase)], total),
+        )
+    };
+    let mut metrics = vec![
+        is_leader(export, 1),
+        pods("Running", 20),
+        pods("Pending", if fault == Argo::PendingPods { at.pick(3, 80) } else { 3 }),
+        workflows("Succeeded", EARLIER + at.total(8, 8)),
+    ];
+    if fault == Argo::Failures && at.phase() != Phase::Healthy {
+        // The series appears with the first failure, but has the start time of the process.
+        metrics.push(workflows("Failed", at.total(0, 6)));
+    }
+    vec![body(metrics), standby]
+}
+
+/// What goes wrong in a Temporal task queue during the incident.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Temporal {
+    Nothing,
+    /// Activities wait 2.4 s, which is in the bucket below the policy's threshold.
+    ShortWaits,
+    /// Activities wait 8.2 s.
+    LongWaits,
+    /// The same, and no activity arrives after the incident.
+    LongWaitsThenEmpty,
+    Failures,
+}
+
+/// Returns the exports of two workers. They have the same resource, so only their start times differ.
+pub(super) fn temporal(at: Moment, fault: Temporal) -> Vec<Body> {
+    const BOUNDS_MS: [f64; 7] = [100.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 100_000.0, 1_000_000.0];
+    const SLOTS: u32 = 100;
+    let (wait_ms, used) = match fault {
+        Temporal::Nothing | Temporal::Failures => (2.0, 10),
+        Temporal::ShortWaits => (2_400.0, at.pick(10, SLOTS)),
+        Temporal::LongWaits | Temporal::LongWaitsThenEmpty => (8_200.0, at.pick(10, SLOTS)),
+    };
+    let is_empty = fault == Temporal::LongWaitsThenEmpty && at.phase() == Phase::Recovery;
+    let (prompt, used) = if is_empty { (20 * at.incident_start, 0) } else { (at.total(20, 0), used) };
+    let waits = [(2.0, EARLIER + prompt), (wait_ms, at.total(0, 20))];
+    let failed = EARLIER + at.total(1, if fault == Temporal::Failures { 15 } else { 1 });
+
+    let queue = [("service_name", "temporal-core-sdk"), ("namespace", "default"), ("task_queue", "ingest")];
+    let with = |label: (&'static str, &'static str)| [queue[0], queue[1], queue[2], label];
+    let slots = with(("worker_type", "ActivityWorker"));
+    let resource = [
+        ("service.name", "temporal-core-sdk"),
+        ("telemetry.sdk.language", "rust"),
+        ("telemetry.sdk.name", "opentelemetry"),
+    ];
+    let worker = |offset: Millis| {
+        let Export { start, time } = Export::new(at);
+        let export = Export { start: start.plus(offset), time: time.plus(offset) };
+        let metrics = vec![
+            export.histogram("temporal_activity_schedule_to_start_latency", "ms", &queue, &BOUNDS_MS, &waits),
+            export.counter("temporal_activity_execution_failed", &with(("activity_type", "fetch")), failed),
+            export.gauge("temporal_num_pollers", &with(("poller_type", "activity_task")), 5),
+            export.gauge("temporal_worker_task_slots_available", &slots, SLOTS - used),
+            export.gauge("temporal_worker_task_slots_used", &slots, used),
+        ];
+        Body::otlp(&resource, "temporal-core-sdk", metrics)
+    };
+    vec![worker(Millis::ZERO), worker(Millis::new(500))]
+}
+
+/// Builds the request of `poll.py` from each sample's name, kind, value and attributes.
+fn polled(at: Moment, source: &str, samples: &[(&str, &str, u32, Value)]) -> Vec<Body> {
+    let sample = |(name, kind, value, attributes): &(&str, &str, u32, Value)| {
+        let at_ms = at.time().as_millis();
+        json!({"name": name, "kind": kind, "value": value, "attributes": attributes, "at_ms": at_ms})
+    };
+    let samples: Vec<Value> = samples.iter().map(sample).collect();
+    vec![Body::json(Protocol::Samples, &json!({"source": source, "samples": samples}))]
+}
+
+pub(super) fn prefect(at: Moment, late: u32, failed: u32, workers: u32) -> Vec<Body> {
+    let samples = [
+        ("prefect.flow_runs", "gauge", late, json!({"work_pool": "etl", "state": "Late"})),
+        ("prefect.flow_runs", "gauge", 30, json!({"work_pool": "etl", "state": "Pending"})),
+        ("prefect.flow_runs_failed", "increase", failed, json!({"work_pool": "etl"})),
+        ("prefect.workers_online", "gauge", workers, json!({"work_pool": "etl"})),
+    ];
+    polled(at, "prefect", &samples)
+}
+
+pub(super) fn dagster(at: Moment, queued: u32, failed: u32, heartbeat_age: u32) -> Vec<Body> {
+    let samples = [
+        ("dagster.runs", "gauge", queued, json!({"status": "queued"})),
+        ("dagster.runs", "gauge", 4, json!({"status": "started"})),
+        ("dagster.runs_failed", "increase", failed, json!({})),
+        ("dagster.daemon_silent_seconds", "gauge", 15, json!({"daemon": "SCHEDULER"})),
+        (
+            "dagster.daemon_silent_seconds",
+            "gauge",
+            heartbeat_age,
+            json!({"daemon": "QUEUED_RUN_COORDINATOR"}),
+        ),
+    ];
+    polled(at, "dagster", &samples)
+}
+
+/// Builds an OpenLineage event of one run of an Airflow task. Each run belongs to a DAG run of its own.
+fn task_event(at: Moment, kind: &str, run: u32, job: &str, task: &Value) -> Value {
+    let parent = json!({"run": {"runId": format!("01a2940a-0000-7000-8000-{run:012}")}});
+    let facets = json!({"parent": parent, "airflow": {"task": task, "taskInstance": {"try_number": 1}}});
+    json!({
+        "eventType": kind,
+        "eventTime": event_time(at),
+        "job": {"namespace": "default", "name": job},
+        "run": {"runId": format!("01a2940a-0001-7000-8000-{run:012}"), "facets": facets},
+    })
+}
+
+fn event_time(at: Moment) -> String {
+    let millis = i64::try_from(at.time().as_millis()).expect("the time fits");
+    Timestamp::from_millisecond(millis).expect("the time is valid").to_string()
+}
+
+/// Returns the events of a task that reads a table and then updates it. One run is alone, and two overlap in the incident.
+pub(super) fn race(at: Moment, table: &str, pool: &str) -> Vec<Body> {
+    let task = json!({"task_id": "recount", "pool": pool, "upstream_task_ids": "[]"});
+    let dataset = json!([{"namespace": "postgres://db:5432", "name": format!("warehouse.public.{table}")}]);
+    let query = format!(
+        "CREATE TEMP TABLE seen AS SELECT sku, pieces FROM {table};\n\
+         UPDATE {table} SET pieces = seen.pieces - 1 FROM seen WHERE seen.sku = {table}.sku"
+    );
+    let mut bodies = Vec::new();
+    for (run, start) in [(1, 0), (2, at.incident_start), (3, at.incident_start + 1)] {
+        let kind = match at.window.checked_sub(start) {
+            Some(0) => "START",
+            Some(4) => "COMPLETE",
+            _ => continue,
+        };
+        let mut event = task_event(at, kind, run, "stock_sync.recount", &task);
+        event["job"]["facets"] = json!({"sql": {"query": query}});
+        event["inputs"] = dataset.clone();
+        event["outputs"] = dataset.clone();
+        bodies.push(Body::json(Protocol::Lineage, &event));
+    }
+    bodies
+}
+
+/// Returns the events of a sensor that fills its pool while it waits for a task in the same pool, and those of `airflow_pools.py`.
+pub(super) fn pool_deadlock(at: Moment) -> Vec<Body> {
+    let sensor = json!([{"job": "needs_prices.wait", "slots": 2, "downstream": []}]);
+    let awaited = json!([{"job": "prices.fetch", "slots": 1, "downstream": ["prices.publish"]}]);
+    let (running, waiting) = at.pick((json!([]), json!([])), (sensor, awaited));
+    let pool = json!({"name": "shared", "slots": 2, "running": running, "waiting": waiting});
+    let id = format!("01a2940a-0002-7000-8000-{:012}", at.window);
+    let mut events = vec![json!({
+        "eventType": "OTHER",
+        "eventTime": event_time(at),
+        "job": {"namespace": "default", "name": "pools"},
+        "run": {"runId": id, "facets": {"quorate_pools": {"pools": [pool]}}},
+    })];
+    let task = json!({"task_id": "wait", "pool": "shared", "external_dag_id": "prices", "external_task_id": "publish"});
+    for (window, kind) in [(at.incident_start, "START"), (at.incident_end, "COMPLETE")] {
+        if at.window == window {
+            events.push(task_event(at, kind, 1, "needs_prices.wait", &task));
+        }
+    }
+    events.iter().map(|event| Body::json(Protocol::Lineage, event)).collect()
+}
+
+/// Builds the export of an application with an OpenTelemetry SDK, for the files whose series belong to no particular engine.
+fn application(metrics: Vec<Metric>) -> Vec<Body> {
+    vec![Body::otlp(&[("service.name", "app"), ("telemetry.sdk.name", "opentelemetry")], "app", metrics)]
+}
+
+/// Builds a counter from its increase per window outside the incident and during it.
+fn counter(at: Moment, name: &str, labels: Labels<'_>, normal: u32, incident: u32) -> Metric {
+    Export::new(at).counter(name, labels, EARLIER + at.total(normal, incident))
+}
+
+/// Returns the series of `actions.toml`, which all show their symptom in the incident.
+pub(super) fn everything_fails(at: Moment) -> Vec<Body> {
+    // The bounds that OpenTelemetry's semantic conventions recommend for request durations.
+    const BOUNDS: [f64; 14] =
+        [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
+    let export = Export::new(at);
+    let durations = [(0.8, EARLIER + at.total(20, 0)), (6.0, at.total(0, 20))];
+    application(vec![
+        export.gauge("queue.waiting", &[], at.pick(5, 80)),
+        export.gauge("database.connections", &[], at.pick(100, 190)),
+        export.gauge("source.healthy", &[("job", "flaky")], at.pick(1, 0)),
+        export.histogram("gateway.seconds", "s", &[("gateway", "primary")], &BOUNDS, &durations),
+        counter(at, "partner.answers", &[("status", "429")], 0, 30),
+        counter(at, "tasks.failed", &[("job", "flaky")], 0, 12),
+        counter(at, "tasks.failed", &[("job", "ingest")], 0, 2),
+        counter(at, "pricing.errors", &[], 1, 40),
+        counter(at, "warehouse.deadlocks", &[], 0, 4),
+        counter(at, "scheduler.heartbeat", &[], 2, 0),
+    ])
+}
+
+pub(super) fn rate_limited_source(at: Moment) -> Vec<Body> {
+    application(vec![
+        counter(at, "partner.answers", &[("status", "200")], 10, 5),
+        counter(at, "partner.answers", &[("status", "429")], 0, 5),
+    ])
+}
+
+/// Returns a queue of 4.5 s jobs. They need 5 slots, and three times as many jobs arrive in the incident.
+pub(super) fn job_queue(at: Moment) -> Vec<Body> {
+    application(vec![
+        counter(at, "queue.arrivals", &[], 10, 30),
+        counter(at, "queue.completions", &[], 10, 30),
+        counter(at, "queue.work_seconds", &[], 45, 135),
+        Export::new(at).gauge("queue.depth", &[], at.pick(0, 10)),
+    ])
+}
+
+/// Returns a service with 0.2 s requests. Four times as many arrive in the incident.
+pub(super) fn service(at: Moment) -> Vec<Body> {
+    let export = Export::new(at);
+    application(vec![
+        counter(at, "api.requests", &[], 100, 400),
+        counter(at, "api.answers", &[], 100, 400),
+        counter(at, "api.work_seconds", &[], 20, 80),
+        export.gauge("api.waiting", &[], at.pick(0, 150)),
+        export.ratio("api.busy_share", at.pick(0.3, 0.95)),
+    ])
+}

@@ -1,0 +1,383 @@
+//! The incidents, and what each shipped policy must do in them.
+
+use super::{
+    bodies::Body,
+    engines::{
+        Airflow, Argo, Temporal, airflow, argo, dagster, dead, everything_fails, job_queue, pool_deadlock,
+        prefect, race, rate_limited_source, service, temporal,
+    },
+    timeline::Moment,
+};
+
+pub(super) struct Scenario {
+    /// The name of a file in `examples/policies/`.
+    pub(super) file: &'static str,
+    pub(super) incident: &'static str,
+    /// Targets to append to a file that has only templates.
+    pub(super) targets: &'static str,
+    /// The lengths of the healthy phase, the incident and the recovery.
+    pub(super) minutes: [u32; 3],
+    pub(super) engine: fn(Moment) -> Vec<Body>,
+    /// The policies or instances that must react. The file's others must not.
+    pub(super) expected: &'static [(&'static str, Expect)],
+}
+
+impl Scenario {
+    pub(super) fn expectation(&self, policy: &str) -> Option<Expect> {
+        self.expected.iter().find(|(name, _)| *name == policy).map(|(_, expected)| *expected)
+    }
+}
+
+/// What a policy must do. No policy may make a plan in the healthy phase.
+#[derive(Clone, Copy)]
+pub(super) enum Expect {
+    /// No finding when healthy, a finding in the incident, and none at the end.
+    Finding,
+    /// The same, with a plan in the incident.
+    Plan(Goal),
+    /// No plan until the incident is over, and then one that undoes the response. Its condition also holds when healthy.
+    Restore(Goal),
+    /// A capacity model, which has a finding in every window, adds slots in the incident.
+    ScaleUp,
+    /// The same, and it removes slots afterwards.
+    ScaleUpAndDown,
+}
+
+/// The desired state of a plan.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Goal {
+    /// Exactly this state, as it is displayed.
+    State(&'static str),
+    More,
+    Fewer,
+    Notice,
+    Retry,
+}
+
+const DAGS: &str = r#"
+[[target]]
+id = "airflow/dag/{dag_id}"
+switch = { initially = "running" }
+cooldown = "5m"
+plans_per_hour = 4
+each = [{ dag_id = "nightly_load" }, { dag_id = "steady_etl" }]
+"#;
+
+const POOLS: &str = r#"
+[[target]]
+id = "airflow/pool/{pool}"
+pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }
+cooldown = "5m"
+plans_per_hour = 4
+each = [
+  { pool = "extract_pool", initial = 3 },
+  { pool = "nightly etl", id = "airflow/pool/nightly", labels = { pool_name = "nightly_etl" }, initial = 2 },
+]
+"#;
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        file: "actions.toml",
+        incident: "everything fails at once",
+        targets: "",
+        minutes: [1, 4, 12],
+        engine: everything_fails,
+        expected: &[
+            ("backlog", Expect::Plan(Goal::State("6 slots"))),
+            ("database-is-busy", Expect::Plan(Goal::State("6"))),
+            ("partner-turns-us-away", Expect::Plan(Goal::State("10"))),
+            ("flaky-fails", Expect::Plan(Goal::State("paused"))),
+            ("flaky-source-is-back", Expect::Restore(Goal::State("running"))),
+            ("tasks-failed", Expect::Plan(Goal::Retry)),
+            ("primary-is-slow", Expect::Plan(Goal::State("secondary"))),
+            ("candidate-fails", Expect::Plan(Goal::State("stable"))),
+            ("loads-lock-each-other", Expect::Plan(Goal::State("serial"))),
+            ("scheduler-silent", Expect::Plan(Goal::Notice)),
+        ],
+    },
+    Scenario {
+        file: "airflow.toml",
+        incident: "a backlog",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| airflow(at, Airflow::Backlog("extract_pool")),
+        expected: &[("extract-backlog", Expect::Plan(Goal::State("6 slots")))],
+    },
+    Scenario {
+        file: "airflow.toml",
+        incident: "the scheduler hangs",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| airflow(at, Airflow::Hang),
+        expected: &[("scheduler-silent", Expect::Finding)],
+    },
+    Scenario {
+        file: "airflow.toml",
+        incident: "the scheduler is dead",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dead(at, airflow(at, Airflow::Nothing)),
+        expected: &[("scheduler-silent", Expect::Finding)],
+    },
+    Scenario {
+        file: "silent-engine.toml",
+        incident: "the scheduler hangs",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| airflow(at, Airflow::Hang),
+        expected: &[("scheduler-silent", Expect::Plan(Goal::Notice))],
+    },
+    Scenario {
+        file: "silent-engine.toml",
+        incident: "the scheduler is dead",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dead(at, airflow(at, Airflow::Nothing)),
+        expected: &[("scheduler-silent", Expect::Plan(Goal::Notice))],
+    },
+    Scenario {
+        file: "failing-dag.toml",
+        incident: "a task is killed",
+        targets: "",
+        minutes: [1, 2, 32],
+        engine: |at| airflow(at, Airflow::KilledTask),
+        expected: &[
+            ("nightly-load-keeps-failing", Expect::Plan(Goal::State("paused"))),
+            ("nightly-load-was-paused", Expect::Plan(Goal::Notice)),
+        ],
+    },
+    Scenario {
+        file: "fleet.toml",
+        incident: "a task is killed",
+        targets: DAGS,
+        minutes: [1, 2, 32],
+        engine: |at| airflow(at, Airflow::KilledTask),
+        expected: &[("keeps-failing@airflow/dag/nightly_load", Expect::Plan(Goal::State("paused")))],
+    },
+    Scenario {
+        file: "fleet-pools.toml",
+        incident: "a backlog in a pool without a label",
+        targets: POOLS,
+        minutes: [1, 2, 1],
+        engine: |at| airflow(at, Airflow::Backlog("extract_pool")),
+        expected: &[("pool-backlog@airflow/pool/extract_pool", Expect::Plan(Goal::State("4 slots")))],
+    },
+    Scenario {
+        file: "fleet-pools.toml",
+        incident: "a backlog in a pool with a space in its name",
+        targets: POOLS,
+        minutes: [1, 2, 1],
+        engine: |at| airflow(at, Airflow::Backlog("nightly_etl")),
+        expected: &[("pool-backlog@airflow/pool/nightly", Expect::Plan(Goal::State("3 slots")))],
+    },
+    Scenario {
+        file: "argo.toml",
+        incident: "pods are pending",
+        targets: "",
+        minutes: [6, 4, 8],
+        engine: |at| argo(at, Argo::PendingPods),
+        expected: &[
+            ("pods-wait", Expect::Plan(Goal::State("paused"))),
+            ("pods-fit", Expect::Restore(Goal::State("running"))),
+        ],
+    },
+    Scenario {
+        file: "argo.toml",
+        incident: "workflows fail",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| argo(at, Argo::Failures),
+        expected: &[("workflows-fail", Expect::Finding)],
+    },
+    Scenario {
+        file: "argo.toml",
+        incident: "no controller leads",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| argo(at, Argo::NoLeader),
+        expected: &[("no-leader", Expect::Finding)],
+    },
+    Scenario {
+        file: "argo.toml",
+        incident: "all controllers are dead",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dead(at, argo(at, Argo::Nothing)),
+        expected: &[("controller-silent", Expect::Finding)],
+    },
+    Scenario {
+        file: "temporal.toml",
+        incident: "activities wait, then the load is light",
+        targets: "",
+        minutes: [1, 2, 12],
+        engine: |at| temporal(at, Temporal::LongWaits),
+        expected: &[
+            ("ingest-waits", Expect::Plan(Goal::State("4 slots"))),
+            ("ingest-idle", Expect::Restore(Goal::State("3 slots"))),
+        ],
+    },
+    Scenario {
+        file: "temporal.toml",
+        incident: "activities wait, then the queue is empty",
+        targets: "",
+        minutes: [1, 2, 12],
+        engine: |at| temporal(at, Temporal::LongWaitsThenEmpty),
+        expected: &[
+            ("ingest-waits", Expect::Plan(Goal::State("4 slots"))),
+            ("ingest-idle", Expect::Restore(Goal::State("3 slots"))),
+        ],
+    },
+    Scenario {
+        file: "temporal.toml",
+        incident: "waits stay below the threshold",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| temporal(at, Temporal::ShortWaits),
+        expected: &[],
+    },
+    Scenario {
+        file: "temporal.toml",
+        incident: "activities fail",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| temporal(at, Temporal::Failures),
+        expected: &[("ingest-fails", Expect::Finding)],
+    },
+    Scenario {
+        file: "temporal.toml",
+        incident: "all workers are dead",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dead(at, temporal(at, Temporal::Nothing)),
+        expected: &[("ingest-without-workers", Expect::Finding)],
+    },
+    Scenario {
+        file: "prefect.toml",
+        incident: "runs are late",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| prefect(at, at.pick(1, 25), 0, 2),
+        expected: &[("etl-late", Expect::Plan(Goal::State("8 slots")))],
+    },
+    Scenario {
+        file: "prefect.toml",
+        incident: "runs fail",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| prefect(at, 1, at.pick(0, 4), 2),
+        expected: &[("etl-fails", Expect::Finding)],
+    },
+    Scenario {
+        file: "prefect.toml",
+        incident: "no worker is online",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| prefect(at, 1, 0, at.pick(2, 0)),
+        expected: &[("etl-without-workers", Expect::Finding)],
+    },
+    Scenario {
+        file: "prefect.toml",
+        incident: "the server is down",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dead(at, prefect(at, 1, 0, 2)),
+        expected: &[("prefect-silent", Expect::Finding)],
+    },
+    Scenario {
+        file: "dagster.toml",
+        incident: "runs are queued",
+        targets: "",
+        minutes: [1, 2, 11],
+        engine: |at| dagster(at, at.pick(0, 25), 0, 15),
+        expected: &[
+            ("runs-wait", Expect::Plan(Goal::State("8 slots"))),
+            ("nothing-waits", Expect::Restore(Goal::State("4 slots"))),
+        ],
+    },
+    Scenario {
+        file: "dagster.toml",
+        incident: "runs fail",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dagster(at, 0, at.pick(0, 4), 15),
+        expected: &[("runs-fail", Expect::Finding)],
+    },
+    Scenario {
+        file: "dagster.toml",
+        incident: "a daemon is dead",
+        targets: "",
+        minutes: [1, 3, 1],
+        engine: |at| dagster(at, 0, 0, at.pick(15, 15 + at.total(0, 10))),
+        expected: &[("daemon-dead", Expect::Finding)],
+    },
+    Scenario {
+        file: "dagster.toml",
+        incident: "the web server is down",
+        targets: "",
+        minutes: [1, 2, 1],
+        engine: |at| dead(at, dagster(at, 0, 0, 15)),
+        expected: &[("dagster-silent", Expect::Finding)],
+    },
+    Scenario {
+        file: "races.toml",
+        incident: "two writers in one pool overlap",
+        targets: "",
+        minutes: [2, 2, 61],
+        engine: |at| race(at, "stock", "stock_writers"),
+        expected: &[
+            ("stock-race", Expect::Plan(Goal::State("1 slot"))),
+            ("stock-quiet", Expect::Restore(Goal::State("8 slots"))),
+        ],
+    },
+    Scenario {
+        file: "races.toml",
+        incident: "two writers without a pool overlap",
+        targets: "",
+        minutes: [2, 2, 1],
+        engine: |at| race(at, "orders", "default_pool"),
+        expected: &[("race-without-shared-pool", Expect::Plan(Goal::Notice))],
+    },
+    Scenario {
+        file: "races.toml",
+        incident: "a sensor deadlocks its pool",
+        targets: "",
+        minutes: [1, 11, 2],
+        engine: pool_deadlock,
+        expected: &[
+            ("waiting-circle", Expect::Plan(Goal::State("3 slots"))),
+            ("waiting-circle-lasts", Expect::Plan(Goal::Notice)),
+        ],
+    },
+    Scenario {
+        file: "fragile-source.toml",
+        incident: "the source answers 429",
+        targets: "",
+        minutes: [1, 1, 21],
+        engine: rate_limited_source,
+        expected: &[
+            ("turned-away", Expect::Plan(Goal::State("45"))),
+            ("source-is-calm", Expect::Restore(Goal::State("49"))),
+        ],
+    },
+    Scenario {
+        file: "scaling.toml",
+        incident: "the load triples",
+        targets: "",
+        minutes: [3, 4, 4],
+        engine: job_queue,
+        expected: &[("workers-by-load", Expect::ScaleUpAndDown)],
+    },
+    Scenario {
+        file: "service.toml",
+        incident: "the load quadruples",
+        targets: "",
+        minutes: [2, 3, 16],
+        engine: service,
+        expected: &[
+            ("workers-by-load", Expect::ScaleUp),
+            ("requests-wait", Expect::Plan(Goal::State("short"))),
+            ("calm", Expect::Restore(Goal::State("full"))),
+            ("workers-idle", Expect::Restore(Goal::Fewer)),
+        ],
+    },
+];

@@ -1,0 +1,253 @@
+//! One replica on virtual time: the production decoders, monitor, fold, analyzer and planner, with an agent that applies every plan.
+
+use std::sync::Arc;
+
+use super::{
+    bodies::Body,
+    scenarios::Scenario,
+    timeline::{Moment, START, WINDOW},
+};
+use quorate_config::{Completion, PolicyFile};
+use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
+use quorate_cycle::{Cycle, CycleConfig, Output};
+use quorate_documents::{
+    finding::Symptom,
+    genesis::Genesis,
+    observation::{AttributeValue, Attributes, SeriesKey},
+    plan::{DesiredState, Plan},
+    policy::Policy,
+    reading::Reading,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+    root::Operators,
+    rules::Rules,
+};
+use quorate_ingest::body::MAX_BODY_BYTES;
+use quorate_knowledge::log::{
+    change::Change,
+    command::{ControlCommand, EncodedCommand},
+};
+use quorate_lineage::{Gauge, Inbox, LAG, Tracker};
+use quorate_monitor::{
+    Batch, LINEAGE_SOURCE, Measure, MetricKind, Monitor, MonitorParameters, Sample, UnixNanos,
+};
+use quorate_plan::Decision;
+use quorate_types::{
+    Committee, Digest, Envelope, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
+    View, WindowIndex, pae,
+};
+
+/// What one policy read, found and did in one window.
+pub(super) struct Observation {
+    pub(super) at: Moment,
+    pub(super) readings: Vec<Reading>,
+    pub(super) symptom: Option<Symptom>,
+    pub(super) decision: Option<Decision>,
+    /// The target's state before and after the plan that was logged.
+    pub(super) plan: Option<(DesiredState, DesiredState)>,
+}
+
+/// Runs a scenario under a policy file, and returns each policy or instance with its observations.
+pub(super) fn simulate(text: &str, scenario: &Scenario) -> Vec<(Policy, Vec<Observation>)> {
+    let file = PolicyFile::parse(scenario.file, text).expect("the file is valid");
+    let agent = SecretKey::from_seed(&[2; 32]);
+    let agents = file.targets().map(|target| (target.clone(), agent.public())).collect();
+    let completion = Completion { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
+    let mut replica = Replica::new(file.genesis(&completion).expect("every target is complete"), agent);
+    for at in Moment::all(scenario.minutes) {
+        for body in (scenario.engine)(at) {
+            replica.receive(&body, at.time().plus(Millis::from_secs(1)));
+        }
+        replica.close_window(at);
+    }
+    replica.genesis.policies.iter().cloned().zip(replica.histories).collect()
+}
+
+struct Replica {
+    genesis: Genesis,
+    monitor: Monitor,
+    inbox: Inbox,
+    tracker: Tracker,
+    cycle: Cycle,
+    tip: QuorumCertificate,
+    submitted: Vec<EncodedCommand>,
+    agent: SecretKey,
+    receipts: u64,
+    /// One list for each policy, in the order of the genesis.
+    histories: Vec<Vec<Observation>>,
+}
+
+impl Replica {
+    fn new(genesis: Genesis, agent: SecretKey) -> Self {
+        assert_eq!(genesis.parameters.window, WINDOW, "the scenarios assume the default window");
+        let key = SecretKey::from_seed(&[1; 32]);
+        let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), vec![key.public()]);
+        let committee = Arc::new(committee.expect("one replica is a committee"));
+        let tip = QuorumCertificate::genesis(&committee);
+        let config = CycleConfig {
+            genesis: genesis.clone(),
+            committee,
+            operators: Operators::default(),
+            former: Vec::new(),
+            me: ReplicaIndex::new(0),
+            key,
+        };
+        let cycle = Cycle::new(config).expect("the genesis is valid");
+        let mut monitor = Monitor::new(MonitorParameters::of(genesis.rules, &genesis.parameters), START);
+        monitor.name_sources(genesis.named_sources().into_iter().cloned().collect());
+        monitor.select(Arc::clone(cycle.state().selection()));
+        Self {
+            histories: genesis.policies.iter().map(|_| Vec::new()).collect(),
+            genesis,
+            monitor,
+            inbox: Inbox::default(),
+            tracker: Tracker::default(),
+            cycle,
+            tip,
+            submitted: Vec::new(),
+            agent,
+            receipts: 0,
+        }
+    }
+
+    fn receive(&mut self, body: &Body, now: UnixMillis) {
+        let form = body.protocol.form(Some(body.content_type)).expect("the content type is supported");
+        let mut batch = form.decode(&body.bytes, None, MAX_BODY_BYTES).expect("the body is valid");
+        for event in std::mem::take(&mut batch.events) {
+            self.inbox.add(event, now).expect("the event is on time");
+        }
+        let ingested = self.monitor.ingest(&batch, now);
+        assert!(ingested.rejected.is_empty(), "points were rejected: {:?}", ingested.examples);
+    }
+
+    /// Passes a window's lineage gauges to the monitor. The ingest task does the same, but needs a runtime and a clock.
+    fn measure_lineage(&mut self, window: WindowIndex) {
+        let until = window.close(WINDOW).minus(LAG);
+        let mut batch = Batch::default();
+        for Gauge { name, attributes, value } in
+            self.tracker.advance(self.inbox.take_before(until), until).gauges
+        {
+            let attributes =
+                attributes.into_iter().map(|(key, text)| (key.to_owned(), AttributeValue::Text(text)));
+            let series = SeriesKey {
+                source: SourceId::new(LINEAGE_SOURCE).expect("the name is valid"),
+                name: name.to_owned(),
+                attributes: attributes.collect(),
+                resource: Attributes::default(),
+            };
+            let measure =
+                Measure::Level(Quantity::from_i64(i64::try_from(value).expect("the count is small")));
+            let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(window.start(WINDOW)));
+            batch.push(&series, Sample { kind: MetricKind::Gauge, start, time, measure });
+        }
+        self.monitor.ingest(&batch, window.close(WINDOW));
+    }
+
+    /// Reports the window and runs the control cycle until nothing is left to commit.
+    fn close_window(&mut self, at: Moment) {
+        for history in &mut self.histories {
+            history.push(Observation { at, readings: Vec::new(), symptom: None, decision: None, plan: None });
+        }
+        let window = WindowIndex::containing(at.time(), WINDOW);
+        self.measure_lineage(window);
+        let closed = self.monitor.close(window).expect("windows close in order");
+        let reported_at = window.close(WINDOW).plus(self.genesis.parameters.grace);
+        self.cycle.report(window, closed.summary, &closed.unseen, reported_at);
+        self.settle(reported_at);
+        for delay in [Millis::new(100), self.genesis.parameters.settle] {
+            let now = reported_at.plus(delay);
+            self.cycle.tick(now);
+            self.settle(now);
+        }
+    }
+
+    fn settle(&mut self, now: UnixMillis) {
+        loop {
+            while let Some(output) = self.cycle.poll_output() {
+                self.handle(output, now);
+            }
+            if self.submitted.is_empty() {
+                return;
+            }
+            let commands = std::mem::take(&mut self.submitted).into_iter();
+            let commands =
+                commands.map(|command| Command::new(command.head, command.body).expect("it is small"));
+            let view = View::new(self.tip.view.number() + 1);
+            let payload = Payload::new(commands.collect());
+            let block = Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), payload));
+            self.tip =
+                QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
+            self.cycle.commit(&block);
+        }
+    }
+
+    fn handle(&mut self, output: Output, now: UnixMillis) {
+        match output {
+            Output::Submit(command) => self.submitted.push(command),
+            Output::Folded(folded) => {
+                for change in &folded.changes {
+                    self.record(change, now);
+                }
+            }
+            Output::Decided(decided) => {
+                for (place, line) in decided.report.policies.into_iter().enumerate() {
+                    self.observation(place).decision = Some(line.decision);
+                }
+            }
+            Output::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
+            Output::Seal(_)
+            | Output::Endorse(_)
+            | Output::PlanCertified(_)
+            | Output::AdviceCertified { .. }
+            | Output::HeadCertified(_) => {}
+        }
+    }
+
+    fn record(&mut self, change: &Change, now: UnixMillis) {
+        assert!(!matches!(change, Change::ReceiptRefused { .. }), "{change:?}");
+        if let Change::WindowClosed(closed) = change {
+            for place in 0..self.histories.len() {
+                let readings = self.genesis.readings_of(place, &closed.readings);
+                self.observation(place).readings = readings;
+            }
+        } else if let Change::Found { finding, .. } = change {
+            let name =
+                finding.policy.as_ref().unwrap_or_else(|| panic!("the loop itself failed: {finding:?}"));
+            let place = self.genesis.policy_place(name).expect("a finding names a policy");
+            self.observation(place).symptom = Some(finding.symptom);
+        } else if let Change::PlanLogged(certified) = change {
+            let plan = certified.document();
+            let place =
+                self.genesis.policies.iter().position(|policy| Digest::of_value(policy) == plan.policy);
+            self.observation(place.expect("a plan names a policy")).plan =
+                Some((plan.preconditions.state, plan.desired));
+            self.apply(plan, now);
+        }
+    }
+
+    fn observation(&mut self, place: usize) -> &mut Observation {
+        self.histories[place].last_mut().expect("a window has started")
+    }
+
+    /// Submits the agent's receipt, so that the next plan starts from the new state.
+    fn apply(&mut self, plan: &Plan, now: UnixMillis) {
+        self.receipts += 1;
+        let body = Receipt {
+            v: 1,
+            cluster: plan.cluster,
+            target: plan.target.clone(),
+            seq: plan.seq,
+            plan: Digest::of(&plan.to_bytes()),
+            outcome: Outcome::Applied {},
+            before: plan.preconditions.state,
+            after: plan.desired,
+            at: now,
+            counter: self.receipts,
+            refused_documents: 0,
+            lost_receipts: 0,
+        }
+        .to_bytes();
+        let signature = (self.agent.public().id(), self.agent.sign(&pae(RECEIPT_TYPE, &body)));
+        let envelope = Envelope::new(RECEIPT_TYPE, body, vec![signature]).to_json();
+        self.submitted.push(ControlCommand::Receipt { envelope }.encode());
+    }
+}
