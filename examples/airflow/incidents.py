@@ -179,6 +179,31 @@ def failing(run) -> list:
     ]
 
 
+def killed(run) -> list:
+    """A task is killed in every run, as when it runs out of memory.
+
+    Its process exports no `ti.finish`. The scheduler reports the failed runs, and the shipped fleet.toml pauses the DAG.
+    """
+    dag, target = "/api/v2/dags/out_of_memory", "airflow/dag/out_of_memory"
+    agent = run.start_agent(target, "--airflow-dag", "out_of_memory")
+
+    def failed_runs() -> int:
+        return run.lab.call("GET", f"{dag}/dagRuns?limit=1&state=failed")["total_entries"]
+
+    run.begin()
+    for number in range(FAILING_RUNS):
+        run.lab.call("POST", f"{dag}/dagRuns", {"logical_date": None, "dag_run_id": f"killed__{number}"})
+    run.until("all runs failed", lambda: failed_runs() == FAILING_RUNS)
+    failed = run.since()
+    run.until("the DAG is paused", lambda: run.lab.call("GET", dag)["is_paused"])
+    paused = run.since()
+    plan = agent.plan(1, f"keeps-failing@{target}")
+    return [
+        f"{failed:5.0f}  {FAILING_RUNS} runs have failed because their task was killed",
+        f"{paused:5.0f}  the DAG is paused by plan {plan['seq']}",
+    ]
+
+
 def silent(run) -> list:
     """The scheduler hangs: it is there, and does nothing.
 
@@ -199,6 +224,28 @@ def silent(run) -> list:
         f"{found:5.0f}  {told}; Airflow's own health says {health}",
         f"{went_on:5.0f}  the scheduler goes on",
         f"{run.since():5.0f}  nothing is found any more",
+    ]
+
+
+def locked(run) -> list:
+    """The scheduler hangs on a database lock, while its exporter keeps sending the heartbeat counter.
+
+    `inactive` finds that the counter no longer rises; `absent` finds nothing. The finding clears when the lock is released.
+    """
+    # The scheduler updates its row in `job` for each heartbeat.
+    with run.lab.write_lock("job"):
+        run.begin()
+        finding = until_told(run, "scheduler-silent")
+        found = run.since()
+        if run.found("scheduler-not-exporting"):
+            raise LabError("the scheduler's exporter stopped too, so the incident did not test a stuck counter")
+    say("the lock is released")
+    released = run.since()
+    run.until("the finding has cleared", lambda: not run.found("scheduler-silent"))
+    return [
+        f"{found:5.0f}  {finding}; the heartbeat counter still arrives",
+        f"{released:5.0f}  the lock is released",
+        f"{run.since():5.0f}  the finding has cleared",
     ]
 
 
@@ -298,7 +345,7 @@ def trials(run) -> list:
     return [f"{run.since():5.0f}  {told}"]
 
 
-INCIDENTS = {incident.__name__: incident for incident in (backlog, retries, failing, silent, broken, races, circle, trials)}
+INCIDENTS = {incident.__name__: incident for incident in (backlog, retries, failing, killed, silent, locked, broken, races, circle, trials)}
 
 
 def break_source(run, is_broken: bool) -> None:

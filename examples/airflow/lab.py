@@ -4,6 +4,7 @@ It knows nothing of quorate but the address that metrics and lineage go to. What
 gets SIGTERM when this one ends, however that ends (Linux only).
 """
 
+import contextlib
 import ctypes
 import json
 import os
@@ -290,7 +291,7 @@ class Lab:
 
     def _dags_are_known(self) -> bool:
         known = {dag["dag_id"] for dag in self.call("GET", "/api/v2/dags")["dags"]}
-        return {"burst_fanout", "flaky_ingest", "price_feed", "prices"} <= known
+        return {"burst_fanout", "flaky_ingest", "out_of_memory", "price_feed", "prices"} <= known
 
     # Talking
 
@@ -301,6 +302,19 @@ class Lab:
         if answer.returncode != 0:
             raise LabError(f"psql failed: {answer.stderr.strip()}")
         return answer.stdout.strip()
+
+    @contextlib.contextmanager
+    def write_lock(self, table: str):
+        """Blocks writes to a table of Airflow's own database. Reads still work."""
+        environment = os.environ | {"PGPASSWORD": (self.run / "postgres-password").read_text()}
+        command = [*self.psql, "-d", "postgres", "-v", "ON_ERROR_STOP=1"]
+        # psql exits when its input closes, which releases the lock even if this process is killed.
+        with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as session:
+            session.stdin.write(f"BEGIN; LOCK TABLE {table} IN EXCLUSIVE MODE;\n")
+            session.stdin.flush()
+            held = f"SELECT 1 FROM pg_locks WHERE relation = '{table}'::regclass AND mode = 'ExclusiveLock' AND granted"
+            self.until(f"the table {table} is locked", lambda: self.sql(held, "postgres"), 60)
+            yield
 
     def request(self, method: str, path: str, body=None, token=None):
         """One request; returns status, media type and the body's bytes, whatever the status is."""

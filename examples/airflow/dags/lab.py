@@ -1,9 +1,12 @@
 """The DAGs of the lab: a burst of small tasks into a pool of three slots, and two that fail when told to.
 
 `burst_fanout` is started by hand with {"n": COUNT, "seconds": HOW_LONG}. `flaky_ingest`, started by hand, and `price_feed`,
-every 15 s once it is not paused, fail while the Airflow Variable `source_is_broken` is "yes".
+every 15 s once it is not paused, fail while the Airflow Variable `source_is_broken` is "yes". The task of
+`out_of_memory`, started by hand, is killed in every run.
 """
 
+import os
+import signal
 import time
 from datetime import datetime, timedelta, timezone
 
@@ -55,3 +58,12 @@ with DAG(
         read_source()
 
     read_prices()
+
+with DAG("out_of_memory", schedule=None, catchup=False, tags=["lab"]):
+
+    @task(pool="default_pool", retries=0)
+    def load_everything() -> None:
+        # The kernel's OOM killer sends the same signal, which leaves the process no time to export metrics.
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    load_everything()
