@@ -7,6 +7,9 @@ use strum::{IntoStaticStr, VariantArray};
 
 use quorate_types::{CycleNumber, Digest, Quantity, TargetId, UnixMillis, WindowIndex};
 
+/// The open end of an interval (rules 3): 10^20. It exceeds every threshold, and leaves expressions room to compute with it.
+pub const UNBOUNDED: Quantity = Quantity::from_nanos(10_i128.pow(29));
+
 /// What the quorum can say of an indicator. While no more than f reports are wrong or missing, both ends lie between honest values
 /// (MERGE-6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -20,6 +23,55 @@ pub struct Interval {
 }
 
 impl Interval {
+    /// Returns the interval that holds only this value.
+    #[must_use]
+    pub const fn point(value: Quantity) -> Self {
+        Self { low: value, median: value, high: value }
+    }
+
+    /// Returns the interval between two ends. Its median is the middle, or the closed end if the other is open.
+    #[must_use]
+    pub fn between(low: Quantity, high: Quantity) -> Self {
+        let ends = Self { low, median: low, high };
+        let median = match (ends.is_open_below(), ends.is_open_above()) {
+            (false, true) => low,
+            (true, false) => high,
+            (true, true) | (false, false) => Quantity::from_nanos(low.as_nanos().midpoint(high.as_nanos())),
+        };
+        Self { median, ..ends }
+    }
+
+    /// Returns whether the value has no known upper bound.
+    #[must_use]
+    pub fn is_open_above(self) -> bool {
+        self.high >= UNBOUNDED && self.low < self.high
+    }
+
+    /// Returns whether the value has no known lower bound.
+    #[must_use]
+    pub fn is_open_below(self) -> bool {
+        // An exclusive bound is one step higher.
+        self.low.plus(UNBOUNDED) < Quantity::ONE && self.low < self.high
+    }
+
+    /// Returns whether either end is open.
+    #[must_use]
+    pub fn is_open(self) -> bool {
+        self.is_open_above() || self.is_open_below()
+    }
+
+    /// Removes the upper bound.
+    #[must_use]
+    pub fn or_more(self) -> Self {
+        Self { high: self.high.max(UNBOUNDED), ..self }
+    }
+
+    /// Removes the lower bound.
+    #[must_use]
+    pub fn or_less(self) -> Self {
+        Self { low: self.low.min(Quantity::ZERO.minus(UNBOUNDED)), ..self }
+    }
+
     /// All sums of a point of each.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
@@ -34,9 +86,17 @@ impl Interval {
 impl fmt::Display for Interval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.low == self.high {
-            write!(f, "{}", self.low)
-        } else {
-            write!(f, "{}..{}", self.low, self.high)
+            return write!(f, "{}", self.low);
+        }
+        // A bucket starts one billionth above its lower bound, and people know it by that bound.
+        let is_exclusive = self.low.as_nanos().rem_euclid(1_000) == 1;
+        let low = self.low.minus(Quantity::from_nanos(is_exclusive.into()));
+        match (self.is_open_below(), self.is_open_above()) {
+            (false, false) => write!(f, "{low}..{}", self.high),
+            (false, true) if is_exclusive => write!(f, "more than {low}"),
+            (false, true) => write!(f, "at least {low}"),
+            (true, false) => write!(f, "at most {}", self.high),
+            (true, true) => f.write_str("unknown"),
         }
     }
 }
@@ -68,7 +128,7 @@ pub enum Symptom {
     Threshold,
     /// An indicator has no samples for longer than it may.
     Absence,
-    /// The reports disagree: the symptom holds for some choices of points and not for others.
+    /// The reading is a range, and the symptom holds for only part of it.
     Disputed,
     /// The window closed without a quorum of reports.
     Unconfirmed,

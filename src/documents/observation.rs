@@ -4,6 +4,7 @@
 //! the same samples build the same bytes in whatever order the samples came.
 
 pub mod buckets;
+mod ranges;
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{
@@ -227,7 +228,7 @@ pub enum SeriesSummary {
     Increase {
         /// The rise over all of the series' streams.
         increase: Quantity,
-        /// How many data points there were; at least 1.
+        /// How many data points there were. Under rules 3, 0 means that a stream's rise is unknown, so this is a lower bound.
         samples: u64,
     },
     /// A histogram or a summary, by how many values it gained, their sum, and where they lie.
@@ -236,11 +237,19 @@ pub enum SeriesSummary {
         count: u64,
         /// The sum of the values that came.
         sum: Quantity,
-        /// How many data points there were; at least 1.
+        /// How many data points there were. Under rules 3, 0 means that a stream's new values are unknown and not included.
         samples: u64,
         /// Where the values lie; empty when that is not known.
         buckets: Buckets,
     },
+}
+
+impl SeriesSummary {
+    /// Returns whether a data point only set a cumulative stream's baseline, so that part of the rise is unknown (rules 3).
+    #[must_use]
+    pub const fn is_partial(&self) -> bool {
+        matches!(self, Self::Increase { samples: 0, .. } | Self::Distribution { samples: 0, .. })
+    }
 }
 
 /// The shared body of a report: byte-identical at all replicas that saw the same samples.
@@ -248,6 +257,15 @@ pub enum SeriesSummary {
 pub struct WindowSummary {
     /// Every selected series with a sample in the window. Series without one are not listed.
     pub series: BTreeMap<SeriesKey, SeriesSummary>,
+}
+
+impl WindowSummary {
+    /// Returns whether the programs that have only these rules can decode it.
+    #[must_use]
+    pub fn is_of(&self, rules: Rules) -> bool {
+        let is_exact = |summary: &SeriesSummary| matches!(summary, SeriesSummary::Distribution { buckets, .. } if buckets.is_exact());
+        rules.quantiles_are_intervals() || !self.series.values().any(is_exact)
+    }
 }
 
 /// What a replica may have missed of a window: in a restart or a gap, or because more telemetry came than it could take.
@@ -275,7 +293,7 @@ pub struct MissedSources {
     pub unheard: Unheard,
 }
 
-/// Sources whose silence may be that of whoever carries their telemetry.
+/// The sources of which a report may lack samples, although it counts for those that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Unheard {
     /// None.
@@ -285,16 +303,54 @@ pub enum Unheard {
     Of(BTreeSet<SourceId>),
     /// Any.
     Anybody,
+    /// Like `Of`, for more names than fit into a header (rules 3).
+    Marked {
+        /// The digest of the sources that the genesis and its policies name.
+        named: Digest,
+        /// One bit for each of those sources, in their order, lowest bit first.
+        bits: Vec<u8>,
+    },
 }
 
 impl Unheard {
+    /// Encodes some of the named sources so that they fit into a header.
+    #[must_use]
+    pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
+        if fits(&sources) {
+            return Self::Of(sources);
+        }
+        if !rules.partial_values_are_bounds() || named.len() > 8 * MAX_MARKED_BYTES {
+            return Self::Anybody;
+        }
+        let mut bits = vec![0; named.len().div_ceil(8)];
+        for (index, source) in named.iter().enumerate() {
+            bits[index / 8] |= u8::from(sources.contains(*source)) << (index % 8);
+        }
+        Self::Marked { named: Digest::of_value(named), bits }
+    }
+
+    /// Replaces marks with names. Marks that were made for other named sources could mean any source.
+    #[must_use]
+    pub fn resolved(&self, named: &BTreeSet<&SourceId>) -> Self {
+        match self {
+            Self::Marked { named: digest, bits } if *digest == Digest::of_value(named) => {
+                let is_marked =
+                    |index: usize| bits.get(index / 8).is_none_or(|byte| byte >> (index % 8) & 1 == 1);
+                let marked = named.iter().enumerate().filter(|(index, _)| is_marked(*index));
+                Self::Of(marked.map(|(_, source)| (*source).clone()).collect())
+            }
+            Self::Marked { .. } => Self::Anybody,
+            Self::Nobody | Self::Of(_) | Self::Anybody => self.clone(),
+        }
+    }
+
     /// Whether one of these is the source, or any where it is not said.
     #[must_use]
     pub fn includes(&self, source: Option<&SourceId>) -> bool {
         match self {
             Self::Nobody => false,
             Self::Of(sources) => source.is_none_or(|source| sources.contains(source)),
-            Self::Anybody => true,
+            Self::Anybody | Self::Marked { .. } => true,
         }
     }
 }
@@ -313,6 +369,10 @@ impl MissedSources {
                 sources.iter().map(|source| format!("whether {source} is silent")).collect()
             }
             Unheard::Anybody => vec!["whether any source is silent".to_owned()],
+            Unheard::Marked { bits, .. } => {
+                let sources: u32 = bits.iter().map(|byte| byte.count_ones()).sum();
+                vec![format!("whether {sources} sources are silent")]
+            }
         };
         self.named.iter().map(ToString::to_string).chain(unnamed).chain(unheard).collect()
     }
@@ -321,6 +381,9 @@ impl MissedSources {
 /// The most bytes that the names of missed sources take in a report's header, which must fit into evidence. A replica that misses
 /// samples of more sources has missed anything; one that does not hear of more has heard of none.
 const MAX_MISSED_NAMES_BYTES: usize = 256;
+
+/// The most bytes of marks. With their digest they take the space of both lists of names.
+const MAX_MARKED_BYTES: usize = 2 * MAX_MISSED_NAMES_BYTES - 32;
 
 fn fits(sources: &BTreeSet<SourceId>) -> bool {
     let bytes: usize = sources.iter().map(|source| size_of::<u32>() + source.as_str().len()).sum();
@@ -350,6 +413,11 @@ impl Missed {
                 let fits = match &sources.unheard {
                     Unheard::Nobody | Unheard::Anybody => true,
                     Unheard::Of(unheard) => fits(unheard),
+                    Unheard::Marked { bits, .. } => {
+                        rules.partial_values_are_bounds()
+                            && sources.named.is_empty()
+                            && bits.len() <= MAX_MARKED_BYTES
+                    }
                 };
                 rules.reports_name_missed_sources()
                     && *sources != MissedSources::default()

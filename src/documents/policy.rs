@@ -192,6 +192,11 @@ pub enum Condition {
         /// How long it must have held without a break; zero acts at once.
         hold: Millis,
     },
+    /// Like `Absence`, but a counter that does not rise counts as silent too (rules 3).
+    Inactivity {
+        /// Thousandths of the learned interval between rises.
+        after_milli_intervals: u32,
+    },
 }
 
 impl Condition {
@@ -199,7 +204,10 @@ impl Condition {
     #[must_use]
     pub fn further_indicators(&self) -> Vec<&Indicator> {
         match self {
-            Self::Threshold { .. } | Self::Absence { .. } | Self::Conservation { .. } => Vec::new(),
+            Self::Threshold { .. }
+            | Self::Absence { .. }
+            | Self::Inactivity { .. }
+            | Self::Conservation { .. } => Vec::new(),
             Self::Capacity(capacity) => vec![&capacity.work, &capacity.completions, &capacity.backlog],
             Self::Detection { detection, .. } => detection.besides().into_iter().collect(),
             Self::Expression { others, .. } => others.iter().collect(),
@@ -555,6 +563,7 @@ impl Policy {
             Condition::Conservation { outflow, stock, .. } => vec![outflow, stock],
             Condition::Threshold { .. }
             | Condition::Absence { .. }
+            | Condition::Inactivity { .. }
             | Condition::Capacity(_)
             | Condition::Detection { .. }
             | Condition::Expression { .. } => Vec::new(),
@@ -566,7 +575,7 @@ impl Policy {
     #[must_use]
     pub fn is_judged(&self) -> bool {
         let by_symptom = match &self.condition {
-            Condition::Threshold { .. } | Condition::Absence { .. } => true,
+            Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. } => true,
             // Findings are not metrics, and only metrics judge.
             Condition::Expression { expression, .. } => !expression.names().is_empty(),
             // What a load asked for is not a bound to come back to: the next recommendation is the judgement.

@@ -237,12 +237,11 @@ mod tests {
     use super::Rules;
 
     #[test]
-    fn rules_1_have_no_capability_and_rules_2_have_each() {
-        for (rules, expected) in [(Rules::One, false), (Rules::Two, true)] {
-            for (name, has) in rules.capabilities() {
-                assert_eq!(has, expected, "{name} under {rules}");
-            }
-        }
+    fn rules_1_have_no_capability_and_later_rules_keep_those_of_earlier_ones() {
+        let count = |rules: Rules| rules.capabilities().iter().filter(|(_, has)| *has).count();
+        assert_eq!(count(Rules::One), 0);
+        assert_eq!(count(Rules::Two), 35, "rules 2 are released");
+        assert_eq!(count(Rules::Three), Rules::Three.capabilities().len());
     }
 
     #[test]
@@ -265,7 +264,7 @@ mod tests {
 
     #[test]
     fn rules_that_nobody_knows_are_refused_and_so_is_a_number_that_rules_1_never_write() {
-        for number in [0, 1, 3, u32::MAX] {
+        for number in [0, 1, 4, u32::MAX] {
             let bytes = borsh::to_vec(&(0_u64, number)).expect("in memory");
             assert!(Rules::read(&mut bytes.as_slice()).is_err(), "{number}");
         }

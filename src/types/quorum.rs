@@ -80,6 +80,12 @@ impl CommitteeSize {
     pub const fn one_honest(self) -> usize {
         self.faults() + 1
     }
+
+    /// 2f + 1: how many distinct replicas have an honest majority, so that their median is an honest value.
+    #[must_use]
+    pub const fn honest_majority(self) -> usize {
+        2 * self.faults() + 1
+    }
 }
 
 #[cfg(test)]

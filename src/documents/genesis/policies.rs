@@ -95,6 +95,13 @@ impl Change {
 /// # Errors
 /// What does not go together.
 pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
+    if matches!(policy.condition, Condition::Inactivity { .. })
+        && policy.indicator.statistic != Statistic::Increase
+    {
+        return Err(
+            "`inactive` watches a counter, so the statistic must be `increase`; use `absent` for a gauge",
+        );
+    }
     let Some(over) = policy.over else { return Ok(()) };
     let is_sum =
         (policy.indicator.statistic, policy.indicator.combine) == (Statistic::Increase, Combine::Sum);
@@ -239,6 +246,7 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
         Condition::Capacity(_) => Err("a capacity model is found in every window: it witnesses nothing"),
         Condition::Threshold { .. }
         | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Detection { .. }
         | Condition::Expression { .. } => Ok(()),
@@ -278,7 +286,9 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         {
             Err("enter and leave must be numbers that a plan can carry: of at most 18 digits")
         }
-        Condition::Absence { after_milli_intervals } if *after_milli_intervals < 1000 => {
+        Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }
+            if *after_milli_intervals < 1000 =>
+        {
             Err("absence must be at least 1 interval (1000 thousandths)")
         }
         Condition::Capacity(capacity) if !(1..=1000).contains(&capacity.utilization_milli) => {
@@ -295,6 +305,7 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Capacity(_)
         | Condition::Detection { .. } => Ok(()),
@@ -350,12 +361,16 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Capacity(_)
         | Condition::Expression { .. } => false,
     };
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
         return Err("this cluster has rules 1, which know no `for_each` and no `over`");
+    }
+    if matches!(policy.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition() {
+        return Err("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`");
     }
     if is_newer && !rules.has_tunable_detectors() {
         return Err("this cluster has rules 1, which know no `outlier`, `frozen` or `sensitivity`");
@@ -458,7 +473,7 @@ pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
         return Err("a fallback needs a time above 0");
     }
     match (&policy.condition, fallback.change) {
-        (Condition::Absence { .. }, _) => {
+        (Condition::Absence { .. } | Condition::Inactivity { .. }, _) => {
             Err("a policy that finds silence has no fallback: missing input is what it acts on")
         }
         (_, Change::SetSlots(_) | Change::Pause | Change::Resume | Change::Choose(_)) => Ok(()),

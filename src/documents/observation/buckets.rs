@@ -1,11 +1,10 @@
-//! Exponential buckets: how many values lay in which range, as integers that can be added up over processes,
-//! windows and scales, and what quantiles they show.
+//! A histogram's buckets: how many values lie in which range, as integers that can be added up over processes and windows.
 //!
-//! At scale s the bucket with index i holds the values above 2^(i/2^s) up to 2^((i+1)/2^s). Merging two buckets
-//! into one lowers the scale by one and is exact, so the same values give the same buckets in whatever order
-//! they are added up. A quantile is read as the upper bound of its bucket: never below the true one, and above
-//! it by less than the bucket's width; but of a histogram with explicit bounds, what lies above the last of them reads as that one.
-//! This is arithmetic; it knows no telemetry format.
+//! Exponential buckets are kept by index. At scale s, bucket i holds the values above 2^(i/2^s) up to 2^((i+1)/2^s). Merging two
+//! buckets lowers the scale by one and is exact, so the order of additions does not matter.
+//!
+//! Under rules 3, explicit bounds and the minimum and maximum are kept as they are, and a quantile is the range of its bucket.
+//! Earlier rules round explicit bounds to exponential buckets, and read a quantile as its bucket's upper bound.
 //!
 //! Invariant: buckets are in the order of their indices, none is empty, and no index lies outside what its
 //! scale can mean.
@@ -13,6 +12,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{cmp::Ordering, io, sync::LazyLock};
 
+use super::ranges::{Bound, Ranges};
+use crate::finding::UNBOUNDED;
 use quorate_types::Quantity;
 
 /// The most buckets that are kept of one series in a monitor: as many as SDKs send by default.
@@ -36,8 +37,11 @@ pub const MAX_COUNTS: usize = 16_384;
 /// An index and how many values lie there.
 type Bucket = (i32, u64);
 
+/// The lowest and highest value that a bucket can hold, and how many it holds.
+type Span = (Quantity, Quantity, u64);
+
 /// How many values lay in which range.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Buckets {
     scale: i8,
     /// Values that are zero, or too close to it to be told apart.
@@ -45,7 +49,14 @@ pub struct Buckets {
     /// By the index of the value's size.
     negative: Vec<Bucket>,
     positive: Vec<Bucket>,
+    /// The buckets with explicit bounds (rules 3).
+    ranges: Ranges,
+    /// The minimum and maximum of the values in all buckets, if every data point had them (rules 3).
+    extremes: Option<(Bound, Bound)>,
 }
+
+/// Written in place of the scale, which it cannot be, when the fields of rules 3 follow.
+const EXACT_MARK: i8 = i8::MAX;
 
 /// Buckets that mean nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +74,8 @@ pub enum BucketsError {
 
 impl Default for Buckets {
     fn default() -> Self {
-        Self { scale: *SCALES.end(), zero: 0, negative: Vec::new(), positive: Vec::new() }
+        let (negative, positive) = (Vec::new(), Vec::new());
+        Self { scale: *SCALES.end(), zero: 0, negative, positive, ranges: Ranges::EMPTY, extremes: None }
     }
 }
 
@@ -94,7 +106,7 @@ impl Buckets {
             Ok(buckets)
         };
         let (negative, positive) = (side(negative)?, side(positive)?);
-        Ok(Self { scale, zero, negative, positive }.at_most(MAX_BUCKETS))
+        Ok(Self { scale, zero, negative, positive, ..Self::default() }.at_most(MAX_BUCKETS))
     }
 
     /// Buckets from explicit bounds: the values of each count as if they were at its upper bound, those above
@@ -103,88 +115,196 @@ impl Buckets {
     /// # Errors
     /// [`BucketsError::Bounds`].
     pub fn of_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
+        Ok(Self::of_explicit_bounds(bounds, counts)?.rounded())
+    }
+
+    /// Keeps explicit bounds exactly. Without bounds or counts nothing is known.
+    ///
+    /// # Errors
+    /// [`BucketsError::Bounds`].
+    pub fn of_explicit_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
         let fits = counts.is_empty() || counts.len() == bounds.len() + 1;
         let rising =
             bounds.iter().all(|bound| bound.is_finite()) && bounds.is_sorted_by(|one, next| one < next);
         if !fits || !rising || counts.len() > MAX_COUNTS {
             return Err(BucketsError::Bounds);
         }
-        let Some(last) = bounds.last() else {
-            return Ok(Self::default());
-        };
-        let mut all = Self { scale: BOUNDS_SCALE, ..Self::default() };
-        for (place, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let bound = *bounds.get(place).unwrap_or(last);
+        let ranges = if bounds.is_empty() { Ranges::EMPTY } else { Ranges::new(bounds, counts) };
+        Ok(Self { ranges, ..Self::default() })
+    }
+
+    /// Adds the minimum and maximum of a data point with `count` values. They locate the values even if there are no buckets.
+    #[must_use]
+    pub fn with_extremes(mut self, count: u64, min: Option<f64>, max: Option<f64>) -> Self {
+        let is_valid =
+            |(min, max): &(f64, f64)| count > 0 && min.is_finite() && max.is_finite() && min <= max;
+        if let Some((min, max)) = min.zip(max).filter(is_valid) {
+            if self.is_empty() {
+                self.ranges = Ranges::new(&[], &[count]);
+            }
+            self.extremes = Some((Bound::new(min), Bound::new(max)));
+        }
+        self
+    }
+
+    /// Returns whether it holds explicit bounds or extremes, which only rules 3 can encode.
+    #[must_use]
+    pub const fn is_exact(&self) -> bool {
+        !self.ranges.0.is_empty() || self.extremes.is_some()
+    }
+
+    /// Converts to the form of rules 1 and 2, as [`Self::of_bounds`] describes it.
+    #[must_use]
+    pub fn rounded(&self) -> Self {
+        let exponential = Self { ranges: Ranges::EMPTY, extremes: None, ..self.clone() };
+        let mut explicit = Self { scale: BOUNDS_SCALE, ..Self::default() };
+        for ((lower, upper), count) in &self.ranges.0 {
+            let bound = if *upper == Bound::HIGHEST { lower.to_f64() } else { upper.to_f64() };
             match index_of(bound.abs(), bound < 0.0) {
-                None => all.zero = all.zero.saturating_add(*count),
-                Some(index) if bound < 0.0 => all.negative.push((index, *count)),
-                Some(index) => all.positive.push((index, *count)),
+                _ if bound.is_infinite() => {}
+                None => explicit.zero = explicit.zero.saturating_add(*count),
+                Some(index) if bound < 0.0 => explicit.negative.push((index, *count)),
+                Some(index) => explicit.positive.push((index, *count)),
             }
         }
-        all.negative.reverse();
-        Ok(Self { negative: coarser(&all.negative, 0), positive: coarser(&all.positive, 0), ..all }
-            .at_most(MAX_BUCKETS))
+        for side in [&mut explicit.negative, &mut explicit.positive] {
+            side.sort_unstable();
+            *side = coarser(side, 0);
+        }
+        let explicit = explicit.at_most(MAX_BUCKETS);
+        if exponential.is_empty() { explicit } else { exponential.plus(&explicit) }
     }
 
     /// Whether no value lies in any.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.zero == 0 && self.negative.is_empty() && self.positive.is_empty()
+        self.zero == 0 && self.bucket_count() == 0
     }
 
     /// How many buckets hold values, zero's aside.
     #[must_use]
     pub const fn bucket_count(&self) -> usize {
+        self.exponential_count() + self.ranges.0.len()
+    }
+
+    const fn exponential_count(&self) -> usize {
         self.negative.len() + self.positive.len()
     }
 
     /// All values of both.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
-        self.combine(other, u64::saturating_add)
+        let extremes = match (self.extremes, other.extremes) {
+            (Some((min, max)), Some((other_min, other_max))) => {
+                Some((min.min(other_min), max.max(other_max)))
+            }
+            (extremes, None) if other.is_empty() => extremes,
+            (None, extremes) if self.is_empty() => extremes,
+            (_, _) => None,
+        };
+        let ranges = self.ranges.plus(&other.ranges);
+        Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.at_most(MAX_BUCKETS)
     }
 
-    /// The values that came since `earlier`. A bucket that lost values gained none.
+    /// Returns the values added since `earlier`. An exponential bucket that shrank gained none. If explicit bounds
+    /// changed, nothing is known.
     #[must_use]
     pub fn risen_since(&self, earlier: &Self) -> Self {
-        self.combine(earlier, u64::saturating_sub)
+        let Some(ranges) = self.ranges.risen_since(&earlier.ranges) else { return Self::default() };
+        let risen = Self { ranges, ..self.combine(earlier, u64::saturating_sub) }.at_most(MAX_BUCKETS);
+        // The extremes of a cumulative stream cover all its values, and so the new ones.
+        Self { extremes: self.extremes.filter(|_| !risen.is_empty()), ..risen }
     }
 
+    /// Combines the exponential buckets.
     fn combine(&self, other: &Self, join: fn(u64, u64) -> u64) -> Self {
         let scale = self.scale.min(other.scale);
-        let (left, right) = (self.at_scale(scale), other.at_scale(scale));
+        let [(left_negative, left_positive), (right_negative, right_positive)] =
+            [self, other].map(|buckets| buckets.at_scale(scale));
         Self {
             scale,
-            zero: join(left.zero, right.zero),
-            negative: joined(&left.negative, &right.negative, join),
-            positive: joined(&left.positive, &right.positive, join),
+            zero: join(self.zero, other.zero),
+            negative: joined(&left_negative, &right_negative, join),
+            positive: joined(&left_positive, &right_positive, join),
+            ..Self::default()
         }
-        .at_most(MAX_BUCKETS)
     }
 
-    /// The same values in at most so many buckets, which become wider as far as that takes.
+    /// Widens exponential buckets until at most `most` hold values. Explicit ones are joined only beyond [`MAX_BUCKETS`].
     #[must_use]
     pub fn at_most(mut self, most: usize) -> Self {
-        while self.bucket_count() > most && self.scale > *SCALES.start() {
-            self = self.at_scale(self.scale - 1);
+        while self.exponential_count() > most && self.scale > *SCALES.start() {
+            (self.negative, self.positive) = self.at_scale(self.scale - 1);
+            self.scale -= 1;
         }
         // Without buckets a scale says nothing, and equal contents must be equal.
-        if self.bucket_count() == 0 { Self { zero: self.zero, ..Self::default() } } else { self }
-    }
-
-    fn at_scale(&self, scale: i8) -> Self {
-        let shift = u32::from(self.scale.abs_diff(scale));
-        Self {
-            scale,
-            zero: self.zero,
-            negative: coarser(&self.negative, shift),
-            positive: coarser(&self.positive, shift),
+        if self.exponential_count() == 0 {
+            self.scale = *SCALES.end();
         }
+        Self { ranges: self.ranges.at_most(MAX_BUCKETS), ..self }
     }
 
-    /// The value that so many thousandths of the values do not exceed; `None` when there are no values.
+    /// Returns the negative and the positive buckets at a coarser scale.
+    fn at_scale(&self, scale: i8) -> (Vec<Bucket>, Vec<Bucket>) {
+        let shift = u32::from(self.scale.abs_diff(scale));
+        (coarser(&self.negative, shift), coarser(&self.positive, shift))
+    }
+
+    /// Returns the lowest and highest value that a quantile of `count` values can have, or `None` if no value is in a bucket.
+    ///
+    /// Values that no bucket accounts for can lie anywhere. An open end is [`UNBOUNDED`].
+    #[must_use]
+    pub fn quantile_range(&self, thousandths: u64, count: u64) -> Option<(Quantity, Quantity)> {
+        let mut spans = self.spans();
+        let placed: u128 = spans.iter().map(|(.., count)| u128::from(*count)).sum();
+        if placed == 0 {
+            return None;
+        }
+        let unplaced = count.saturating_sub(u64::try_from(placed).unwrap_or(u64::MAX));
+        spans.push((Quantity::ZERO.minus(UNBOUNDED), UNBOUNDED, unplaced));
+        let rank = ((placed + u128::from(unplaced)) * u128::from(thousandths)).div_ceil(1_000).max(1);
+        let mut at_rank = |end: fn(&Span) -> Quantity| {
+            spans.sort_by_key(end);
+            let mut passed = 0;
+            let reaches = |span: &&Span| {
+                passed += u128::from(span.2);
+                passed >= rank
+            };
+            spans.iter().find(reaches).map(end)
+        };
+        at_rank(|span| span.0).zip(at_rank(|span| span.1))
+    }
+
+    /// Returns each bucket as a closed interval, narrowed by the extremes.
+    fn spans(&self) -> Vec<Span> {
+        let step = Quantity::from_nanos(1);
+        let edge = |index: i32, offset| power(i64::from(index) + offset, self.scale);
+        let negated = |quantity| Quantity::ZERO.minus(quantity);
+        let negative = self.negative.iter().map(|(at, n)| (negated(edge(*at, 1)), negated(edge(*at, 0)), *n));
+        let positive = self.positive.iter().map(|(at, n)| (edge(*at, 0).plus(step), edge(*at, 1), *n));
+        let explicit = self.ranges.0.iter().map(|((lower, upper), count)| {
+            let high = upper.to_quantity();
+            // OTLP allows a sum only for values that are not negative, and a histogram without a sum is refused.
+            let starts_at_zero = *lower == Bound::LOWEST && high >= Quantity::ZERO && self.extremes.is_none();
+            (if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) }, high, *count)
+        });
+        let narrow = |(low, high, count): Span| {
+            let low = low.min(high);
+            match self.extremes.map(|(min, max)| (min.to_quantity(), max.to_quantity())) {
+                Some((min, max)) if min <= high && low <= max => (low.max(min), high.min(max), count),
+                Some(_) | None => (low, high, count),
+            }
+        };
+        let zero = (Quantity::ZERO, Quantity::ZERO, self.zero);
+        negative.chain([zero]).chain(positive).chain(explicit).map(narrow).collect()
+    }
+
+    /// Returns a quantile as rules 1 and 2 read it: its bucket's upper bound. `None` when there are no values.
     #[must_use]
     pub fn quantile(&self, thousandths: u64) -> Option<Quantity> {
+        if self.is_exact() {
+            return self.rounded().quantile(thousandths);
+        }
         let sides = self.negative.iter().chain(&self.positive).map(|(_, count)| u128::from(*count));
         let total = sides.sum::<u128>() + u128::from(self.zero);
         let rank = (total * u128::from(thousandths)).div_ceil(1_000).clamp(1, total.max(1));
@@ -213,18 +333,34 @@ impl Buckets {
                 return Err(BucketsError::Index);
             }
         }
-        if self.bucket_count() > MAX_BUCKETS { Err(BucketsError::Index) } else { Ok(()) }
+        let has_extremes = |(min, max): (Bound, Bound)| min.is_number() && max.is_number() && min <= max;
+        if !self.ranges.is_valid() || !self.extremes.is_none_or(has_extremes) {
+            return Err(BucketsError::Bounds);
+        }
+        let most = self.exponential_count().max(self.ranges.0.len());
+        if most > MAX_BUCKETS { Err(BucketsError::Index) } else { Ok(()) }
+    }
+}
+
+impl BorshSerialize for Buckets {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        if self.is_exact() {
+            (EXACT_MARK, &self.ranges, self.extremes).serialize(writer)?;
+        }
+        (self.scale, self.zero, &self.negative, &self.positive).serialize(writer)
     }
 }
 
 impl BorshDeserialize for Buckets {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let read = Self {
-            scale: BorshDeserialize::deserialize_reader(reader)?,
-            zero: BorshDeserialize::deserialize_reader(reader)?,
-            negative: BorshDeserialize::deserialize_reader(reader)?,
-            positive: BorshDeserialize::deserialize_reader(reader)?,
-        };
+        let mut read = Self { scale: i8::deserialize_reader(reader)?, ..Self::default() };
+        if read.scale == EXACT_MARK {
+            (read.ranges, read.extremes, read.scale) = BorshDeserialize::deserialize_reader(reader)?;
+            if !read.is_exact() {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the exact form adds nothing"));
+            }
+        }
+        (read.zero, read.negative, read.positive) = BorshDeserialize::deserialize_reader(reader)?;
         read.check().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         Ok(read)
     }

@@ -226,7 +226,10 @@ impl Policy {
         }
         let mut read = vec![&mut instance.indicator];
         match &mut instance.condition {
-            Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Conservation { .. } => {}
+            Condition::Threshold { .. }
+            | Condition::Absence { .. }
+            | Condition::Inactivity { .. }
+            | Condition::Conservation { .. } => {}
             Condition::Capacity(model) => {
                 read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
             }

@@ -163,3 +163,72 @@ proptest! {
         prop_assert_eq!(count(&since), count(&after));
     }
 }
+
+mod exact {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::super::Buckets;
+    use crate::finding::Interval;
+    use quorate_types::Quantity;
+
+    const DEFAULT_BOUNDS: [f64; 6] = [0.0, 5.0, 10.0, 1_000.0, 7_500.0, 10_000.0];
+
+    fn histogram(bounds: &[f64], values: &[f64], has_extremes: bool) -> Buckets {
+        let mut counts = vec![0; bounds.len() + 1];
+        values.iter().for_each(|value| counts[bounds.partition_point(|bound| bound < value)] += 1);
+        let extreme =
+            |pick: fn(f64, f64) -> f64| values.iter().copied().reduce(pick).filter(|_| has_extremes);
+        let buckets = Buckets::of_explicit_bounds(bounds, &counts).expect("the bounds rise");
+        buckets.with_extremes(values.len() as u64, extreme(f64::min), extreme(f64::max))
+    }
+
+    fn p90(buckets: &Buckets, count: u64) -> String {
+        let (low, high) = buckets.quantile_range(900, count).expect("it has values");
+        Interval::between(low, high).to_string()
+    }
+
+    #[test]
+    fn the_minimum_and_maximum_narrow_a_bucket() {
+        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[0.01, 0.03], true), 2), "0.01..0.03");
+        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[0.01, 0.03], false), 2), "0..5");
+        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[290_000.0, 310_000.0], true), 2), "290000..310000");
+        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[290_000.0, 310_000.0], false), 2), "more than 10000");
+        assert_eq!(p90(&histogram(&[], &[2.0, 3.0], true), 2), "2..3");
+        assert_eq!(histogram(&[], &[2.0, 3.0], false).quantile_range(900, 2), None);
+    }
+
+    #[test]
+    fn values_that_no_bucket_holds_may_lie_anywhere() {
+        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[7.0; 9], false), 10), "5..10");
+        assert_eq!(p90(&histogram(&DEFAULT_BOUNDS, &[7.0; 5], false), 10), "more than 5");
+    }
+
+    #[test]
+    fn a_cumulative_histogram_whose_bounds_changed_locates_nothing() {
+        let (before, after) = (histogram(&[5.0], &[1.0], false), histogram(&[5.0], &[1.0, 7.0], false));
+        assert_eq!(p90(&after.risen_since(&before), 1), "more than 5");
+        assert!(histogram(&[6.0], &[1.0, 7.0], false).risen_since(&before).is_empty());
+    }
+
+    proptest! {
+        #[test]
+        fn the_range_holds_the_true_quantile_of_histograms_with_any_bounds(
+            points in vec((proptest::collection::btree_set(0_u16..400, 1..200), vec(0_u16..500, 1..200), any::<bool>()), 1..4),
+            thousandths in prop_oneof![Just(500_u64), Just(900), Just(990)],
+        ) {
+            let (mut all, mut values) = (Buckets::default(), Vec::new());
+            for (bounds, own, has_extremes) in points {
+                let bounds: Vec<f64> = bounds.into_iter().map(f64::from).collect();
+                all = all.plus(&histogram(&bounds, &own.iter().copied().map(f64::from).collect::<Vec<_>>(), has_extremes));
+                values.extend(own);
+            }
+            let bytes = borsh::to_vec(&all).expect("in memory");
+            prop_assert_eq!(borsh::from_slice::<Buckets>(&bytes).ok(), Some(all.clone()));
+            values.sort_unstable();
+            let count = values.len() as u64;
+            let rank = usize::try_from((count * thousandths).div_ceil(1_000)).expect("it is small");
+            let (low, high) = all.quantile_range(thousandths, count).expect("it has values");
+            prop_assert!((low..=high).contains(&Quantity::from_u64(values[rank - 1].into())));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The buckets of histograms with explicit bounds, kept exactly: how many values lie in each range `(lower, upper]`.
+//!
+//! Ranges may overlap, so histograms with different bounds add up without loss. Invariant: the ranges are sorted,
+//! distinct and not empty.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use crate::finding::UNBOUNDED;
+use quorate_types::Quantity;
+
+/// A double, stored as an integer with the same order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(super) struct Bound(i64);
+
+impl Bound {
+    pub(super) const LOWEST: Self = Self::new(f64::NEG_INFINITY);
+    pub(super) const HIGHEST: Self = Self::new(f64::INFINITY);
+
+    pub(super) const fn new(value: f64) -> Self {
+        // Adding zero turns -0.0 into 0.0.
+        Self(flip((value + 0.0).to_bits().cast_signed()))
+    }
+
+    pub(super) const fn to_f64(self) -> f64 {
+        f64::from_bits(flip(self.0).cast_unsigned())
+    }
+
+    /// Returns the nearest quantity. An infinite or huge bound becomes an open end.
+    pub(super) fn to_quantity(self) -> Quantity {
+        let open = if self.0 < 0 { Quantity::ZERO.minus(UNBOUNDED) } else { UNBOUNDED };
+        Quantity::from_f64(self.to_f64()).unwrap_or(open)
+    }
+
+    /// Returns false for NaN, which sorts outside the infinities.
+    pub(super) fn is_number(self) -> bool {
+        (Self::LOWEST..=Self::HIGHEST).contains(&self)
+    }
+}
+
+/// Reverses the order of negative doubles. It is its own inverse.
+const fn flip(bits: i64) -> i64 {
+    if bits < 0 { bits ^ i64::MAX } else { bits }
+}
+
+/// A lower bound (exclusive) and an upper bound (inclusive).
+pub(super) type Range = (Bound, Bound);
+
+/// The number of values in each range.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(super) struct Ranges(pub(super) Vec<(Range, u64)>);
+
+impl Ranges {
+    pub(super) const EMPTY: Self = Self(Vec::new());
+
+    /// Builds the ranges from rising bounds, with one more count than bounds.
+    pub(super) fn new(bounds: &[f64], counts: &[u64]) -> Self {
+        let bound = |index: usize| bounds.get(index).copied().map(Bound::new);
+        let range = |index: usize| {
+            let lower = index.checked_sub(1).and_then(bound).unwrap_or(Bound::LOWEST);
+            (lower, bound(index).unwrap_or(Bound::HIGHEST))
+        };
+        let filled = counts.iter().enumerate().filter(|(_, count)| **count > 0);
+        Self(filled.map(|(index, count)| (range(index), *count)).collect())
+    }
+
+    fn sorted(mut ranges: Vec<(Range, u64)>) -> Self {
+        ranges.sort_by_key(|(range, _)| *range);
+        ranges.dedup_by(|(range, count), (kept, total)| {
+            let is_same = range == kept;
+            if is_same {
+                *total = total.saturating_add(*count);
+            }
+            is_same
+        });
+        Self(ranges)
+    }
+
+    pub(super) fn plus(&self, other: &Self) -> Self {
+        Self::sorted([&self.0[..], &other.0[..]].concat())
+    }
+
+    /// Returns the values added since `earlier`, or `None` if the bounds have changed or a bucket has shrunk.
+    pub(super) fn risen_since(&self, earlier: &Self) -> Option<Self> {
+        let mut risen = self.0.clone();
+        for (range, before) in &earlier.0 {
+            let index = risen.binary_search_by_key(range, |(range, _)| *range).ok()?;
+            risen[index].1 = risen[index].1.checked_sub(*before)?;
+        }
+        risen.retain(|(_, count)| *count > 0);
+        Some(Self(risen))
+    }
+
+    /// Joins neighbours until at most `most` ranges are left.
+    pub(super) fn at_most(mut self, most: usize) -> Self {
+        let join = |pair: &[(Range, u64)]| {
+            let (((lower, upper), first), rest) = (pair[0], pair.get(1));
+            let ((_, other_upper), second) = rest.copied().unwrap_or(((lower, upper), 0));
+            ((lower, upper.max(other_upper)), first.saturating_add(second))
+        };
+        while self.0.len() > most.max(1) {
+            self = Self::sorted(self.0.chunks(2).map(join).collect());
+        }
+        self
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let is_valid = |((lower, upper), count): &(Range, u64)| {
+            lower.is_number() && upper.is_number() && lower < upper && *count > 0
+        };
+        self.0.iter().all(is_valid) && self.0.is_sorted_by(|one, next| one.0 < next.0)
+    }
+}
