@@ -38,27 +38,32 @@
 //!   claim are judged only where enough reports count for each of their selectors.
 //! - **MERGE-13** A report is *outlying* when its value of an indicator lies outside the merged interval by more than a tenth of that
 //!   interval's magnitude, or when it has a value where a majority has none, or none where a majority has.
+//! - **MERGE-14** Under rules 3, a value from a report that may lack samples of its source is a bound: the upper end is open, or the
+//!   lower end if the series are combined by their minimum. So is the value of a series whose counter only set its baseline.
+//!   MERGE-4 to MERGE-6 then apply to the lower ends, the medians and the upper ends separately.
+//! - **MERGE-15** Under rules 3, a quantile is the range of its bucket, narrowed by the minimum and maximum.
+//! - **MERGE-16** Under rules 3, a report is not outlying for an indicator if it has a series of it that at most half of the reports
+//!   have, or nothing at all of its source. Nobody can tell that from a source that posts to only some replicas.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
-    cell::RefCell,
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet, btree_map},
     iter::Peekable,
 };
 
 pub use super::selection::selects;
-use super::selection::{EarlierSelection, SeriesLookup};
+use super::{
+    report::{IndexedReport, statistic_of},
+    selection::EarlierSelection,
+};
 use quorate_documents::{
     finding::Interval,
-    observation::{Missed, MissedSources, SeriesKey, SeriesSummary, WindowSummary, buckets::Buckets},
-    policy::{Combine, Indicator, Selector, Statistic},
+    observation::{Missed, MissedSources, SeriesKey, SeriesSummary, Unheard, WindowSummary},
+    policy::{Indicator, Selector, Statistic},
     rules::Rules,
 };
 use quorate_types::{CommitteeSize, Quantity, SourceId};
-
-/// From so many series on, an indicator's value is remembered: all instances of a policy may read one sum over the whole fleet.
-const MANY_SERIES: usize = 16;
 
 /// What the counted reports together say of one number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,16 +91,6 @@ pub struct Weighted<'a> {
     pub earlier: Option<EarlierSelection<'a>>,
 }
 
-impl Weighted<'_> {
-    /// MERGE-11: how many say that a source is silent of which they have no samples; any source where it is not said which.
-    fn silent(&self, source: Option<&SourceId>) -> usize {
-        match self.missed {
-            Missed::Of(MissedSources { unheard, .. }) if unheard.includes(source) => 0,
-            Missed::Nothing | Missed::Anything | Missed::Of(_) => self.reports,
-        }
-    }
-}
-
 /// What the counted reports say of several indicators, each report by itself (MERGE-8).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ByReport {
@@ -108,11 +103,12 @@ pub struct ByReport {
 /// The counted reports of one window (rule MERGE-1 has been applied by the caller).
 #[derive(Clone, Debug)]
 pub struct CountedReports<'a> {
+    rules: Rules,
     size: CommitteeSize,
     counted: usize,
     distinct: Vec<Weighted<'a>>,
     /// One for each of them.
-    indexed: Vec<Indexed<'a>>,
+    indexed: Vec<IndexedReport<'a>>,
     /// The sources that the genesis and its policies name: all others are the unnamed ones.
     named: BTreeSet<&'a SourceId>,
 }
@@ -127,8 +123,15 @@ impl<'a> CountedReports<'a> {
         named: BTreeSet<&'a SourceId>,
     ) -> Self {
         let counted = distinct.iter().map(|weighted| weighted.reports).sum();
-        let indexed = distinct.iter().map(|weighted| Indexed::new(rules, weighted.summary)).collect();
-        Self { size, counted, indexed, distinct, named }
+        let index = |weighted: &Weighted<'a>| {
+            let unheard = match weighted.missed {
+                Missed::Of(missed) => missed.unheard.resolved(&named),
+                Missed::Nothing | Missed::Anything => Unheard::Nobody,
+            };
+            IndexedReport::new(rules, weighted.summary, unheard)
+        };
+        let indexed = distinct.iter().map(index).collect();
+        Self { rules, size, counted, indexed, distinct, named }
     }
 
     /// MERGE-9: whether reports that missed this count for a source, or for whatever source.
@@ -159,7 +162,8 @@ impl<'a> CountedReports<'a> {
         {
             match indexed.value(indicator) {
                 Some(value) => values.extend(std::iter::repeat_n(value, weighted.reports)),
-                None => silent += weighted.silent(indicator.selector.source.as_ref()),
+                None if indexed.proves_silence(&indicator.selector) => silent += weighted.reports,
+                None => {}
             }
         }
         self.merge(&mut values, silent)
@@ -189,14 +193,30 @@ impl<'a> CountedReports<'a> {
             for (place, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
                 let is_outlying = match (merged, indexed.value(indicator)) {
                     (Merged::Value(interval), Some(value)) => is_far_from(interval, value),
-                    (Merged::Value(_), None) => weighted.silent(selector.source.as_ref()) > 0,
+                    (Merged::Value(_), None) => indexed.proves_silence(selector),
                     (Merged::NoSamples, value) => value.is_some(),
                     (Merged::Unknown, _) => false,
                 };
-                outlying.extend(is_outlying.then_some(place));
+                if is_outlying && !outlying.contains(&place) && !self.is_excused(weighted, indexed, selector)
+                {
+                    outlying.insert(place);
+                }
             }
         }
         outlying.into_iter().map(|place| self.distinct[place]).collect()
+    }
+
+    /// MERGE-16.
+    fn is_excused(&self, weighted: &Weighted<'_>, indexed: &IndexedReport<'_>, selector: &Selector) -> bool {
+        let is_rare = |key: &SeriesKey| {
+            let holders = self.distinct.iter().filter(|other| other.summary.series.contains_key(key));
+            2 * holders.map(|other| other.reports).sum::<usize>() <= self.counted
+        };
+        let has_source = || match &selector.source {
+            Some(source) => has_source(&weighted.summary.series, source),
+            None => !weighted.summary.series.is_empty(),
+        };
+        self.rules.excuses_uneven_telemetry() && (indexed.keys(selector).any(is_rare) || !has_source())
     }
 
     /// MERGE-8. Nothing when all reports are equal, as they are where all replicas saw the same samples.
@@ -211,7 +231,8 @@ impl<'a> CountedReports<'a> {
         let reports = (self.distinct.iter().zip(&self.indexed))
             .filter(|(weighted, _)| selectors.iter().all(|selector| self.counts_for(weighted, selector)))
             .map(|(weighted, indexed)| {
-                (indicators.iter().map(|indicator| indexed.value(indicator)).collect(), weighted.reports)
+                let median = |indicator: &&Indicator| indexed.value(indicator).map(|value| value.median);
+                (indicators.iter().map(median).collect(), weighted.reports)
             })
             .collect();
         Some(ByReport { reports, one_honest: self.size.one_honest() })
@@ -224,10 +245,15 @@ impl<'a> CountedReports<'a> {
             return BTreeMap::new();
         }
         let mut merged = Vec::new();
-        let mut cursors: Vec<Cursor<'_>> = self
+        let mut cursors: Vec<Cursor<'_, '_>> = self
             .distinct
             .iter()
-            .map(|weighted| Cursor { series: weighted.summary.series.iter().peekable(), weighted })
+            .zip(&self.indexed)
+            .map(|(weighted, indexed)| Cursor {
+                series: weighted.summary.series.iter().peekable(),
+                weighted,
+                indexed,
+            })
             .collect();
         let (mut values, mut here) = (Vec::with_capacity(self.counted), Vec::new());
         while let Some(key) = cursors.iter_mut().filter_map(Cursor::key).min() {
@@ -238,9 +264,11 @@ impl<'a> CountedReports<'a> {
                 let (summary, weighted) = (cursor.take(key), cursor.weighted);
                 match summary {
                     Some(_) | None if !self.counts(weighted.missed, source) => {}
+                    Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
                     Some(summary) => here.push((summary, weighted.reports)),
                     None if weighted.earlier.is_some_and(|earlier| !earlier.has(key)) => {} // MERGE-12
-                    None => silent += weighted.silent(source),
+                    None if cursor.indexed.is_complete(source) => silent += weighted.reports,
+                    None => {}
                 }
             }
             let mut statistics = BTreeMap::new();
@@ -248,7 +276,7 @@ impl<'a> CountedReports<'a> {
                 values.clear();
                 let mut without = 0;
                 for (summary, reports) in &here {
-                    match statistic_of(statistic, summary) {
+                    match statistic_of(self.rules, statistic, summary) {
                         Some(value) => values.extend(std::iter::repeat_n(value, *reports)),
                         None => without += reports,
                     }
@@ -269,7 +297,7 @@ impl<'a> CountedReports<'a> {
     }
 
     /// Merges the values of those counted reports that have one; so many others say that there are no samples.
-    fn merge(&self, values: &mut [Quantity], silent: usize) -> Merged {
+    fn merge(&self, values: &mut [Interval], silent: usize) -> Merged {
         let (faults, counted) = (self.size.faults(), values.len() + silent);
         if !says_something(self.size, counted) {
             return Merged::Unknown; // MERGE-2
@@ -279,151 +307,59 @@ impl<'a> CountedReports<'a> {
             Ordering::Equal => return Merged::Unknown,     // MERGE-4
             Ordering::Less => {}
         }
-        values.sort_unstable();
-        let missing = self.size.replicas().saturating_sub(counted);
-        let possible = trimmed(values, faults.saturating_sub(missing)); // MERGE-6
-        let certain = trimmed(values, faults); // MERGE-4
-        let median = certain.len().checked_sub(1).and_then(|last| certain.get(last / 2)); // MERGE-5
-        match (possible.first(), median, possible.last()) {
-            (Some(&low), Some(&median), Some(&high)) => Merged::Value(Interval { low, median, high }),
-            (Some(_) | None, Some(_) | None, Some(_) | None) => Merged::Unknown, // MERGE-4
-        }
+        let Some(last) = values.len().checked_sub(self.size.honest_majority()) else {
+            return Merged::Unknown; // MERGE-4
+        };
+        let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted)); // MERGE-6
+        let highest = values.len() - 1 - trimmed;
+        let mut nth = |index: usize, end: fn(&Interval) -> Quantity| {
+            values.sort_unstable_by_key(end);
+            end(&values[index])
+        };
+        Merged::Value(Interval {
+            low: nth(trimmed, |value| value.low),
+            median: nth(faults + last / 2, |value| value.median), // MERGE-5
+            high: nth(highest, |value| value.high),
+        })
     }
 }
 
 /// Rule MERGE-2: whether so many counted reports say something.
 #[must_use]
 pub const fn says_something(size: CommitteeSize, counted: usize) -> bool {
-    let faults = size.faults();
-    counted.saturating_sub(faults) > faults
+    counted >= size.honest_majority()
 }
 
 /// MERGE-13. Replicas that missed a sample differ a little, and then two of four always lie outside.
-fn is_far_from(Interval { low, high, .. }: Interval, value: Quantity) -> bool {
-    let negated = |quantity| Quantity::ZERO.minus(quantity);
-    let slack = high.max(negated(low)).divided_by(10).unwrap_or(Quantity::ZERO);
-    value < low.minus(slack) || high.plus(slack) < value
+fn is_far_from(merged: Interval, value: Interval) -> bool {
+    let (low, high) =
+        if merged.is_open() { (merged.median, merged.median) } else { (merged.low, merged.high) };
+    let slack = high.max(Quantity::ZERO.minus(low)).divided_by(10).unwrap_or(Quantity::ZERO);
+    value.high < merged.low.minus(slack) || merged.high.plus(slack) < value.low
 }
 
-/// What is left of sorted values without so many at either end.
-fn trimmed(values: &[Quantity], each_end: usize) -> &[Quantity] {
-    let end = values.len().saturating_sub(each_end);
-    values.get(each_end..end).unwrap_or_default()
+/// Returns whether any of these series is from the source.
+#[must_use]
+pub fn has_source<V>(series: &BTreeMap<SeriesKey, V>, source: &SourceId) -> bool {
+    let (attributes, resource) = Default::default();
+    let first = SeriesKey { source: source.clone(), name: String::new(), attributes, resource };
+    series.range(first..).next().is_some_and(|(key, _)| key.source == *source)
 }
 
 /// One distinct summary's series, in order, as far as they are not merged yet.
-struct Cursor<'a> {
+struct Cursor<'a, 'r> {
     series: Peekable<btree_map::Iter<'a, SeriesKey, SeriesSummary>>,
     weighted: &'a Weighted<'a>,
+    indexed: &'a IndexedReport<'r>,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> Cursor<'a, '_> {
     fn key(&mut self) -> Option<&'a SeriesKey> {
         self.series.peek().map(|(key, _)| *key)
     }
 
     fn take(&mut self, key: &SeriesKey) -> Option<&'a SeriesSummary> {
         self.series.next_if(|(next, _)| *next == key).map(|(_, summary)| summary)
-    }
-}
-
-/// A statistic of one series in one report; `None` where the series has no such statistic or no samples.
-fn statistic_of(statistic: Statistic, summary: &SeriesSummary) -> Option<Quantity> {
-    match (summary, statistic) {
-        (SeriesSummary::Level { last, .. }, Statistic::Last) => Some(*last),
-        (SeriesSummary::Level { min, .. }, Statistic::Min) => Some(*min),
-        (SeriesSummary::Level { max, .. }, Statistic::Max) => Some(*max),
-        (SeriesSummary::Increase { increase, .. }, Statistic::Increase) => Some(*increase),
-        (SeriesSummary::Distribution { count, .. }, Statistic::Increase) => Some(Quantity::from_u64(*count)),
-        (
-            SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } | SeriesSummary::Distribution { .. },
-            Statistic::Mean,
-        ) => match mean_parts(summary) {
-            Some((sum, count)) => sum.divided_by(count),
-            None => None,
-        },
-        (SeriesSummary::Distribution { buckets, .. }, Statistic::P50 | Statistic::P90 | Statistic::P99) => {
-            buckets.quantile(statistic.quantile()?)
-        }
-        (SeriesSummary::Level { .. }, Statistic::Increase)
-        | (
-            SeriesSummary::Increase { .. } | SeriesSummary::Distribution { .. },
-            Statistic::Last | Statistic::Min | Statistic::Max,
-        )
-        | (
-            SeriesSummary::Level { .. } | SeriesSummary::Increase { .. },
-            Statistic::P50 | Statistic::P90 | Statistic::P99,
-        ) => None,
-    }
-}
-
-/// The sum and the number of the values that a mean is over; `None` for a rising sum, which has no values.
-const fn mean_parts(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
-    match summary {
-        SeriesSummary::Level { sum, samples, .. } => Some((*sum, *samples)),
-        SeriesSummary::Distribution { count, sum, .. } => Some((*sum, *count)),
-        SeriesSummary::Increase { .. } => None,
-    }
-}
-
-/// Where the values of a distribution lie.
-const fn buckets_of(summary: &SeriesSummary) -> Option<&Buckets> {
-    match summary {
-        SeriesSummary::Distribution { buckets, .. } => Some(buckets),
-        SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } => None,
-    }
-}
-
-/// One distinct summary's series, as indicators read them.
-#[derive(Clone, Debug)]
-struct Indexed<'a> {
-    series: SeriesLookup<'a, SeriesSummary>,
-    remembered: RefCell<BTreeMap<Indicator, Option<Quantity>>>,
-}
-
-impl<'a> Indexed<'a> {
-    fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
-        Self { series: SeriesLookup::new(rules, &summary.series), remembered: RefCell::default() }
-    }
-
-    /// An indicator's value in this report (rule MERGE-7); `None` for "no samples".
-    fn value(&self, indicator: &Indicator) -> Option<Quantity> {
-        let selected = self.series.selected(&indicator.selector);
-        let compute = || combined(indicator, &selected);
-        if selected.size_hint().1.is_some_and(|candidates| candidates < MANY_SERIES) {
-            return compute();
-        }
-        *self.remembered.borrow_mut().entry(indicator.clone()).or_insert_with(compute)
-    }
-}
-
-/// An indicator's value over its series.
-fn combined<'a>(
-    indicator: &Indicator,
-    selected: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
-) -> Option<Quantity> {
-    let matching = || selected.clone();
-    let each = || matching().filter_map(|series| statistic_of(indicator.statistic, series));
-    match indicator.combine {
-        Combine::Min => each().min(),
-        Combine::Max => each().max(),
-        Combine::Sum => match indicator.statistic {
-            Statistic::Mean => {
-                let nothing = (Quantity::ZERO, 0_u64);
-                let (sum, count) = matching()
-                    .filter_map(mean_parts)
-                    .fold(nothing, |(sum, count), part| (sum.plus(part.0), count.saturating_add(part.1)));
-                sum.divided_by(count)
-            }
-            Statistic::P50 | Statistic::P90 | Statistic::P99 => {
-                let all =
-                    matching().filter_map(buckets_of).fold(Buckets::default(), |all, one| all.plus(one));
-                all.quantile(indicator.statistic.quantile()?)
-            }
-            Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Increase => {
-                each().reduce(Quantity::plus)
-            }
-        },
     }
 }
 

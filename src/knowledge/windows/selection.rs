@@ -55,9 +55,17 @@ impl<'a, V> SeriesLookup<'a, V> {
 
     /// What is known of the series that a selector names, in the order in which they were given.
     pub fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a V> + Clone {
+        self.entries(selector).map(|(_, known)| known)
+    }
+
+    /// Like [`Self::selected`], with each series' key.
+    pub(crate) fn entries(
+        &self,
+        selector: &Selector,
+    ) -> impl Iterator<Item = (&'a SeriesKey, &'a V)> + Clone {
         let fewest = terms_asked(selector).map(|term| self.index.under(term)).min_by_key(|filed| filed.len());
         let candidates = fewest.unwrap_or_default().iter().map(|(_, place)| self.series[*place]);
-        candidates.filter(move |(key, _)| selects(self.rules, selector, key)).map(|(_, known)| known)
+        candidates.filter(move |(key, _)| selects(self.rules, selector, key))
     }
 }
 
@@ -109,13 +117,32 @@ impl SeriesSelection {
         self.has_by(key, |_| true)
     }
 
-    /// The same if only some selectors count, by their places.
+    /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it is false for other heartbeats.
+    #[must_use]
+    pub fn names(&self, key: &SeriesKey) -> bool {
+        self.names_by(key, |_| true)
+    }
+
+    /// Returns whether a policy or target reads a metric of this source, with whatever attributes.
+    #[must_use]
+    pub fn names_metric(&self, source: &SourceId, name: &str) -> bool {
+        [Some(source), None].into_iter().any(|source| {
+            let order =
+                |selector: &Selector| (selector.source.as_ref(), selector.name.as_str()).cmp(&(source, name));
+            self.selectors.binary_search_by(order).is_ok()
+        })
+    }
+
+    /// Like [`Self::has`], if only some selectors count, by their indexes.
     fn has_by(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
+        is_heartbeat(key) || self.names_by(key, counts)
+    }
+
+    fn names_by(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         let mut candidates = terms_of(key).flat_map(|term| self.index.under(term));
-        is_heartbeat(key)
-            || candidates.any(|(_, place)| {
-                counts(*place) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*place], key)
-            })
+        candidates.any(|(_, place)| {
+            counts(*place) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*place], key)
+        })
     }
 }
 
@@ -145,7 +172,8 @@ impl EarlierSelection<'_> {
 
 /// An engine's own sign of life: by it the knowledge base tells whether the engine ran, whatever policies read. One with attributes
 /// may be one of thousands.
-fn is_heartbeat(key: &SeriesKey) -> bool {
+#[must_use]
+pub fn is_heartbeat(key: &SeriesKey) -> bool {
     key.attributes.is_empty() && key.name.ends_with("heartbeat")
 }
 

@@ -70,7 +70,7 @@ fn report(view: &View) -> WindowSummary {
                 count: values.len() as u64,
                 sum: number(values.iter().map(|value| i64::from(*value)).sum()),
                 samples: 1,
-                buckets: Buckets::of_bounds(&BOUNDS, &counts).expect("the bounds rise"),
+                buckets: Buckets::of_explicit_bounds(&BOUNDS, &counts).expect("the bounds rise"),
             }
         }
     };
@@ -118,11 +118,14 @@ fn own_of(statistic: Statistic, seen: &[Seen]) -> Option<(Quantity, Quantity)> {
         // The smallest value that so many hundredths of the values do not exceed.
         let rank = (values.len() * hundredths).div_ceil(100).max(1);
         let value = values.get(rank - 1).copied()?;
-        let bound =
-            BOUNDS.into_iter().find(|bound| f64::from(value) <= *bound).expect("values lie below the last");
-        // Never below the true value, and no more than 0.3 % above the bound over it.
-        let most = Quantity::from_f64(bound * 1.003).expect("it is small");
-        Some((number(i64::from(value)), most))
+        // The bucket that holds it. The first one has no lower bound.
+        let bucket =
+            BOUNDS.iter().position(|bound| f64::from(value) <= *bound).expect("values lie below the last");
+        let bound = |place: usize| Quantity::from_f64(BOUNDS[place]).expect("it is small");
+        Some((
+            bucket.checked_sub(1).map_or(Quantity::ZERO.minus(quorate_documents::finding::UNBOUNDED), bound),
+            bound(bucket),
+        ))
     };
     match statistic {
         Statistic::Last => exact(levels.last().copied()),
@@ -288,7 +291,9 @@ proptest! {
             match (expected, own) {
                 (Merged::NoSamples, None) => {}
                 (Merged::Value(Interval { low, median, high }), Some((least, most))) => {
-                    prop_assert!(low == median && median == high && least <= median && median <= most);
+                    let is_quantile = matches!(indicator.statistic, Statistic::P50 | Statistic::P90 | Statistic::P99);
+                    prop_assert!(least <= low && high == most, "{low}..{high} is not {least}..{most}");
+                    prop_assert!(is_quantile || low == median && median == high);
                 }
                 (Merged::Value(_) | Merged::NoSamples | Merged::Unknown, _) => {
                     return Err(TestCaseError::fail(format!("{indicator:?}: {expected:?}, and {own:?} was seen")));

@@ -1,9 +1,11 @@
 //! Tables for the merge's rules, and its properties against arbitrary wrong reports.
 
+mod partial;
+
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CountedReports, Indexed, Merged, Weighted};
+use super::{CountedReports, IndexedReport, Merged, Unheard, Weighted};
 use quorate_documents::{
     finding::Interval,
     observation::{
@@ -187,8 +189,8 @@ fn an_indicator_is_computed_within_each_report() {
     ];
     for (name, summary, statistic, combine, expected) in cases {
         assert_eq!(
-            Indexed::new(Rules::NEWEST, summary).value(&indicator(statistic, combine)),
-            expected.map(number),
+            IndexedReport::new(Rules::Two, summary, Unheard::Nobody).value(&indicator(statistic, combine)),
+            expected.map(number).map(Interval::point),
             "{name}"
         );
     }
