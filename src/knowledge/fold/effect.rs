@@ -101,15 +101,15 @@ pub(super) fn judge(closed: &ClosedWindow, genesis: &Genesis, place: usize, seen
             Condition::Threshold { side, leave, .. },
             Some(Reading::Fresh(value) | Reading::Held { value, .. }),
         ) => threshold(*side, *leave, Seen { window: closed.window, value: *value }, seen),
-        (Condition::Absence { .. }, Some(Reading::Fresh(_) | Reading::Held { .. })) => Effect::Better,
-        (Condition::Absence { after_milli_intervals }, Some(reading @ Reading::NoSamples { .. })) => {
+        (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(Reading::Fresh(_) | Reading::Held { .. })) => Effect::Better,
+        (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ Reading::NoSamples { .. })) => {
             let close = closed.window.close(genesis.parameters.window);
             // After windows that nobody saw, the next sample may not be due yet.
             let absent = reading.absent_after(close, *after_milli_intervals).is_some();
             if absent { Effect::Worse } else { Effect::Inconclusive }
         }
         (Condition::Threshold { .. }, Some(Reading::NoSamples { .. }))
-        | (Condition::Threshold { .. } | Condition::Absence { .. }, Some(Reading::Unknown) | None)
+        | (Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. }, Some(Reading::Unknown) | None)
         | (Condition::Expression { .. }, None)
         // It has no action.
         | (Condition::Conservation { .. }, _)

@@ -66,7 +66,9 @@
 //! - **FOLD-R6** For a policy with `over`, the merged value is the sum of those of the windows in that span, from its series' first
 //!   sample on. A window without samples adds nothing.
 //! - **FOLD-R7** In a window about which nothing is sure, that sum is `Unknown`. Where the symptom is too few events, it stays so until
-//!   a whole span was seen without such a window: the missing events may have come there.
+//!   a whole span was seen without such a window: the missing events may have come there. Where it is too many, the
+//!   sum is a lower bound for as long (rules 3).
+//! - **FOLD-R8** For a policy with `inactive`, an increase of zero is "no samples", and one that may be zero is `Unknown`.
 //!
 //! # Plans
 //!

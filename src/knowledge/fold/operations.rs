@@ -71,9 +71,12 @@ pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Res
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
     }
-    let OperatorAction::ChangePolicies { targets, sources, times, .. } = action else {
+    let OperatorAction::ChangePolicies { policies, targets, sources, times, .. } = action else {
         return Ok(());
     };
+    if !policies.is_of(rules) {
+        return Err(OperatorRefusal::NotVerified("`inactive` needs rules 3".to_owned()));
+    }
     let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
     let unknown = fields.into_iter().find_map(|(is_there, field)| is_there.then_some(field));
     match unknown.filter(|_| !rules.reconfigures_within_an_epoch()) {

@@ -9,7 +9,7 @@ use crate::windows::{
     snapshot::{Finality, Seen},
 };
 use quorate_documents::{finding::Interval, genesis::Parameters, reading::Reading};
-use quorate_types::{Millis, WindowIndex};
+use quorate_types::{Millis, Quantity, WindowIndex};
 
 /// How many distances between windows with samples are remembered: enough that single late exports do not
 /// move their median, few enough that a changed cadence is learned within five exports.
@@ -17,6 +17,15 @@ const LEARNED_DISTANCES: usize = 8;
 
 /// How many values are remembered: three steps from one to the next tell a course from noise (FOLD-E3).
 pub(super) const REMEMBERED_VALUES: usize = 4;
+
+/// FOLD-R8: treats a counter that did not rise as one without samples.
+pub(super) fn progress(increase: Merged) -> Merged {
+    match increase {
+        Merged::Value(value) if value.high <= Quantity::ZERO => Merged::NoSamples,
+        Merged::Value(value) if value.low <= Quantity::ZERO => Merged::Unknown,
+        Merged::Value(_) | Merged::NoSamples | Merged::Unknown => increase,
+    }
+}
 
 /// What is remembered of one indicator.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]

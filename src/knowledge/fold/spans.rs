@@ -56,7 +56,13 @@ impl Spans {
         };
         let length = genesis.parameters.window;
         let (start, close) = (window.start(length), window.close(length));
-        let Count { buckets, seen } = self.0.entry(place).or_default();
+        let is_bound = side == Side::Above && genesis.rules.partial_values_are_bounds();
+        // A series had no events before its first sample, so the windows before it are no gap.
+        let first = Count {
+            seen: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
+            ..Count::default()
+        };
+        let Count { buckets, seen } = self.0.entry(place).or_insert(first);
         *seen = (if seen.1 >= start { seen.0 } else { start }, close);
         match buckets.back_mut() {
             _ if events == NOTHING => {}
@@ -69,10 +75,14 @@ impl Spans {
             Side::Above => close.since(bucket.first) < over,
             Side::Below => close.since(bucket.last) < over,
         });
-        if side == Side::Below && close.since(seen.0) < over {
-            return Merged::Unknown; // FOLD-R7
+        let sum = buckets.iter().fold(NOTHING, |sum, bucket| sum.plus(bucket.events));
+        // FOLD-R7.
+        let has_gap = close.since(seen.0) < over;
+        match side {
+            Side::Below if has_gap => Merged::Unknown,
+            Side::Above if has_gap && is_bound && seen.0 > UnixMillis::ZERO => Merged::Value(sum.or_more()),
+            Side::Below | Side::Above => Merged::Value(sum),
         }
-        Merged::Value(buckets.iter().fold(NOTHING, |sum, bucket| sum.plus(bucket.events)))
     }
 
     /// FOLD-F1: a count goes on while its policy counts the same over the same span.
@@ -140,7 +150,8 @@ mod tests {
     fn too_many_is_known_at_once_and_too_few_only_after_a_whole_span() {
         use Merged::{NoSamples, Unknown};
         let windows = [NoSamples, value(2), NoSamples, value(1), Unknown, NoSamples, NoSamples, NoSamples];
-        let above = [NoSamples, value(2), value(2), value(3), Unknown, value(1), value(0), value(0)];
+        let at_least = |events| Merged::Value(Interval::point(Quantity::from_i64(events)).or_more());
+        let above = [NoSamples, value(2), value(2), value(3), Unknown, at_least(1), at_least(0), value(0)];
         let below = [NoSamples, Unknown, Unknown, value(3), Unknown, Unknown, Unknown, value(0)];
         assert_eq!(counts(Side::Above, 3, windows), above);
         assert_eq!(counts(Side::Below, 3, windows), below);

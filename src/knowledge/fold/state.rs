@@ -23,11 +23,11 @@ use super::{
     operations::{Consequences, Operations, judge_form},
     parties::Parties,
     permit::Permit,
-    readings::IndicatorMemory,
+    readings::{IndicatorMemory, progress},
     selections::Selections,
     spans::Spans,
     targets::Targets,
-    windows::{Closing, HeldReport, OpenWindows, Reports, counted, is_too_new},
+    windows::{Closing, HeldReport, OpenWindows, Reports, counted, is_incomplete, is_too_new},
 };
 use crate::{
     conduct::Motion,
@@ -41,6 +41,7 @@ use crate::{
         merge::{ByReport, CountedReports},
         selection::SeriesSelection,
         snapshot::{Finality, Seen, Snapshot, TargetState},
+        uneven,
     },
 };
 use quorate_documents::{
@@ -48,7 +49,7 @@ use quorate_documents::{
     certified::{CertificateError, Certified},
     genesis::{Genesis, GenesisError},
     head::{Mode, SHARD_TARGETS},
-    observation::{Missed, SignedReport, SignedTick, WindowSummary},
+    observation::{Missed, SeriesKey, SignedReport, SignedTick, WindowSummary},
     plan::Plan,
     policy::{Condition, Mode as TargetMode, Policy, Selector, TargetKind},
     reading::Reading,
@@ -205,7 +206,9 @@ impl State {
             self.targets.recount_all();
         }
         match command {
-            Ok(ControlCommand::Report { report, .. }) if !report.header.is_of(self.genesis.rules) => {
+            Ok(ControlCommand::Report { report, summary })
+                if !report.header.is_of(self.genesis.rules) || !summary.is_of(self.genesis.rules) =>
+            {
                 changes.push(Change::Malformed); // FOLD-C1
             }
             Ok(ControlCommand::Report { report, summary }) => {
@@ -450,16 +453,21 @@ impl State {
             }
             let trusted = self.trusted(&closing.reports); // COND-R4
             let mut closed = self.merge(&closing, &trusted, now);
-            let is_too_new = |selector: &Selector| is_too_new(selector, &trusted, &self.selections, size);
+            let is_partial = |selector: &Selector| {
+                is_too_new(selector, &trusted, &self.selections, size)
+                    || is_incomplete(selector, &trusted, &self.genesis, size)
+            };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
-                    && (is_too_new(outflow) || is_too_new(stock))
+                    && (is_partial(outflow)
+                        || is_partial(stock)
+                        || is_incomplete(&policy.indicator.selector, &trusted, &self.genesis, size))
                 {
                     *reading = Reading::Unknown; // MERGE-12
                 }
             }
             let effects = self.targets.settle_effects(&closed, &self.genesis, &self.operations); // FOLD-E1
-            let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_too_new); // FOLD-D1
+            let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_partial); // FOLD-D1
             let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
             changes.push(Change::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
@@ -476,16 +484,22 @@ impl State {
             Finality::Unconfirmed // FOLD-W7
         };
         let reports = counted(trusted, &self.genesis, &self.selections);
-        let counted = CountedReports::new(self.genesis.rules, size, reports, self.genesis.named_sources());
+        let named = self.genesis.named_sources();
+        let summaries: Vec<_> =
+            closing.reports.iter().map(|(replica, held)| (*replica, &*held.summary)).collect();
+        let is_read = |key: &SeriesKey| named.contains(&key.source) || self.selections.in_force().names(key);
+        let uneven = uneven::compare(&summaries, is_read, size);
+        let counted = CountedReports::new(self.genesis.rules, size, reports, named);
         let parameters = &self.genesis.parameters;
         let readings = self.genesis.indicators().zip(&mut self.memories).enumerate().map(
             |(place, (indicator, memory))| {
-                let merged = self.spans.count(
-                    &self.genesis,
-                    place,
-                    (closing.window, finality),
-                    counted.indicator(indicator),
-                );
+                let mut merged = counted.indicator(indicator);
+                if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
+                    self.genesis.policies.get(place)
+                {
+                    merged = progress(merged); // FOLD-R8
+                }
+                let merged = self.spans.count(&self.genesis, place, (closing.window, finality), merged);
                 memory.read(closing.window, finality, merged, parameters)
             },
         );
@@ -507,6 +521,7 @@ impl State {
             readings: readings.collect(),
             series: counted.all_series(),
             by_report: self.compared(&counted),
+            uneven,
         }
     }
 
@@ -521,6 +536,7 @@ impl State {
             Condition::Expression { .. }
             | Condition::Threshold { .. }
             | Condition::Absence { .. }
+            | Condition::Inactivity { .. }
             | Condition::Conservation { .. }
             | Condition::Capacity(_)
             | Condition::Detection { .. } => None,

@@ -14,7 +14,7 @@ use crate::{
 };
 use quorate_documents::{
     genesis::{Genesis, Parameters},
-    observation::{Missed, MissedSources, ReportHeader, WindowSummary},
+    observation::{Missed, MissedSources, ReportHeader, Unheard, WindowSummary},
     policy::Selector,
 };
 use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex};
@@ -266,4 +266,26 @@ pub(super) fn is_too_new(
     };
     let with_it = reports.values().filter(has_it).count();
     with_it < reports.len() && !says_something(size, with_it)
+}
+
+/// MERGE-14: returns whether too few reports have all of a selector's series to add them up (rules 3).
+pub(super) fn is_incomplete(
+    selector: &Selector,
+    reports: &Reports,
+    genesis: &Genesis,
+    size: CommitteeSize,
+) -> bool {
+    let source = selector.source.as_ref();
+    let is_complete = |held: &&HeldReport| match &held.header.missed {
+        Missed::Nothing => true,
+        Missed::Anything => false,
+        Missed::Of(MissedSources { unheard, .. }) => {
+            // Resolving is slow, and rarely needed.
+            !unheard.includes(source)
+                || matches!(unheard, Unheard::Marked { .. })
+                    && !unheard.resolved(&genesis.named_sources()).includes(source)
+        }
+    };
+    genesis.rules.partial_values_are_bounds()
+        && !says_something(size, reports.values().filter(is_complete).count())
 }

@@ -14,6 +14,7 @@ use crate::{
     windows::{
         merge::ByReport,
         snapshot::{Finality, StandingAdvice},
+        uneven::Uneven,
     },
 };
 use quorate_documents::{
@@ -50,6 +51,9 @@ pub struct ClosedWindow {
     pub series: BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>,
     /// Of each policy that compares several series, by its place: what each report says of them, where reports differ.
     pub by_report: BTreeMap<usize, ByReport>,
+    /// The replicas that received less or more telemetry than the others. It is only shown, so it is not part of any encoding.
+    #[borsh(skip)]
+    pub uneven: Vec<Uneven>,
 }
 
 impl ClosedWindow {
@@ -57,7 +61,14 @@ impl ClosedWindow {
     #[must_use]
     pub fn without_series(&self) -> Self {
         let (reporters, readings) = (self.reporters.clone(), self.readings.clone());
-        Self { reporters, readings, series: BTreeMap::new(), by_report: BTreeMap::new(), ..*self }
+        Self {
+            reporters,
+            readings,
+            series: BTreeMap::new(),
+            by_report: BTreeMap::new(),
+            uneven: Vec::new(),
+            ..*self
+        }
     }
 }
 

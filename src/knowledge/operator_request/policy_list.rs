@@ -8,7 +8,11 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
-use quorate_documents::{genesis::MAX_POLICIES, policy::Policy};
+use quorate_documents::{
+    genesis::MAX_POLICIES,
+    policy::{Condition, Policy},
+    rules::Rules,
+};
 
 /// The policies wanted, in the order in which they are to be tried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +34,12 @@ enum Item {
 pub struct PolicyListError(String);
 
 impl PolicyList {
+    /// Returns whether the programs that have only these rules can decode it.
+    pub(crate) fn is_of(&self, rules: Rules) -> bool {
+        let is_inactivity = |item: &Item| matches!(item, Item::New(policy) if matches!(policy.condition, Condition::Inactivity { .. }));
+        rules.has_inactivity_condition() || !self.0.iter().any(is_inactivity)
+    }
+
     /// What makes the wanted policies of those in force.
     #[must_use]
     pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {

@@ -233,8 +233,8 @@ fn an_epoch_brings_newer_rules_and_never_older_ones() {
     let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log(&logged)), None);
     let with = |rules| Root { rules: Some(rules), ..next.clone() };
-    for asked in [0, 3] {
-        let refused = Some(RootRefusal::Rules { asked, least: 1, newest: 2 });
+    for asked in [0, 4] {
+        let refused = Some(RootRefusal::Rules { asked, least: 1, newest: 3 });
         assert_eq!(replicas.end(&with(asked), 4), refused);
     }
     let by_two = [&owner_keys()[..], &replica_keys()[..2]].concat();
@@ -242,7 +242,7 @@ fn an_epoch_brings_newer_rules_and_never_older_ones() {
         let refused = replicas.end_by(&with(rules), &by_two);
         assert_eq!(refused, Some(RootRefusal::TooFewAccept { got: 2, needed: 3 }), "some may not know it");
     }
-    assert_eq!(replicas.end(&with(2), 4), None);
+    assert_eq!(replicas.end(&with(3), 4), None);
 
     // The state that ends the epoch is written by the old rules, and read by whoever goes by the new ones.
     let ended = bytes(&replicas.state);
@@ -254,14 +254,14 @@ fn an_epoch_brings_newer_rules_and_never_older_ones() {
     let newcomer =
         newcomer.expect("the genesis is checked").after(next.genesis, vec![first.committee().clone()]);
     let begun = newcomer.begun(&first, &mut &ended[..]).expect("the epoch before ended in it");
-    assert_eq!((begun.genesis().rules, begun.now()), (Rules::Two, replicas.state.now()));
+    assert_eq!((begun.genesis().rules, begun.now()), (Rules::Three, replicas.state.now()));
     assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(digest(&logged)));
     let written = bytes(&begun);
     assert_eq!(newcomer.restored(&mut &written[..]).expect("it was written").root(), begun.root());
 
     let (mut replicas, next) = founded();
-    let older = Root { rules: Some(1), ..next };
-    assert_eq!(replicas.end(&older, 4), Some(RootRefusal::Rules { asked: 1, least: 2, newest: 2 }));
+    let older = Root { rules: Some(2), ..next };
+    assert_eq!(replicas.end(&older, 4), Some(RootRefusal::Rules { asked: 2, least: 3, newest: 3 }));
 }
 
 #[test]

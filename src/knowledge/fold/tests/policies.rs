@@ -76,6 +76,22 @@ impl Replicas {
     }
 }
 
+#[test]
+fn the_inactivity_condition_is_unknown_to_rules_2_and_takes_no_counter() {
+    let mut wanted = genesis().policies;
+    wanted[1].condition = Condition::Inactivity { after_milli_intervals: 3_000 };
+    wanted[1].indicator.statistic = Statistic::Increase;
+    let mut replicas = Replicas::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let before = replicas.state.operations().clone();
+    let request = change(&replicas.state, &wanted);
+    assert!(matches!(refused(&replicas.ask(ANA, 1, request)), Some(OperatorRefusal::NotVerified(_))));
+    assert_eq!(*replicas.state.operations(), before, "the previous release cannot decode the request");
+
+    let mut replicas = Replicas::begun(4);
+    replicas.change_policies(1, &wanted);
+    assert_eq!(replicas.policies(), wanted);
+}
+
 /// FOLD-O13.
 #[test]
 fn a_change_is_refused_unless_it_follows_what_is_in_force_and_makes_a_sound_genesis() {

@@ -134,7 +134,12 @@ fn restore(mut bytes: &[u8]) -> Result<State, RestoreError> {
 
 /// A state with something in each of its parts.
 fn lived() -> Replicas {
-    let mut replicas = Replicas::begun(4);
+    lived_under(Rules::NEWEST)
+}
+
+fn lived_under(rules: Rules) -> Replicas {
+    let mut replicas = Replicas::with(4, Genesis { rules, ..genesis() });
+    replicas.all_tick(BEGIN);
     for window in 100..104 {
         replicas.full_window(window, &summary(&[("queue", 200), ("heartbeat", 1)]));
     }
@@ -205,8 +210,19 @@ fn a_state_with_something_in_each_part_is_read_back_as_it_was() {
 /// must refuse it, not misread it. What the state was founded on stands by digest before it and is not a matter of form.
 #[test]
 fn the_form_of_a_state_has_its_own_version() {
+    let pinned = [
+        (Rules::Two, 17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
+        (Rules::Three, 18, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
+    ];
+    for (rules, version, digest) in pinned {
+        let advice = "raise the version, unless only the sample changed, then pin this";
+        assert_eq!(form_of_a_state(rules), (version, digest.to_owned()), "{advice}");
+    }
+}
+
+fn form_of_a_state(rules: Rules) -> (u32, String) {
     const FOUNDING_BYTES: usize = 4 + 32 + 8 + 32 + 32;
-    let mut replicas = lived();
+    let mut replicas = lived_under(rules);
     replicas.ask(0, 7, bind("pool", &agent_number(1)));
     let statement = |queue| {
         let seen = summary(&[("queue", queue)]);
@@ -223,12 +239,8 @@ fn the_form_of_a_state_has_its_own_version() {
     let form = (version, Digest::of(&bytes[FOUNDING_BYTES..]).to_string());
     let mut lines = vec![format!("version {version}, {} bytes", bytes.len())];
     lines.extend(outline::outline(&replicas.state));
-    transcript::assert_matches("state-rules-2", &lines, &form.1);
-    assert_eq!(
-        form,
-        (17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785".to_owned()),
-        "raise the version, unless only the sample changed, then pin this"
-    );
+    transcript::assert_matches(&format!("state-rules-{}", rules.number()), &lines, &form.1);
+    form
 }
 
 #[test]
