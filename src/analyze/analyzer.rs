@@ -20,7 +20,7 @@ use crate::{
     threshold::Threshold,
 };
 use quorate_documents::{
-    finding::{Certainty, Finding, Symptom},
+    finding::{Certainty, Finding, Interval, Symptom},
     genesis::Genesis,
     policy::{Condition, Fallback, Policy, Statistic},
     reading::Reading,
@@ -202,7 +202,7 @@ impl Analyzer {
                 Finality::Confirmed => watch.look(moment, sight, self.budgets.of(place)),
                 Finality::Unconfirmed => watch.glance(moment, sight, self.budgets.of(place).clone()), // ANA-W3
             };
-            if finding.is_none() && !watch.detector.is_decided(sight) {
+            if finding.is_none() && !watch.detector.is_decided(moment, sight) {
                 undecided.insert(watch.policy.clone());
             }
             found.extend(finding.map(|finding| (watch.policy.clone(), finding)));
@@ -267,7 +267,8 @@ impl Watch {
             Condition::Threshold { side, enter, leave, hold } => {
                 Detector::Threshold(Threshold::new(*side, *enter, *leave, *hold))
             }
-            Condition::Absence { after_milli_intervals } => {
+            Condition::Absence { after_milli_intervals }
+            | Condition::Inactivity { after_milli_intervals } => {
                 Detector::Absence(Absence::new(*after_milli_intervals))
             }
             Condition::Conservation { outflow, stock, tolerance, over } => {
@@ -288,9 +289,10 @@ impl Watch {
             }
         };
         let events = match (policy.indicator.statistic, &policy.condition) {
-            (Statistic::Increase, Condition::Threshold { .. } | Condition::Absence { .. }) => {
-                Events::Counted { newest: None }
-            }
+            (
+                Statistic::Increase,
+                Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
+            ) => Events::Counted { newest: None },
             // What does not add up is not an event: it is so or not.
             // A load and an expression are judged in each window by themselves.
             // What is unusual now is usual later.
@@ -450,14 +452,13 @@ impl Detector {
     }
 
     /// ANA-X1: whether what it finds, or that it finds nothing, says something of its condition.
-    fn is_decided(&self, sight: Sight<'_>) -> bool {
+    fn is_decided(&self, moment: Moment, sight: Sight<'_>) -> bool {
+        let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
         match self {
-            Self::Expression(expression) => expression.undecided(sight).is_none(),
-            Self::Threshold(_)
-            | Self::Absence(_)
-            | Self::Conservation(_)
-            | Self::Capacity(_)
-            | Self::Detection(_) => true,
+            Self::Threshold(threshold) => !value.is_some_and(|value| threshold.straddles(value)),
+            Self::Detection(_) => !value.is_some_and(Interval::is_open),
+            Self::Expression(expression) => expression.is_decided(moment, sight),
+            Self::Absence(_) | Self::Conservation(_) | Self::Capacity(_) => true,
         }
     }
 

@@ -141,13 +141,26 @@ impl Capacity {
 
     /// Learns from a window with arrivals, and says how many slots the load asks for if all else is known.
     fn learn(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
+        let readings = [arrivals, side.work, side.completions, side.backlog];
+        // ANA-C10.
+        let is_partial = moment.rules.partial_values_are_bounds()
+            && (self.memory.last == Last::Unknown
+                || readings.iter().filter_map(Reading::value).any(Interval::is_open));
+        let ends = |reading| ends(moment.rules, reading);
         let arrivals = ends(arrivals)?;
-        if let (Some(work), Some(completions)) = (ends(side.work), ends(side.completions)) {
+        // The ratio of two bounds bounds nothing.
+        let exact = |reading: Reading| {
+            ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_open))
+        };
+        if let (Some(work), Some(completions)) = (exact(side.work), exact(side.completions)) {
             self.learn_work(work, completions);
         }
         self.learn_arrivals(moment, arrivals);
-        let backlog = ends_of(side.backlog.value()?);
-        let wanted = self.wanted(moment.rules, backlog)?;
+        let backlog = ends_of(moment.rules, side.backlog.value()?);
+        let mut wanted = self.wanted(moment.rules, backlog)?;
+        if is_partial {
+            wanted[2] = MOST_SLOTS;
+        }
         let (recommended, now) = (&mut self.memory.recommended, moment.close());
         recommended.push_back((now, wanted[2]));
         // ANA-C6.
@@ -251,14 +264,17 @@ const fn product(one: i128, other: i128) -> i128 {
 }
 
 /// The ends of what was counted since the last samples, in millionths; `None` where there are none.
-fn ends(reading: Reading) -> Option<Ends> {
+fn ends(rules: Rules, reading: Reading) -> Option<Ends> {
     match reading {
-        Reading::Fresh(value) => Some(ends_of(value)),
+        Reading::Fresh(value) => Some(ends_of(rules, value)),
         Reading::Held { .. } | Reading::NoSamples { .. } | Reading::Unknown => None,
     }
 }
 
-fn ends_of(Interval { low, median, high }: Interval) -> Ends {
+/// An open end would distort what the model learns for hours, so the median takes its place (ANA-C10).
+fn ends_of(rules: Rules, value: Interval) -> Ends {
+    let Interval { low, median, high } = value;
+    let high = if rules.partial_values_are_bounds() && value.is_open_above() { median } else { high };
     let nanos_per_micro = Quantity::ONE.as_nanos() / MICROS;
     [low, median, high].map(|value| (value.as_nanos() / nanos_per_micro).clamp(0, MOST))
 }

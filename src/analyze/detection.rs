@@ -80,6 +80,10 @@ impl Detection {
         beside: Reading,
         budget: &mut Budget,
     ) -> Option<Sighting> {
+        if moment.rules.partial_values_are_bounds() && self.has_only_a_bound(own, beside) {
+            self.look_at_bound(moment, own);
+            return self.tell(moment, moment.measured(own), budget);
+        }
         if self.waits(own, beside) {
             return self.tell(moment, moment.close(), budget);
         }
@@ -96,6 +100,41 @@ impl Detection {
             Reading::Unknown => self.lose_sight(),
         }
         self.tell(moment, moment.measured(own), budget)
+    }
+
+    /// Returns whether a value that it would learn from is open-ended. A stall needs only a lower bound of the backlog.
+    fn has_only_a_bound(&self, own: Reading, beside: Reading) -> bool {
+        let is_open = |reading: Reading| reading.value().is_some_and(Interval::is_open);
+        is_open(own) || matches!(self.detector, Detector::BurnRate(_)) && is_open(beside)
+    }
+
+    /// ANA-U9.
+    fn look_at_bound(&mut self, moment: Moment, own: Reading) {
+        let is_of_one_value = matches!(self.detector, Detector::Incidents(_) | Detector::Outlier(_));
+        let value = match own {
+            Reading::Fresh(value) if is_of_one_value && !value.is_open_below() => value,
+            Reading::Held { .. } if is_of_one_value => return,
+            Reading::Fresh(_) | Reading::Held { .. } | Reading::NoSamples { .. } | Reading::Unknown => {
+                return self.lose_sight();
+            }
+        };
+        let found = look(
+            &mut self.detector.clone(),
+            moment.close(),
+            Choice { own: value.low, beside: Quantity::ZERO },
+        );
+        let found = found.map(|explanation| (explanation.since, quantity(explanation.seen.against())));
+        // The detector's own state does not advance, so it cannot know for how long this has lasted.
+        let began = self.shown.map(|shown| shown.sighting.since);
+        self.shown = found.filter(|(_, usual)| *usual < value.low).map(|(since, against)| Shown {
+            sighting: Sighting {
+                symptom: self.symptom(),
+                since: began.unwrap_or(since),
+                observed: Some(value),
+                against,
+            },
+            raised: self.shown.is_some_and(|shown| shown.raised),
+        });
     }
 
     /// ANA-U8: errors may be posted at other moments than the number of all events, and count with the next one.

@@ -44,7 +44,9 @@ impl Expression {
         // ANA-X6.
         let is_seen = everywhere == Value::Condition(Truth::Every) && sight.is_seen_by_one(holds);
         // ANA-X3.
-        match in_the_middle {
+        let is_whole = moment.rules.symptoms_follow_the_whole_interval();
+        match if is_whole { everywhere } else { in_the_middle } {
+            Value::Condition(Truth::Some) if is_whole => self.lose_sight(),
             // Findings of others may be disputed at the medians too.
             Value::Condition(Truth::Every | Truth::Some) => self.lasting = Some(lasting),
             Value::Condition(Truth::None) => self.lasting = None,
@@ -85,11 +87,24 @@ impl Expression {
         }
     }
 
-    /// The step without a value that keeps it from being decided, if one does.
-    pub(crate) fn undecided(&self, sight: Sight<'_>) -> Option<usize> {
+    /// Returns whether the lack of a finding shows that its symptom is not there.
+    pub(crate) fn is_decided(&self, moment: Moment, sight: Sight<'_>) -> bool {
+        match self.value(sight) {
+            Value::Unknown(_) => false,
+            Value::Condition(Truth::Some) => !moment.rules.symptoms_follow_the_whole_interval(),
+            Value::Condition(Truth::Every | Truth::None) | Value::Number(_) => true,
+        }
+    }
+
+    fn value(&self, sight: Sight<'_>) -> Value {
         let readings = self.readings(sight);
         let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(Range::from)).collect();
-        match self.expression.value(&ranges, |policy| self.found(policy, sight)) {
+        self.expression.value(&ranges, |policy| self.found(policy, sight))
+    }
+
+    /// The step without a value that keeps it from being decided, if one does.
+    fn undecided(&self, sight: Sight<'_>) -> Option<usize> {
+        match self.value(sight) {
             Value::Unknown(step) => Some(step),
             Value::Condition(_) | Value::Number(_) => None,
         }

@@ -44,6 +44,9 @@
 //!   A held value counts as the value that it repeats.
 //! - **ANA-T4** No samples end the symptom: there is no value that could show it. Their absence is for another
 //!   policy to find.
+//! - **ANA-T5** Under rules 3, an interval of which only part shows the symptom neither starts nor ends it, whatever the median.
+//!   A hold time that is still running starts again. The finding is `Disputed` if the symptom lasts or the median shows it, or
+//!   if there is no hold time and both ends are known. For expressions that ask, the policy is undecided.
 //!
 //! For absence:
 //!
@@ -97,6 +100,8 @@
 //!   arrive: without a slot none would ever be finished (rules 2).
 //! - **ANA-C9** When no job has arrived for more than twice `smooth`, or twice as long as a job takes, the rate is nothing: what is left
 //!   of a smoothed rate would cost a whole slot for hours (rules 2).
+//! - **ANA-C10** Under rules 3, if a reading is only a lower bound, or the rate is from before a gap, the upper end is open. So the
+//!   model can add slots, but removes none until `keep` has passed.
 //!
 //! For the detectors over a series, which learn what is usual:
 //!
@@ -120,6 +125,8 @@
 //! - **ANA-U8** Where events are counted beside another series, that series shows that none has happened when their own has no
 //!   samples though it once had some: errors of all events also when it only has no new ones. Errors that come in a window in which the number
 //!   of all events is held count with the next one: two engines may post both at different moments.
+//! - **ANA-U9** Under rules 3, no detector learns from a value with an open end. `outlier` and `novelty` test a lower bound, and
+//!   find it if it is unusually high. The other detectors treat it as unknown (ANA-U5).
 //!
 //! For expressions over several series and other policies' findings:
 //!
@@ -134,7 +141,7 @@
 //!   where it holds for every.
 //! - **ANA-X3** The running state advances on the medians, for which other policies' findings may still be disputed,
 //!   and the hold time is counted, as ANA-T1 and ANA-T2 say; a series that had a new value when the symptom began must have been
-//!   measured again.
+//!   measured again. Under rules 3 it advances only if the expression holds for every choice of points or for none.
 //! - **ANA-X4** Once the hold time has passed, an expression that holds for every choice of points is an `Expression`
 //!   finding; one that holds only for some is `Disputed`; otherwise there is nothing.
 //! - **ANA-X5** An unknown expression is `Unconfirmed` where it lacks reports, its own or another policy's, and nothing

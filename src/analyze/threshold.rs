@@ -60,6 +60,9 @@ impl Threshold {
         let before = self.lasting;
         let shows = |point| self.shows(before.is_some(), point);
         let points = [value.low, value.median, value.high].map(shows);
+        if moment.rules.symptoms_follow_the_whole_interval() && points[0] != points[2] {
+            return self.look_at_undecided(moment, value);
+        }
         let lasting = Lasting::until(before, moment, self.hold, measured); // ANA-T2
         // ANA-T1.
         self.lasting = shows(value.median).then_some(lasting);
@@ -76,6 +79,25 @@ impl Threshold {
             observed: Some(value),
             against: if before.is_some() { self.leave } else { self.enter },
         })
+    }
+
+    /// ANA-T5: an interval on both sides of the bound neither starts nor ends the symptom.
+    fn look_at_undecided(&mut self, moment: Moment, value: Interval) -> Option<Sighting> {
+        self.lose_sight();
+        // An open end reaches every bound, so it is no sign of the symptom.
+        let is_notable = self.shows(false, value.median)
+            || !value.is_open() && self.hold == Millis::ZERO && self.straddles(value);
+        (self.lasting.is_some() || is_notable).then(|| Sighting {
+            symptom: Symptom::Disputed,
+            since: self.lasting.map_or(moment.now, |lasting| lasting.since),
+            observed: Some(value),
+            against: if self.lasting.is_some() { self.leave } else { self.enter },
+        })
+    }
+
+    /// Returns whether the interval has values on both sides of `enter`. A bucket that ends at `enter` does not.
+    pub(crate) fn straddles(&self, value: Interval) -> bool {
+        value.low < self.enter && self.enter < value.high
     }
 
     fn shows(&self, lasting: bool, point: Quantity) -> bool {

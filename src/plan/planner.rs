@@ -371,7 +371,8 @@ impl<'a> Cycle<'a> {
         if let Condition::Expression { expression, .. } = &policy.condition {
             return self.lacks(index, expression);
         }
-        let needs_interval = matches!(policy.condition, Condition::Absence { .. });
+        let needs_interval =
+            matches!(policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
         let read = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
         if read.iter().any(|reading| matches!(reading, Reading::NoSamples { since: None, .. })) {
             return Quiet::NeverSeen;
@@ -518,9 +519,13 @@ fn verify(policy: &Policy, reason: Reason, by: UnixMillis) -> Result<Verify, Box
         (Reason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Threshold { side: Side::Above, leave, .. }) => (VerifyOp::AtMost, *leave),
         (_, Condition::Threshold { side: Side::Below, leave, .. }) => (VerifyOp::AtLeast, *leave),
-        (_, Condition::Absence { .. } | Condition::Capacity(_) | Condition::Detection { .. }) => {
-            (VerifyOp::Present, Quantity::ZERO)
-        }
+        (
+            _,
+            Condition::Absence { .. }
+            | Condition::Inactivity { .. }
+            | Condition::Capacity(_)
+            | Condition::Detection { .. },
+        ) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Expression { .. }) => (VerifyOp::Ended, Quantity::ZERO),
         // It has no action, so nobody asks.
         (_, Condition::Conservation { .. }) => return Err(Decision::Found.into()),

@@ -325,13 +325,13 @@ impl fmt::Display for Quiet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSymptom => f.write_str("no symptom"),
-            Self::NeverSeen => f.write_str("its series was never seen"),
+            Self::NeverSeen => f.write_str("it has not read a value yet"),
             Self::IntervalNotLearned => f.write_str("its series' interval is not learned yet"),
             Self::NoValue { part, never_seen: false } => {
                 write!(f, "it cannot be told, because this has no value: {part}")
             }
             Self::NoValue { part, never_seen: true } => {
-                write!(f, "it cannot be told, because this was never seen: {part}")
+                write!(f, "it cannot be told, because this has not had a value yet: {part}")
             }
         }
     }
@@ -351,7 +351,7 @@ impl fmt::Display for Hold {
     #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Disputed => f.write_str("the reports disagree"),
+            Self::Disputed => f.write_str("the reading is a range, and only part of it shows the symptom"),
             Self::Unconfirmed => f.write_str("too few reports count"),
             Self::Withheld => f.write_str("its detector's kind had all its findings of the hour"),
             Self::Unwitnessed { by } => write!(f, "its witness {by} has found nothing that is proven"),

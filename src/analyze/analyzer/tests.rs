@@ -1,5 +1,6 @@
 //! Steps through closed windows and what each detector finds in them.
 
+mod bounds;
 mod expressions;
 mod fallbacks;
 
@@ -73,6 +74,7 @@ fn closed(index: u64, finality: Finality, readings: Vec<Reading>) -> ClosedWindo
         readings,
         series: BTreeMap::new(),
         by_report: BTreeMap::new(),
+        uneven: Vec::new(),
     }
 }
 
@@ -189,14 +191,19 @@ fn an_interval_across_a_bound_is_disputed() {
         (
             "an interval across the threshold is disputed, whichever way its median leans",
             threshold(Side::Above, 20, 5, 0),
-            vec![between(19, 19, 20), between(19, 20, 20), exactly(4)],
+            vec![between(19, 19, 21), between(19, 20, 20), exactly(4)],
             vec![at(Symptom::Disputed, 100), at(Symptom::Disputed, 101), None],
         ),
         (
-            "an interval across `leave` is disputed while the symptom lasts",
+            "an interval across `leave` is disputed and does not end the symptom",
             threshold(Side::Above, 20, 5, 0),
             vec![exactly(30), between(4, 10, 30), between(4, 5, 30), exactly(10)],
-            vec![at(Symptom::Threshold, 100), at(Symptom::Disputed, 100), at(Symptom::Disputed, 100), None],
+            vec![
+                at(Symptom::Threshold, 100),
+                at(Symptom::Disputed, 100),
+                at(Symptom::Disputed, 100),
+                at(Symptom::Threshold, 100),
+            ],
         ),
         (
             "an interval that is past the threshold as a whole is not a dispute",

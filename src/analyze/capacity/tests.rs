@@ -91,6 +91,17 @@ fn the_ends_of_the_readings_are_the_ends_of_the_answer() {
 }
 
 #[test]
+fn a_partial_count_can_ask_for_more_slots_but_never_for_fewer() {
+    let mut capacity = begun(&model());
+    let at_least_ten = Reading::Fresh(Interval::point(Quantity::from_i64(10)).or_more());
+    let [low, _, high] = wanted(&mut capacity, 1, at_least_ten, side(exactly(0))).expect("a bound is known");
+    assert_eq!(low, 6);
+    assert!(high >= 1_000, "any number of jobs may be missing: {high}");
+    let later = (2..6).map(|window| wanted(&mut capacity, window, exactly(10), side(exactly(0))));
+    assert_eq!(later.last(), Some(Some([6, 6, 6])), "the open end is not learned");
+}
+
+#[test]
 fn the_highest_recommendation_holds_for_a_while_at_the_upper_end_only() {
     let mut capacity = begun(&model());
     assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(0))), Some([12, 12, 12]));
@@ -207,6 +218,7 @@ fn what_was_learned_survives_other_settings_and_no_other_series() {
                 readings,
                 series: BTreeMap::new(),
                 by_report: BTreeMap::new(),
+                uneven: Vec::new(),
             };
             !analyzer.advance(&window, moment.now).is_empty()
         };
@@ -222,11 +234,9 @@ fn what_was_learned_survives_other_settings_and_no_other_series() {
 #[test]
 fn the_largest_readings_overflow_nothing() {
     let mut capacity = begun(&Model { utilization_milli: 1, drain: Millis::new(1), ..model() });
-    let huge = Reading::Fresh(Interval {
-        low: Quantity::ZERO,
-        median: Quantity::from_nanos(i128::MAX),
-        high: Quantity::from_nanos(i128::MAX),
-    });
+    // Anything larger is an open end.
+    let largest = quorate_documents::finding::UNBOUNDED.minus(Quantity::from_nanos(1));
+    let huge = Reading::Fresh(Interval { low: Quantity::ZERO, median: largest, high: largest });
     let side = Side { work: huge, completions: exactly(1), backlog: huge };
     for window in 1..100 {
         let seen = wanted(&mut capacity, window, huge, side).expect("all is known");

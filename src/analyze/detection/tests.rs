@@ -104,6 +104,7 @@ impl Seen {
             readings,
             series: BTreeMap::new(),
             by_report: BTreeMap::new(),
+            uneven: Vec::new(),
         };
         self.analyzer.advance(&closed, now)
     }
