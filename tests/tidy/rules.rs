@@ -19,6 +19,7 @@ pub(crate) const IO: &[&str] = &[
     "src/disk/direct.rs",
     "src/disk/files.rs",
     "src/knowledge/store/",
+    "src/monitor/ingest/origins.rs",
     "src/monitor/ingest/recording.rs",
     "src/relay/",
     "src/replica/",

@@ -1,0 +1,136 @@
+//! Shares [`Origins`] between tasks, keeps it in a file across restarts, and identifies the client of a request.
+
+use axum::http::{Extensions, HeaderMap};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::sync::Notify;
+
+use crate::{
+    places::SpeaksFor,
+    relays::{MAX_RELAY_BYTES, RELAY_HEADER},
+};
+use quorate_monitor::{Client, Origins};
+use quorate_runtime::{durable::replace_private_file, http::server::ClientName};
+use quorate_types::SourceId;
+
+const LOG_TARGET: &str = "quorate::monitor::origins";
+
+const FILE: &str = "origins";
+
+/// The pause between two writes, so that a flood of new clients cannot keep the disk busy.
+const SAVE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause after a write has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// A handle to one [`Origins`]. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct SharedOrigins(Arc<(Mutex<Origins>, Notify)>);
+
+impl SharedOrigins {
+    /// Reads the copy that was saved in a directory, if there is one.
+    #[must_use]
+    pub fn load(directory: &Path) -> Self {
+        let path = directory.join(FILE);
+        let restore =
+            |bytes: Vec<u8>| Origins::restore(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into());
+        let origins = fs::read(&path).and_then(restore).unwrap_or_else(|error: io::Error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                return Origins::default();
+            }
+            tracing::warn!(
+                target: LOG_TARGET,
+                path = %path.display(), %error, "cannot read which relays and clients send each source; they are learned again"
+            );
+            Origins::damaged()
+        });
+        Self(Arc::new((Mutex::new(origins), Notify::new())))
+    }
+
+    /// Reads or changes the origins.
+    pub fn with<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
+        // Each change leaves them usable, also after a panic.
+        let mut origins = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_unsaved = origins.is_unsaved();
+        let result = access(&mut origins);
+        if origins.is_unsaved() && !was_unsaved {
+            self.0.1.notify_one();
+        }
+        result
+    }
+
+    /// Writes each change to the directory, until the future is dropped.
+    pub async fn keep_saved(self, directory: PathBuf) {
+        let (path, mut has_failed) = (directory.join(FILE), false);
+        loop {
+            if !has_failed {
+                self.0.1.notified().await;
+            }
+            let (bytes, target) = (self.with(Origins::save), path.clone());
+            let written = tokio::task::spawn_blocking(move || replace_private_file(&target, &bytes)).await;
+            let error = written.map_err(io::Error::other).flatten().err();
+            if let (Some(error), false) = (&error, has_failed) {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    path = %path.display(), %error, "cannot save which relays and clients send each source; a restart would forget them"
+                );
+            }
+            has_failed = error.is_some();
+            tokio::time::sleep(if has_failed { RETRY_PAUSE } else { SAVE_PAUSE }).await;
+        }
+    }
+
+    /// Returns the sources that an unreadable request may hold: its token's, or else those that its client sent before.
+    #[must_use]
+    pub fn suspects(&self, client: &Client, speaker: Option<&SpeaksFor>) -> BTreeSet<SourceId> {
+        match speaker {
+            Some(SpeaksFor(sources)) => BTreeSet::clone(sources),
+            None => self.with(|origins| origins.sources_of(client)),
+        }
+    }
+}
+
+/// Identifies the client of a request.
+#[must_use]
+pub fn client_of(headers: &HeaderMap, extensions: &Extensions) -> Client {
+    let relay = headers.get(RELAY_HEADER).and_then(|relay| relay.to_str().ok());
+    match relay.filter(|relay| (1..=MAX_RELAY_BYTES).contains(&relay.len())) {
+        Some(relay) => Client::Relay(relay.to_owned()),
+        None => direct_client(extensions),
+    }
+}
+
+/// Identifies the client of a request by its token or address, even if it is a relay.
+#[must_use]
+pub fn direct_client(extensions: &Extensions) -> Client {
+    Client::Direct(extensions.get().map(|ClientName(name)| name.to_string()).unwrap_or_default())
+}
+
+/// Runs a function when it is dropped, unless it was disarmed. A request's handler is dropped when its client stalls or disconnects.
+#[derive(Debug)]
+pub struct UnlessTaken<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> UnlessTaken<F> {
+    /// Arms the guard.
+    pub const fn new(mark_loss: F) -> Self {
+        Self(Some(mark_loss))
+    }
+
+    /// Disarms the guard, because the request's points are accounted for.
+    pub fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for UnlessTaken<F> {
+    fn drop(&mut self) {
+        if let Some(mark_loss) = self.0.take() {
+            mark_loss();
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! How each source's telemetry arrives: through which relays, and from which clients. Without this, a source whose relay is down, or
+//! whose requests are unreadable, looks like one that has stopped.
+//!
+//! Invariant: a relay is forgotten only when the source has moved to another route, or on an operator's request. Time alone and
+//! restarts forget nothing.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::heartbeat::{Heartbeat, MAX_CARRIED};
+use quorate_types::{Digest, Millis, SourceId, UnixMillis};
+
+/// What a saved copy starts with. A digest of the rest follows.
+const MAGIC: &[u8] = b"quorate origins 1\n";
+
+/// The route of requests that no relay forwarded.
+const DIRECT: &str = "";
+
+/// The route that stands for relays which the replica could not record. It never confirms anything.
+const UNKNOWN_RELAY: &str = "unknown";
+
+/// The most routes of one source.
+const MAX_ROUTES: usize = 64;
+
+/// The most pairs of a client and a source. Beyond it, the client that has been idle longest is dropped.
+const MAX_CLIENT_SOURCES: usize = 16_384;
+
+/// How long a new route may run beside the one that it replaces. Routes that overlap for longer carry different parts of the source.
+const OVERLAP: Millis = Millis::from_secs(60);
+
+/// How long after a relay's last heartbeat its own requests can still arrive.
+const IN_FLIGHT: Millis = Millis::from_secs(5);
+
+/// A source that only arrived directly is dropped after so long without a request.
+const IDLE: Millis = Millis::from_secs(300);
+
+/// How far a saved copy's times may lag.
+const SAVE_EVERY_MS: u64 = 30_000;
+
+/// Who sent a request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum Client {
+    /// A relay, by its identifier.
+    Relay(String),
+    /// Any other client, by its token's name or else its IP address.
+    Direct(String),
+}
+
+impl Client {
+    /// Returns whether it is a relay. A relay knows whose request was lost, and withholds its confirmation of only those sources.
+    #[must_use]
+    pub const fn is_relay(&self) -> bool {
+        matches!(self, Self::Relay(_))
+    }
+}
+
+/// One way by which a source arrives. All times are by this replica's clock.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+struct Route {
+    /// When the source first and last used it.
+    first: UnixMillis,
+    last: UnixMillis,
+    /// When the relay last sent anything.
+    seen: UnixMillis,
+    /// When the source first used each other route, apart from a handover to this one.
+    others: BTreeMap<String, UnixMillis>,
+    /// The period for which the relay has confirmed delivery. After a restart it must confirm again.
+    #[borsh(skip)]
+    confirmed: (UnixMillis, UnixMillis),
+}
+
+impl Route {
+    /// Returns whether the source has moved from this route to the other one.
+    fn is_replaced_by(&self, name: &str, other: &Self) -> bool {
+        let is_new = self.others.get(name).is_some_and(|first| first.plus(OVERLAP) >= self.last);
+        is_new && other.last > self.seen.plus(IN_FLIGHT)
+    }
+}
+
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+struct Sent {
+    last: UnixMillis,
+    sources: BTreeSet<SourceId>,
+}
+
+/// The routes of each source and the sources of each client.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub struct Origins {
+    routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
+    clients: BTreeMap<Client, Sent>,
+    /// Whether a saved copy was unreadable, so that any source may have a relay.
+    #[borsh(skip)]
+    is_damaged: bool,
+    #[borsh(skip)]
+    is_unsaved: bool,
+}
+
+impl Origins {
+    /// Reads a saved copy, or returns `None` if it is damaged.
+    #[must_use]
+    pub fn restore(bytes: &[u8]) -> Option<Self> {
+        let (digest, body) = bytes.strip_prefix(MAGIC)?.split_first_chunk::<32>()?;
+        (Digest::of(body).as_bytes() == digest).then(|| borsh::from_slice(body).ok())?
+    }
+
+    /// Returns the replacement for a saved copy that cannot be read. See [`Self::expect`].
+    #[must_use]
+    pub fn damaged() -> Self {
+        Self { is_damaged: true, ..Self::default() }
+    }
+
+    /// Returns whether something has changed since [`Self::save`].
+    #[must_use]
+    pub const fn is_unsaved(&self) -> bool {
+        self.is_unsaved
+    }
+
+    /// Returns the bytes that [`Self::restore`] reads.
+    ///
+    /// # Panics
+    /// Never: writing to memory does not fail.
+    pub fn save(&mut self) -> Vec<u8> {
+        self.is_unsaved = false;
+        let body = borsh::to_vec(self).expect("writing to memory does not fail");
+        [MAGIC, Digest::of(&body).as_bytes(), &body].concat()
+    }
+
+    /// Takes note of a source that policies name. If the saved copy was damaged, it stays unconfirmed until it arrives.
+    pub fn expect(&mut self, source: &SourceId) {
+        if self.is_damaged && !self.routes.contains_key(source) {
+            self.routes.insert(source.clone(), [(UNKNOWN_RELAY.to_owned(), Route::default())].into());
+            self.is_unsaved = true;
+        }
+    }
+
+    /// Records that a client sent a source, and by which route. `is_named` says whether policies name it.
+    pub fn record_request(&mut self, client: &Client, source: &str, is_named: bool, now: UnixMillis) {
+        self.record_client(client, source, now);
+        self.record_route(client, source, is_named, now);
+    }
+
+    /// Records only the route, for a client whose token names its sources.
+    pub fn record_route(&mut self, client: &Client, source: &str, is_named: bool, now: UnixMillis) {
+        let route = match client {
+            Client::Relay(relay) => relay,
+            Client::Direct(_) => DIRECT,
+        };
+        self.use_route(source, route, is_named, now, now);
+    }
+
+    /// Records that a client sent a source, without its route.
+    pub fn record_client(&mut self, client: &Client, source: &str, now: UnixMillis) {
+        if let Some(sent) = self.clients.get_mut(client) {
+            sent.last = now;
+            if sent.sources.contains(source) || sent.sources.len() >= MAX_CARRIED {
+                return;
+            }
+        }
+        let sent =
+            self.clients.entry(client.clone()).or_insert_with(|| Sent { last: now, ..Sent::default() });
+        sent.sources.extend(SourceId::new(source));
+        self.is_unsaved = true;
+        if self.clients.values().map(|sent| sent.sources.len()).sum::<usize>() > MAX_CLIENT_SOURCES {
+            let idlest =
+                self.clients.iter().min_by_key(|(_, sent)| sent.last).map(|(client, _)| client.clone());
+            self.clients.retain(|client, _| Some(client) != idlest.as_ref());
+        }
+    }
+
+    /// Returns the sources that a client has sent.
+    #[must_use]
+    pub fn sources_of(&self, client: &Client) -> BTreeSet<SourceId> {
+        self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
+    }
+
+    fn use_route(&mut self, source: &str, name: &str, is_named: bool, used: UnixMillis, now: UnixMillis) {
+        if !self.routes.contains_key(source) && (is_named || self.routes.len() < MAX_CARRIED) {
+            self.routes.extend(SourceId::new(source).map(|source| (source, BTreeMap::new())));
+        }
+        let Some(routes) = self.routes.get_mut(source) else { return };
+        let has_space = routes.len() < MAX_ROUTES || name == DIRECT || routes.contains_key(name);
+        let name = if has_space { name } else { UNKNOWN_RELAY };
+        for (_, other) in routes.iter_mut().filter(|(other, _)| ![name, DIRECT].contains(&other.as_str())) {
+            let is_handover = used <= other.first.plus(OVERLAP) && used <= other.seen.plus(IN_FLIGHT);
+            if !is_handover && !other.others.contains_key(name) && other.others.len() < MAX_ROUTES {
+                other.others.insert(name.to_owned(), used);
+                self.is_unsaved = true;
+            }
+        }
+        let route = match routes.get_mut(name) {
+            Some(route) => route,
+            None => routes.entry(name.to_owned()).or_default(),
+        };
+        if route.last == UnixMillis::ZERO {
+            (route.first, self.is_unsaved) = (used, true);
+        }
+        self.is_unsaved |= used.as_millis() / SAVE_EVERY_MS > route.last.as_millis() / SAVE_EVERY_MS;
+        (route.last, route.seen) = (route.last.max(used), now);
+    }
+
+    /// Records a relay's heartbeat, for the sources that its token permits.
+    pub fn record_heartbeat(
+        &mut self,
+        heartbeat: &Heartbeat,
+        permitted: Option<&BTreeSet<SourceId>>,
+        is_named: impl Fn(&SourceId) -> bool,
+        now: UnixMillis,
+    ) {
+        let is_permitted = |source: &SourceId| permitted.is_none_or(|permitted| permitted.contains(source));
+        let ago = |millis| now.minus(Millis::new(millis));
+        for (source, carried) in heartbeat.sources.iter().filter(|(source, _)| is_permitted(source)) {
+            self.use_route(source.as_str(), &heartbeat.relay, is_named(source), ago(carried.carried_ms), now);
+        }
+        // A relay that has restarted no longer lists the sources that it carried before.
+        for (source, routes) in self.routes.iter_mut().filter(|(source, _)| is_permitted(source)) {
+            if let Some(route) = routes.get_mut(&heartbeat.relay) {
+                let delivered = heartbeat.sources.get(source).map_or(heartbeat.delivered, |it| it.delivered);
+                (route.seen, route.confirmed) = (now, (ago(delivered.since_ms), ago(delivered.until_ms)));
+            }
+        }
+    }
+
+    /// Stops waiting for a relay, for the sources that the operator's token permits. Returns those that it carried.
+    pub fn forget_relay(&mut self, relay: &str, permitted: Option<&BTreeSet<SourceId>>) -> Vec<SourceId> {
+        let is_permitted = |source: &SourceId| permitted.is_none_or(|permitted| permitted.contains(source));
+        let routes = self.routes.iter_mut().filter(|(source, _)| is_permitted(source));
+        let carried = routes.filter_map(|(source, routes)| routes.remove(relay).map(|_| source.clone()));
+        self.is_unsaved = true;
+        carried.collect()
+    }
+
+    /// Returns the period for which all relays of a source have confirmed delivery, or `None` if it has no relay.
+    #[must_use]
+    pub fn delivered(&self, source: &SourceId) -> Option<(UnixMillis, UnixMillis)> {
+        let relays = self.routes.get(source)?.iter().filter(|(name, _)| *name != DIRECT);
+        relays.map(|(_, route)| route.confirmed).reduce(|all, one| (all.0.max(one.0), all.1.min(one.1)))
+    }
+
+    /// Returns each source with a relay that has not confirmed the period from `start` to `close`, and that relay.
+    pub fn unconfirmed(&mut self, start: UnixMillis, close: UnixMillis) -> BTreeMap<SourceId, String> {
+        let mut unconfirmed = BTreeMap::new();
+        for (source, routes) in &mut self.routes {
+            let is_confirmed = |route: &Route| route.confirmed.0 <= start && route.confirmed.1 >= close;
+            let waiting = routes.iter().filter(|(name, route)| *name != DIRECT && !is_confirmed(route));
+            let waiting: Vec<(String, Route)> =
+                waiting.map(|(name, route)| (name.clone(), route.clone())).collect();
+            for (name, route) in waiting {
+                if route.seen < start && routes.iter().any(|(name, other)| route.is_replaced_by(name, other))
+                {
+                    routes.remove(&name);
+                    self.is_unsaved = true;
+                } else {
+                    unconfirmed.insert(source.clone(), name);
+                }
+            }
+        }
+        // Sources that only ever arrived directly, and have stopped, give up their space.
+        self.routes.retain(|_, routes| {
+            routes.iter().any(|(name, route)| name != DIRECT || close.since(route.last) <= IDLE)
+        });
+        unconfirmed
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,142 @@
+//! Tests of which relays a source waits for, and of what is remembered across restarts.
+
+use super::{Client, Origins};
+use crate::heartbeat::{CarriedSource, Delivered, Heartbeat, MAX_CARRIED};
+use quorate_types::{Millis, SourceId, UnixMillis};
+
+fn source(name: &str) -> SourceId {
+    SourceId::new(name).expect("a valid name")
+}
+
+fn at(second: u64) -> UnixMillis {
+    UnixMillis::ZERO.plus(Millis::from_secs(second))
+}
+
+fn heartbeat(relay: &str, carried: &[&str], since_ms: u64, until_ms: u64) -> Heartbeat {
+    let delivered = Delivered { since_ms, until_ms };
+    let sources =
+        carried.iter().map(|name| (source(name), CarriedSource { carried_ms: 0, delivered })).collect();
+    Heartbeat { relay: relay.to_owned(), delivered, sources }
+}
+
+fn receive(origins: &mut Origins, second: u64, heartbeat: &Heartbeat) {
+    origins.record_heartbeat(heartbeat, None, |_| false, at(second));
+}
+
+/// Returns the unconfirmed sources of the ten seconds before this one.
+fn unconfirmed(origins: &mut Origins, close: u64) -> Vec<String> {
+    origins.unconfirmed(at(close - 10), at(close)).keys().map(ToString::to_string).collect()
+}
+
+/// Has a relay carry `airflow` and confirm everything, once in ten seconds.
+fn carry(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) {
+    for second in seconds.clone().step_by(10) {
+        receive(origins, second, &heartbeat(relay, &["airflow"], (second - seconds.start) * 1_000, 0));
+    }
+}
+
+fn direct() -> Client {
+    Client::Direct("10.0.0.7".to_owned())
+}
+
+#[test]
+fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
+    let rows = [
+        (21, 15_000, 500, true, "it covers 6 s to 20.5 s"),
+        (21, 10_000, 0, false, "it started within the window"),
+        (21, 15_000, 1_500, false, "a request from the window still waits"),
+        (19, 15_000, 0, false, "it has sent nothing since"),
+    ];
+    for (second, since_ms, until_ms, is_confirmed, why) in rows {
+        let mut origins = Origins::default();
+        assert!(unconfirmed(&mut origins, 20).is_empty(), "no relay is known");
+        receive(&mut origins, second, &heartbeat("a", &["airflow"], since_ms, until_ms));
+        assert_eq!(unconfirmed(&mut origins, 20).is_empty(), is_confirmed, "{why}");
+    }
+    let mut origins = Origins::default();
+    receive(&mut origins, 18, &heartbeat("b", &["airflow"], 15_000, 0));
+    receive(&mut origins, 21, &heartbeat("a", &["airflow", "etl"], 15_000, 0));
+    assert_eq!(unconfirmed(&mut origins, 20), ["airflow"], "the other relay is down");
+    receive(&mut origins, 21, &heartbeat("b", &[], 15_000, 0));
+    assert!(unconfirmed(&mut origins, 20).is_empty(), "it is back, and lists no source yet");
+}
+
+#[test]
+fn a_source_that_lags_holds_up_no_other() {
+    let (mut origins, mut beat) = (Origins::default(), heartbeat("a", &["airflow", "loud"], 15_000, 0));
+    beat.sources.get_mut(&source("loud")).expect("it is listed").delivered.until_ms = 9_000;
+    receive(&mut origins, 21, &beat);
+    assert_eq!(unconfirmed(&mut origins, 20), ["loud"]);
+}
+
+#[test]
+fn a_dead_relay_outlasts_a_week_and_a_restart_until_an_operator_forgets_it() {
+    let mut origins = Origins::default();
+    origins.record_request(&Client::Relay("a".to_owned()), "airflow", true, at(100));
+    assert!(origins.is_unsaved());
+    let mut origins = Origins::restore(&origins.save()).expect("it was just saved");
+    let week = 7 * 86_400;
+    assert_eq!(origins.unconfirmed(at(week - 10), at(week)), [(source("airflow"), "a".to_owned())].into());
+    assert!(origins.forget_relay("a", Some(&[source("etl")].into())).is_empty(), "another source's token");
+    assert_eq!(origins.forget_relay("a", None), [source("airflow")]);
+    assert!(unconfirmed(&mut origins, week).is_empty());
+}
+
+#[test]
+fn a_dead_relay_is_forgotten_when_its_source_moves_to_another_route() {
+    let mut by_relay = Origins::default();
+    carry(&mut by_relay, "old", 100..1_000);
+    let mut directly = by_relay.clone();
+    assert_eq!(unconfirmed(&mut by_relay, 1_010), ["airflow"]);
+    carry(&mut by_relay, "new", 2_000..2_030);
+    assert!(unconfirmed(&mut by_relay, 2_020).is_empty());
+    directly.record_request(&direct(), "airflow", true, at(2_000));
+    assert!(unconfirmed(&mut directly, 2_020).is_empty());
+}
+
+#[test]
+fn a_relay_that_carried_a_part_of_a_source_is_not_replaced_by_the_other_parts() {
+    let mut origins = Origins::default();
+    carry(&mut origins, "one", 100..200);
+    carry(&mut origins, "other", 200..210);
+    carry(&mut origins, "one", 210..1_000);
+    carry(&mut origins, "other", 2_000..2_030);
+    assert_eq!(unconfirmed(&mut origins, 2_020), ["airflow"]);
+    let mut restarted = Origins::restore(&origins.save()).expect("it was just saved");
+    receive(&mut restarted, 2_040, &heartbeat("other", &["airflow"], 100_000, 0));
+    assert_eq!(unconfirmed(&mut restarted, 2_040), ["airflow"]);
+}
+
+#[test]
+fn after_a_damaged_copy_a_source_is_unconfirmed_until_it_arrives() {
+    let mut bytes = Origins::default().save();
+    *bytes.last_mut().expect("it is not empty") ^= 1;
+    assert!(Origins::restore(&bytes).is_none());
+    let mut origins = Origins::damaged();
+    origins.expect(&source("airflow"));
+    assert_eq!(unconfirmed(&mut origins, 100), ["airflow"]);
+    origins.record_request(&direct(), "airflow", true, at(105));
+    assert!(unconfirmed(&mut origins, 110).is_empty());
+}
+
+#[test]
+fn the_sources_of_a_client_outlast_a_restart() {
+    let mut origins = Origins::default();
+    origins.record_request(&direct(), "airflow", true, at(100));
+    let origins = Origins::restore(&origins.save()).expect("it was just saved");
+    assert_eq!(origins.sources_of(&direct()), [source("airflow")].into());
+    assert!(origins.sources_of(&Client::Direct("10.0.0.8".to_owned())).is_empty());
+}
+
+#[test]
+fn a_relay_cannot_claim_the_sources_of_others_or_fill_the_memory() {
+    let (mut origins, beat) = (Origins::default(), heartbeat("a", &["airflow", "etl"], 0, 0));
+    origins.record_heartbeat(&beat, Some(&[source("etl")].into()), |_| false, at(21));
+    assert_eq!(unconfirmed(&mut origins, 20), ["etl"]);
+    for number in 0..MAX_CARRIED + 10 {
+        receive(&mut origins, 21, &heartbeat("a", &[&format!("invented-{number}")], 0, 0));
+    }
+    assert_eq!(unconfirmed(&mut origins, 20).len(), MAX_CARRIED);
+    origins.record_heartbeat(&beat, None, |named| named.as_str() == "airflow", at(21));
+    assert!(unconfirmed(&mut origins, 20).contains(&"airflow".to_owned()), "policies name it");
+}
