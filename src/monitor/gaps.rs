@@ -11,8 +11,8 @@ const MAX_GAPS: usize = 64;
 pub(crate) struct Gaps(Vec<(UnixMillis, UnixMillis)>);
 
 impl Gaps {
-    pub(crate) const fn new() -> Self {
-        Self(Vec::new())
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (UnixMillis, UnixMillis)> {
+        self.0.iter().copied()
     }
 
     /// Notes that samples with times from `from` to `to` may have been missed.

@@ -11,8 +11,10 @@ use std::{
 
 use crate::{
     alive::Alive,
-    gaps::Gaps,
-    point::{Batch, Example, Examples, Point, Refused},
+    catalog::Catalog,
+    coverage::{Coverage, Scope},
+    loss::Loss,
+    point::{ANY_METRIC, Batch, Example, Examples, Point, Refused},
     quota::{OverQuotas, Quotas},
     reason::{Reason, refused_in_words},
     room::Room,
@@ -27,7 +29,10 @@ use quorate_documents::{
     observation::{SeriesKey, WindowSummary},
     rules::Rules,
 };
-use quorate_knowledge::{fold::MAX_REPORT_BODY_BYTES, windows::selection::SeriesSelection};
+use quorate_knowledge::{
+    fold::MAX_REPORT_BODY_BYTES,
+    windows::selection::{SeriesSelection, is_heartbeat},
+};
 use quorate_types::{Digest, Millis, SourceId, UnixMillis, WindowIndex};
 
 /// How many samples of a level or of a cumulative stream are kept in a window: the newest ones. An engine
@@ -136,8 +141,10 @@ pub struct Unseen {
     pub sources: BTreeSet<SourceId>,
     /// Of those without their own.
     pub others: bool,
-    /// Of these not even whether they were silent: a relay that carries them did not say that it delivered everything.
+    /// The sources whose samples count, but whose silence is unproven: some points were lost, or a relay has not confirmed them.
     pub unheard: BTreeSet<SourceId>,
+    /// The same for sources that no policy names and that are too many to list.
+    pub unheard_others: bool,
     /// The selection outside of which it did not look, if there is one.
     pub selection: Option<Digest>,
 }
@@ -182,7 +189,6 @@ fn off(time: UnixMillis, reason: Reason, now: UnixMillis) -> String {
 #[derive(Clone, Debug)]
 pub struct Monitor {
     parameters: MonitorParameters,
-    started_at: UnixMillis,
     oldest_open: WindowIndex,
     /// Those of the sources that policies or tokens name.
     own: BTreeMap<SourceId, Share>,
@@ -194,8 +200,8 @@ pub struct Monitor {
     selecting: Selecting,
     alive: Alive,
     quotas: Quotas,
-    /// When samples of any source may have been missed.
-    gaps: Gaps,
+    coverage: Coverage,
+    catalog: Catalog,
 }
 
 impl Monitor {
@@ -207,7 +213,6 @@ impl Monitor {
     pub const fn new(parameters: MonitorParameters, started_at: UnixMillis) -> Self {
         Self {
             parameters,
-            started_at,
             oldest_open: WindowIndex::containing(started_at, parameters.window),
             own: BTreeMap::new(),
             others: Share::of_others(parameters.rules, parameters.share, started_at),
@@ -216,7 +221,8 @@ impl Monitor {
             selecting: Selecting::new(),
             alive: Alive::new(),
             quotas: Quotas::new(),
-            gaps: Gaps::new(),
+            coverage: Coverage::new(parameters.rules, parameters.window, started_at),
+            catalog: Catalog::new(),
         }
     }
 
@@ -244,6 +250,7 @@ impl Monitor {
         if is_new {
             let share = self.others.split(self.parameters.share, source);
             self.own.insert(source.clone(), share);
+            self.coverage.split(source);
         }
         is_new
     }
@@ -257,6 +264,7 @@ impl Monitor {
                 self.refuse(source.as_ref(), *reason, *points);
             }
         }
+        self.note_refused_metrics(batch, now);
         let mut points = batch.points().peekable();
         // Most requests are of one source, which is looked up once.
         let (mut source, mut accepted) = ("", 0);
@@ -278,7 +286,9 @@ impl Monitor {
                     // A source has counts of its own once a point of it counts.
                     self.tell_accepted(source, std::mem::take(&mut accepted));
                     *ingested.rejected.entry(reason).or_default() += 1;
-                    let SeriesKey { source, name, .. } = point.series_key();
+                    let key = point.series_key();
+                    self.note_refused_point(&key, point.sample.time.to_millis(), reason, now);
+                    let SeriesKey { source, name, .. } = key;
                     self.refuse(Some(&source), reason, 1);
                     ingested.examples.entry(reason).or_insert_with(|| {
                         let off = off(point.sample.time.to_millis(), reason, now);
@@ -289,10 +299,43 @@ impl Monitor {
             }
         }
         self.tell_accepted(source, accepted);
+        for (point, bounds) in batch.bounds() {
+            self.catalog.set_bounds(point.source(), point.name(), bounds);
+        }
         for (reason, Example { source, text }) in &ingested.examples {
             self.tally.explain(source.as_ref(), *reason, text);
         }
         ingested
+    }
+
+    /// Records the points that the decoder refused. Their own times are not known, so they mark the window of their arrival.
+    fn note_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
+        for (source, metrics) in &batch.lost {
+            for (name, reason) in metrics {
+                let is_read = name == ANY_METRIC || self.selecting.names_metric(source, name);
+                if name != ANY_METRIC {
+                    self.catalog.add_refusal(source, name, *reason, is_read && self.own.contains_key(source));
+                }
+                if let Some(loss) = Loss::of(*reason).filter(|_| is_read) {
+                    self.note_loss(source, loss, now, now);
+                }
+            }
+        }
+    }
+
+    /// Records a point that the monitor refused. If its own window is not open, it marks the window of its arrival.
+    fn note_refused_point(&mut self, key: &SeriesKey, time: UnixMillis, reason: Reason, now: UnixMillis) {
+        let is_read = self.selecting.names(key);
+        self.catalog.add_refusal(
+            &key.source,
+            &key.name,
+            reason,
+            is_read && self.own.contains_key(&key.source),
+        );
+        let time = if matches!(reason, Reason::Late | Reason::Future) { now } else { time };
+        if let Some(loss) = Loss::of(reason).filter(|_| is_read) {
+            self.note_loss(&key.source, loss, time, time);
+        }
     }
 
     /// So many points of a source count.
@@ -329,23 +372,24 @@ impl Monitor {
         if time > self.newest_taken(now) {
             return Err(Reason::Future);
         }
-        let share = self.own.get_mut(source).unwrap_or(&mut self.others);
         if window.index() - self.oldest_open.index() >= MAX_OPEN_WINDOWS {
-            // Windows were not closed in time, so other replicas have what is refused here.
-            share.gaps().note(time, time);
             return Err(Reason::NotOpenYet);
         }
-        let taken =
-            share.take(point, source, window, self.parameters.samples_per_stream, &mut self.selecting);
-        // Which samples found room depends on the order in which they came: nobody may go by what there is. One mark for all sources, as
-        // rules 1 have it, would hide the others as well.
-        if matches!(taken, Err(Reason::TooManySamples | Reason::TooManySources))
-            && self.parameters.rules.counts_overflow_as_missed()
-        {
-            share.gaps().note(time, time);
-        }
+        let (has_quota, share) =
+            self.own.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
+        let catalog = |key: &SeriesKey, is_read: bool| {
+            self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
+        };
+        let taken = share.take(
+            point,
+            source,
+            window,
+            self.parameters.samples_per_stream,
+            &mut self.selecting,
+            catalog,
+        );
         if taken.is_ok() && self.selecting.selects() {
-            self.alive.note(window, source, || self.own.contains_key(source));
+            self.alive.note(window, source, || has_quota);
         }
         taken
     }
@@ -356,19 +400,34 @@ impl Monitor {
         now.plus(self.parameters.ahead)
     }
 
+    /// Records that samples of a source may have been lost, in the windows from the one of `from` to the one of `to`.
+    pub fn note_loss(&mut self, source: &SourceId, loss: Loss, from: UnixMillis, to: UnixMillis) {
+        let scope = self.coverage.scope_of(source, self.own.contains_key(source));
+        self.coverage.record(scope, loss, from, to);
+    }
+
+    /// Records the sources whose relays have not confirmed a window, as [`Origins::unconfirmed`](crate::Origins::unconfirmed) returns them.
+    pub fn note_unconfirmed(&mut self, window: WindowIndex, unconfirmed: BTreeMap<SourceId, String>) {
+        let start = window.start(self.parameters.window);
+        for (source, relay) in unconfirmed {
+            self.note_loss(&source, Loss::RelayUnconfirmed, start, start);
+            self.coverage.blame_relay(source, relay);
+        }
+    }
+
     /// Notes that samples of any source with times from `from` to `to` may have been missed.
     pub fn note_gap(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.gaps.note(from, to);
+        self.coverage.record(Scope::All, Loss::Overloaded, from, to);
     }
 
     /// The same of one source; without a share of its own, of all that have none.
     pub fn note_gap_of(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
-        self.own.get_mut(source).unwrap_or(&mut self.others).gaps().note(from, to);
+        self.note_loss(source, Loss::Overloaded, from, to);
     }
 
     /// The same of the sources that have none.
     pub fn note_gap_of_others(&mut self, from: UnixMillis, to: UnixMillis) {
-        self.others.gaps().note(from, to);
+        self.coverage.record(Scope::Others, Loss::Overloaded, from, to);
     }
 
     /// Closes a window, and those before it that are still open.
@@ -376,34 +435,63 @@ impl Monitor {
     /// # Errors
     /// [`AlreadyClosed`] when it was closed before, or passed before the monitor began.
     pub fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
-        let mut unseen = self.unseen(window);
-        let mut kinds = self.close_by_kind(window)?;
-        if let Some(selection) = self.selecting.close(window) {
+        let mut kinds = self.close_shares(window)?;
+        let selection = self.selecting.close(window);
+        let mut heartbeats = Kinds::new();
+        if let Some(selection) = &selection {
             // What only another window wants has only some of its samples here, and others at each replica.
             kinds.retain(|(key, _), _| selection.has(key));
-            unseen.selection = Some(selection.digest());
+            heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
         }
         if self.selecting.take_leftovers() {
             for share in self.own.values_mut().chain([&mut self.others]) {
                 share.drop_leftovers(&mut self.selecting);
             }
         }
-        let second_kinds = second_kinds(&kinds);
+        let (summary, left_out) = self.summarize(window, kinds, heartbeats);
+        let unseen = self.coverage.close(window, |source| self.own.contains_key(source));
+        self.update_tally(window, &unseen);
+        let selection = selection.map(|selection| selection.digest());
+        Ok(Closed { window, summary, unseen: Unseen { selection, ..unseen }, left_out })
+    }
+
+    /// Builds a report's body. Returns it with the number of series that were left out.
+    fn summarize(&mut self, window: WindowIndex, named: Kinds, heartbeats: Kinds) -> (WindowSummary, usize) {
+        let (rules, start) = (self.parameters.rules, window.start(self.parameters.window));
+        let second_kinds = second_kinds(&named);
         let room = Room { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
-        let (mut summary, left_out) = room.share(kinds, &self.first, self.parameters.rules);
+        let (mut summary, left_out) = room.share(named, &self.first, rules);
+        // Heartbeats that no policy reads get only the space that is left, and lose nothing without it.
+        if !heartbeats.is_empty() {
+            let (mut heartbeats, _) = room.after(&summary).share(heartbeats, &self.first, rules);
+            summary.series.append(&mut heartbeats.series);
+        }
         self.alive.close(window, &mut summary, room);
         self.tally.leave_out(&left_out);
         for (source, series) in &left_out {
-            self.quotas.of(source).left_out = (series - second_kinds.get(source).unwrap_or(&0)) as u64;
+            let without_space = series - second_kinds.get(source).unwrap_or(&0);
+            self.quotas.of(source).left_out = without_space as u64;
+            let loss = if without_space > 0 { Loss::ReportFull } else { Loss::TwoTypes };
+            self.note_loss(source, loss, start, start);
         }
+        (summary, left_out.values().sum())
+    }
+
+    fn update_tally(&mut self, window: WindowIndex, unseen: &Unseen) {
         self.quotas.close(window.close(self.parameters.window));
+        let is_read =
+            |source: &&SourceId| self.own.contains_key(*source) || self.selecting.reads_any_source();
+        for source in unseen.unheard.union(&unseen.sources).filter(is_read) {
+            self.tally.tell_apart(source);
+        }
         let reached = self.quotas.reached();
         for (source, counts) in &mut self.tally.by_source {
             counts.unselected =
                 self.own.get(source).unwrap_or(&self.others).unselected.series_of(source.as_str());
             counts.over_quota = reached.get(source).copied();
+            counts.incomplete = self.coverage.incomplete(source, window);
+            counts.unheard = counts.incomplete.as_ref().is_some_and(|it| it.cause == Loss::RelayUnconfirmed);
         }
-        Ok(Closed { window, summary, unseen, left_out: left_out.values().sum() })
     }
 
     /// As [`Self::close`], with each series' kind, for those who look at a recording.
@@ -411,18 +499,26 @@ impl Monitor {
     /// # Errors
     /// [`AlreadyClosed`] when it was closed before, or passed before the monitor began.
     pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<Kinds, AlreadyClosed> {
+        let kinds = self.close_shares(window)?;
+        self.coverage.forget_before(window.close(self.parameters.window));
+        Ok(kinds)
+    }
+
+    fn close_shares(&mut self, window: WindowIndex) -> Result<Kinds, AlreadyClosed> {
         if window < self.oldest_open {
             return Err(AlreadyClosed { window, oldest_open: self.oldest_open });
         }
         let (mut kinds, length) = (Vec::new(), self.parameters.window);
-        let mut forgotten = BTreeMap::new();
+        let (mut forgotten, mut without_baseline) = (BTreeMap::new(), BTreeSet::new());
         for share in self.own.values_mut().chain([&mut self.others]) {
-            forgotten.extend(share.close(window, length, &mut kinds));
+            forgotten.extend(share.close(window, length, &mut kinds, &mut without_baseline));
+        }
+        for source in &without_baseline {
+            self.note_loss(source, Loss::NoBaseline, window.start(length), window.start(length));
         }
         self.tally.forget(&forgotten);
         forgotten.iter().for_each(|(source, streams)| self.quotas.of(source).forgotten = *streams);
         self.oldest_open = window.next();
-        self.gaps.forget_before(window.close(length));
         let (own, others) = (&self.own, &self.others);
         self.tally.settle(
             |source| own.get(source).unwrap_or(others).series_of(source.as_str()),
@@ -431,15 +527,10 @@ impl Monitor {
         Ok(kinds.into_iter().collect())
     }
 
-    fn unseen(&self, window: WindowIndex) -> Unseen {
-        let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
-        let missed = self.own.iter().filter(|(_, share)| share.missed(start, close));
-        Unseen {
-            anything: self.started_at > start || self.gaps.touch(start, close),
-            sources: missed.map(|(source, _)| source.clone()).collect(),
-            others: self.others.missed(start, close),
-            ..Unseen::default()
-        }
+    /// Returns what has arrived under each metric name.
+    #[must_use]
+    pub const fn catalog(&self) -> &Catalog {
+        &self.catalog
     }
 
     /// By which rules it counts.

@@ -7,12 +7,19 @@
 //! nothing of what another gives. From rules 2 on a share keeps samples only of the series that policies and targets name
 //! (`selecting`), and lists the others (`unselected`).
 //!
+//! A lack of samples is silence only if nothing was lost: `coverage` decides that, from the kinds of `loss`.
+//!
 //! The counting rule is in `streams`, what is not part of a series' identity in `series`, and both in words
 //! in `docs/telemetry.md`. Nothing here decides anything about what it sees.
 
 mod alive;
+mod catalog;
+mod coverage;
 mod gaps;
+pub mod heartbeat;
 mod intake;
+mod loss;
+mod origins;
 mod point;
 mod quota;
 mod reason;
@@ -29,10 +36,14 @@ mod windows;
 #[cfg(test)]
 mod tests;
 
+pub use catalog::{Arrival, Catalog, undecidable};
+pub use coverage::Incomplete;
 pub use intake::{
     AlreadyClosed, Closed, Ingested, MAX_SUMMARY_BYTES, Monitor, MonitorParameters, SAMPLES_PER_STREAM,
     Unseen,
 };
+pub use loss::Loss;
+pub use origins::{Client, Origins};
 // The name by which released programs know it.
 pub use point::{
     Amount, Batch, Example, Examples, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, Measure, MetricKind,

@@ -12,8 +12,11 @@ use std::{
     sync::Arc,
 };
 
-use crate::reason::Reason;
-use quorate_documents::observation::{SeriesKey, buckets::Buckets};
+use crate::{loss::Loss, reason::Reason};
+use quorate_documents::{
+    observation::{SeriesKey, buckets::Buckets},
+    rules::Rules,
+};
 use quorate_types::{Quantity, SourceId, UnixMillis};
 
 /// A point in time as OTLP writes it: nanoseconds since 1970-01-01 UTC.
@@ -82,6 +85,12 @@ const BUCKET_BYTES: usize = 16;
 /// The most sources that refusals in one request are told apart by.
 const MAX_REFUSED_SOURCES: usize = 64;
 
+/// The most metrics of a source whose refused points are recorded by name in one request.
+const MAX_LOST_METRICS: usize = 256;
+
+/// The name that stands for any metric of a source. No metric has it.
+pub(crate) const ANY_METRIC: &str = "";
+
 /// How an increase is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Temporality {
@@ -135,6 +144,17 @@ impl Amount {
         Self { value: rise(self.value, earlier.value), sum: rise(self.sum, earlier.sum), buckets }
     }
 
+    /// Returns a copy whose buckets have the form that these rules count.
+    pub(crate) fn under(&self, rules: Rules) -> Self {
+        let buckets = match &self.buckets {
+            Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
+                Some(buckets.rounded()).filter(|rounded| !rounded.is_empty()).map(Arc::new)
+            }
+            buckets => buckets.clone(),
+        };
+        Self { buckets, ..*self }
+    }
+
     /// How many buckets it holds.
     #[must_use]
     pub fn bucket_count(&self) -> usize {
@@ -186,6 +206,12 @@ impl<'a> Point<'a> {
         self.source_bytes().and_then(|source| std::str::from_utf8(source).ok()).unwrap_or_default()
     }
 
+    /// Returns its metric's name, which follows the source in the identity.
+    pub(crate) fn name(&self) -> &'a str {
+        let rest = self.identity.get(size_of::<u32>() + self.source().len()..).unwrap_or_default();
+        leading_text(rest).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
+    }
+
     /// Whether its source has this name.
     pub(crate) fn is_of(&self, source: &str) -> bool {
         self.source_bytes() == Some(source.as_bytes())
@@ -193,8 +219,7 @@ impl<'a> Point<'a> {
 
     /// A series' canonical bytes begin with its source: a length and a text.
     fn source_bytes(&self) -> Option<&'a [u8]> {
-        let (length, rest) = self.identity.split_first_chunk()?;
-        rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)
+        leading_text(self.identity)
     }
 
     /// The series that the identity stands for.
@@ -205,6 +230,12 @@ impl<'a> Point<'a> {
     pub fn series_key(&self) -> SeriesKey {
         SeriesKey::try_from_slice(self.identity).expect("a batch holds the canonical bytes of series keys")
     }
+}
+
+/// Returns the text at the start of canonical bytes, after its length.
+fn leading_text(bytes: &[u8]) -> Option<&[u8]> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
 
 /// How many points were refused, by reason.
@@ -243,6 +274,12 @@ pub struct Batch {
     refused: Refused,
     refused_by_source: RefusedBySource,
     examples: Examples,
+    /// The metrics of which points were refused, with the last reason.
+    pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, Reason>>,
+    /// Whether a point was refused whose source is not known.
+    has_unattributed_loss: bool,
+    /// The explicit bounds of each histogram, by the index of its first point.
+    bounds: Vec<(usize, Vec<f64>)>,
     /// Of which metrics the request says whether they only rise.
     #[doc(hidden)]
     pub metric_types: Vec<(String, bool)>,
@@ -325,6 +362,22 @@ impl Batch {
         points: u64,
         text: impl FnOnce() -> String,
     ) {
+        self.refuse_metric(source, None, reason, points, text);
+    }
+
+    /// Like [`Self::refuse`], with the metric's name if it is known. Refusals of a metric that no policy reads lose nothing.
+    #[doc(hidden)]
+    pub fn refuse_metric(
+        &mut self,
+        source: Option<&SourceId>,
+        metric: Option<&str>,
+        reason: Reason,
+        points: u64,
+        text: impl FnOnce() -> String,
+    ) {
+        if Loss::of(reason).is_some() {
+            self.lose(source, metric.unwrap_or(ANY_METRIC), reason);
+        }
         *self.refused.entry(reason).or_default() += points;
         self.examples.entry(reason).or_insert_with(|| Example { source: source.cloned(), text: text() });
         let source = source.cloned();
@@ -333,14 +386,70 @@ impl Batch {
         *self.refused_by_source.entry(source).or_default().entry(reason).or_default() += points;
     }
 
+    fn lose(&mut self, source: Option<&SourceId>, metric: &str, reason: Reason) {
+        let has_space =
+            |source: &&SourceId| self.lost.len() < MAX_REFUSED_SOURCES || self.lost.contains_key(*source);
+        let Some(source) = source.filter(has_space) else {
+            self.has_unattributed_loss = true;
+            return;
+        };
+        let metrics = self.lost.entry(source.clone()).or_default();
+        if !metrics.contains_key(metric) {
+            let metric = if metrics.len() < MAX_LOST_METRICS { metric } else { ANY_METRIC };
+            metrics.insert(metric.to_owned(), reason);
+        }
+    }
+
+    /// Returns whether a point was refused whose source is not known. Only the client can say whose it was.
+    #[must_use]
+    pub const fn has_unattributed_loss(&self) -> bool {
+        self.has_unattributed_loss
+    }
+
+    /// Keeps its refusals from making any source's silence unknown.
+    pub fn ignore_losses(&mut self) {
+        self.lost.clear();
+    }
+
+    /// Records the explicit bounds of the newest point's histogram.
+    #[doc(hidden)]
+    pub fn push_bounds(&mut self, bounds: Vec<f64>) {
+        self.bucket_count += bounds.len();
+        self.bounds.extend(self.entries.len().checked_sub(1).map(|newest| (newest, bounds)));
+    }
+
+    /// Returns the first point of each histogram that has explicit bounds, with them.
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = (Point<'_>, &[f64])> {
+        self.bounds
+            .iter()
+            .filter_map(|(index, bounds)| Some((self.point(self.entries.get(*index)?), &bounds[..])))
+    }
+
+    fn point<'a>(&'a self, entry: &'a Entry) -> Point<'a> {
+        let Entry { identity, fingerprint, sample, continues } = entry;
+        Point {
+            identity: &self.identities[identity.clone()],
+            fingerprint: *fingerprint,
+            sample,
+            continues: *continues,
+        }
+    }
+
     /// Its points, in the order of the request.
     pub fn points(&self) -> impl Iterator<Item = Point<'_>> {
-        self.entries.iter().map(|entry| Point {
-            identity: &self.identities[entry.identity.clone()],
-            fingerprint: entry.fingerprint,
-            sample: &entry.sample,
-            continues: entry.continues,
-        })
+        self.entries.iter().map(|entry| self.point(entry))
+    }
+
+    /// Returns the sources of its points and events, once for each run of points of one source.
+    pub fn source_runs(&self) -> impl Iterator<Item = &str> {
+        let mut last = "";
+        let firsts = self.points().filter_map(move |point| {
+            (!point.is_of(last)).then(|| {
+                last = point.source();
+                last
+            })
+        });
+        firsts.chain((self.event_count() > 0).then_some(LINEAGE_SOURCE))
     }
 
     /// The source of each of its points and events.
@@ -357,10 +466,12 @@ impl Batch {
         0
     }
 
-    /// The first source of a point that is none of these.
+    /// Returns the first source that is none of these. Refused points count too, because they make their source unknown.
     #[must_use]
     pub fn other_source(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
-        self.sources().find(|source| !than.contains(*source))
+        self.source_runs()
+            .chain(self.lost.keys().map(SourceId::as_str))
+            .find(|source| !than.contains(*source))
     }
 
     /// How many points were refused while the request was decoded.
@@ -373,6 +484,15 @@ impl Batch {
     #[must_use]
     pub const fn refused_by_source(&self) -> &RefusedBySource {
         &self.refused_by_source
+    }
+
+    /// Adds a likely cause to the examples of points without a time or a value. `find` is called only if there are any.
+    pub fn explain_missing_fields(&mut self, find: impl Fn() -> Option<String>) {
+        let missing =
+            self.examples.iter_mut().filter(|(reason, _)| matches!(reason, Reason::NoTime | Reason::NoValue));
+        for (_, example) in missing {
+            example.text.extend(find().map(|cause| format!("; {cause}")));
+        }
     }
 
     /// The first refused point of each reason.

@@ -64,14 +64,11 @@ impl Batch {
     /// Those of these sources that have points in it.
     #[must_use]
     pub fn over_quota(&self, all: &OverQuotas) -> OverQuotas {
-        let (mut own, mut last) = (OverQuotas::new(), "");
-        for point in self.points().take_while(|_| !all.is_empty()) {
-            if !point.is_of(last) {
-                last = point.source();
-                own.extend(all.get_key_value(last).map(|(source, over)| (source.clone(), *over)));
-            }
+        if all.is_empty() {
+            return OverQuotas::new();
         }
-        own
+        let own = self.source_runs().filter_map(|source| all.get_key_value(source));
+        own.map(|(source, over)| (source.clone(), *over)).collect()
     }
 }
 

@@ -33,6 +33,15 @@ struct Waiting {
 }
 
 impl Room {
+    /// Returns the space that a summary leaves.
+    pub(crate) fn after(self, summary: &WindowSummary) -> Self {
+        let bytes = borsh::object_length(summary).unwrap_or(self.bytes);
+        Self {
+            series: self.series.saturating_sub(summary.series.len()),
+            bytes: self.bytes.saturating_sub(bytes),
+        }
+    }
+
     /// The place in the line of the last of a source's series that need so much. Rules 1 go by their bytes alone, so many small series
     /// may leave no place for a large one.
     fn turn(self, needed: Self, rules: Rules) -> u128 {

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_documents::observation::SeriesKey;
 use quorate_knowledge::windows::selection::SeriesSelection;
-use quorate_types::WindowIndex;
+use quorate_types::{SourceId, WindowIndex};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Selecting {
@@ -45,8 +45,27 @@ impl Selecting {
     }
 
     pub(crate) fn wants(&self, key: &SeriesKey) -> bool {
-        self.in_force.as_ref().is_none_or(|selection| selection.has(key))
-            || self.earlier().any(|selection| selection.has(key))
+        self.any(|selection| selection.has(key))
+    }
+
+    fn any(&self, holds: impl Fn(&SeriesSelection) -> bool) -> bool {
+        self.in_force.as_deref().is_none_or(&holds) || self.earlier().any(|selection| holds(selection))
+    }
+
+    /// Returns whether a policy or target reads this series in some open window.
+    pub(crate) fn names(&self, key: &SeriesKey) -> bool {
+        self.any(|selection| selection.names(key))
+    }
+
+    /// Returns whether a policy or target reads this metric in some open window.
+    pub(crate) fn names_metric(&self, source: &SourceId, name: &str) -> bool {
+        self.any(|selection| selection.names_metric(source, name))
+    }
+
+    /// Returns whether a policy or target names no source, and so reads all of them.
+    pub(crate) fn reads_any_source(&self) -> bool {
+        // Such selectors sort first.
+        self.any(|selection| selection.selectors().first().is_some_and(|selector| selector.source.is_none()))
     }
 
     /// Samples of this window are not kept.

@@ -11,6 +11,7 @@ use crate::{
     reason::Reason,
 };
 use quorate_documents::observation::SeriesKey;
+use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// The most sources without a share of their own that one monitor keeps apart: a handful is usual, and each may hold ten thousand series.
@@ -75,6 +76,8 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, Default)]
 struct Source {
     series: usize,
+    /// How many of them are named like a heartbeat.
+    heartbeats: usize,
     /// Streams that started no later than this may belong to a series that was dropped.
     forgotten: UnixNanos,
 }
@@ -143,13 +146,16 @@ impl SeriesIndex {
         if self.identities + point.identity.len() > MAX_IDENTITIES_BYTES {
             return Err(Reason::TooManySources);
         }
-        let sources = self.sources.len();
+        let (sources, heartbeats) = (self.sources.len(), usize::from(is_heartbeat(&key)));
         match self.sources.get_mut(&key.source) {
             Some(source) if source.series >= MAX_SERIES_PER_SOURCE => return Err(Reason::TooManySeries),
-            Some(source) => source.series += 1,
+            Some(source) => {
+                source.series += 1;
+                source.heartbeats += heartbeats;
+            }
             None if sources >= MAX_SOURCES => return Err(Reason::TooManySources),
             None => {
-                let source = Source { series: 1, forgotten: self.forgotten };
+                let source = Source { series: 1, heartbeats, forgotten: self.forgotten };
                 self.sources.insert(key.source.clone(), source);
             }
         }
@@ -200,6 +206,11 @@ impl SeriesIndex {
         self.sources.get(source).map_or(0, |source| source.series)
     }
 
+    /// Returns how many of a source's series are named like a heartbeat.
+    pub(crate) fn heartbeats_of(&self, source: &str) -> usize {
+        self.sources.get(source).map_or(0, |source| source.heartbeats)
+    }
+
     /// The newest start of a stream of this series that may have been seen and forgotten.
     pub(crate) fn forgotten(&self, id: SeriesId) -> UnixNanos {
         self.entry(id).map_or(UnixNanos::ZERO, |entry| {
@@ -226,6 +237,7 @@ impl SeriesIndex {
         let Some(entry) = self.take_out(id) else { return };
         if let Some(source) = self.sources.get_mut(&entry.key.source) {
             source.series -= 1;
+            source.heartbeats -= usize::from(is_heartbeat(&entry.key));
             source.forgotten = source.forgotten.max(entry.forgotten).max(newest_start);
             if source.series == 0 {
                 self.forgotten = self.forgotten.max(source.forgotten);

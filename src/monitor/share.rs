@@ -3,10 +3,9 @@
 //! Each share has limits of its own, on series, on remembered streams and on the samples of open windows. Whoever posts more loses
 //! its own oldest streams and newest samples. Invariant: nothing that is posted to one share changes what another one gives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    gaps::Gaps,
     point::{MetricKind, Point, UnixNanos},
     reason::Reason,
     selecting::Selecting,
@@ -21,6 +20,9 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
+/// The most series of a source that are kept only because their names end in `heartbeat`. They must not use up its quota.
+const MAX_HEARTBEATS: usize = 64;
+
 /// Every series of a closed window with its kind.
 pub(crate) type Kinds = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
 
@@ -30,7 +32,6 @@ pub(crate) struct Share {
     index: SeriesIndex,
     streams: Streams,
     windows: Windows,
-    gaps: Gaps,
     pub(crate) unselected: Unselected,
 }
 
@@ -40,8 +41,7 @@ impl Share {
         Self {
             index: SeriesIndex::new(),
             streams: Streams::new(rules, limits.streams, UnixNanos::from_millis(started_at)),
-            windows: Windows::of_several(limits),
-            gaps: Gaps::new(),
+            windows: Windows::of_several(rules, limits),
             unselected: Unselected::new(),
         }
     }
@@ -53,8 +53,6 @@ impl Share {
             index,
             streams: self.streams.split(&moved),
             windows: self.windows.split(source, &moved, limits),
-            // What others missed may have been this one's.
-            gaps: self.gaps.clone(),
             unselected: self.unselected.split(source),
         }
     }
@@ -67,8 +65,9 @@ impl Share {
         window: WindowIndex,
         per_stream: usize,
         selecting: &mut Selecting,
+        on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<(), Reason> {
-        match self.place(point, source, selecting)? {
+        match self.place(point, source, selecting, on_new_series)? {
             Some(series) => self.windows.add(window, series, point, source, per_stream)?,
             None => selecting.pass_over(window),
         }
@@ -81,6 +80,7 @@ impl Share {
         point: &Point<'_>,
         source: &str,
         selecting: &Selecting,
+        on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<Option<SeriesId>, Reason> {
         if self.unselected.passes_over(point, source) {
             return Ok(None);
@@ -89,7 +89,10 @@ impl Share {
             return Ok(Some(series));
         }
         let key = point.series_key();
-        if !selecting.wants(&key) {
+        let is_wanted = selecting.wants(&key);
+        on_new_series(&key, is_wanted);
+        let is_surplus = || self.index.heartbeats_of(source) >= MAX_HEARTBEATS && !selecting.names(&key);
+        if !is_wanted || is_surplus() {
             let series =
                 UnselectedSeries::new(point.identity, point.sample.kind, point.sample.time.to_millis());
             self.unselected.add(key.source, point.fingerprint, series);
@@ -121,15 +124,6 @@ impl Share {
         }
     }
 
-    pub(crate) const fn gaps(&mut self) -> &mut Gaps {
-        &mut self.gaps
-    }
-
-    /// Whether samples from `start` to just before `close` may have been missed.
-    pub(crate) fn missed(&self, start: UnixMillis, close: UnixMillis) -> bool {
-        self.gaps.touch(start, close)
-    }
-
     /// Closes a window, and those before it that are still open, into `kinds`. Gives how many streams of each source were forgotten for
     /// want of room.
     pub(crate) fn close(
@@ -137,18 +131,21 @@ impl Share {
         window: WindowIndex,
         length: Millis,
         kinds: &mut Vec<((SeriesKey, MetricKind), SeriesSummary)>,
+        without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
         while let Some(oldest) = self.windows.oldest().filter(|oldest| *oldest < window) {
             let ClosedWindow { ended, .. } = self.windows.close(oldest, &mut self.streams, &self.index);
             self.drop_ended(&ended);
         }
-        let ClosedWindow { summaries, ended } = self.windows.close(window, &mut self.streams, &self.index);
+        let closed = self.windows.close(window, &mut self.streams, &self.index);
+        let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
+        without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
+        let ClosedWindow { summaries, ended, .. } = closed;
         kinds.extend(summaries.into_iter().filter_map(|(id, summary)| {
             let entry = self.index.entry(id)?;
             Some((((*entry.key).clone(), entry.kind), summary))
         }));
         self.drop_ended(&ended);
-        self.gaps.forget_before(window.close(length));
         self.make_room(window.start(length).minus(SERIES_IDLE))
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    coverage::Incomplete,
     point::Refused,
     quota::OverQuota,
     reason::{Reason, refused_in_words},
@@ -34,6 +35,8 @@ pub struct SourceCounts {
     pub forgotten: u64,
     /// Whether the newest report does not say that it is silent, because a relay that carries it is away or behind.
     pub unheard: bool,
+    /// Why its silence is unknown, if it is.
+    pub incomplete: Option<Incomplete>,
 }
 
 impl SourceCounts {
@@ -71,6 +74,7 @@ impl Tally {
             left_out: 0,
             forgotten: 0,
             unheard: false,
+            incomplete: None,
         };
         Self { by_source: BTreeMap::new(), others: counts }
     }

@@ -1,0 +1,161 @@
+//! Decides for each window and source whether the replica can show that it lost nothing. Only then is a lack of samples silence.
+//!
+//! Invariant: a loss is forgotten only when every window that it touches is closed. At worst it is widened.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    gaps::Gaps,
+    intake::Unseen,
+    loss::{Loss, Mark},
+};
+use quorate_documents::rules::Rules;
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+
+/// The most sources without a quota of their own whose losses are kept by name. Clients can invent any number.
+const MAX_NAMES: usize = 2_048;
+
+/// For how many windows repeated losses stay in the status: 90 s by default, which is longer than the usual export interval.
+const REPEAT_WINDOWS: u64 = 9;
+
+/// Whose samples were lost.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    /// Those of any source.
+    All,
+    /// Those of any source without a quota of its own.
+    Others,
+    /// Those of one source.
+    Source(SourceId),
+}
+
+/// Why a source's silence is unknown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incomplete {
+    /// The cause in the newest window with a loss.
+    pub cause: Loss,
+    /// The start of the first window with a loss.
+    pub since: UnixMillis,
+    /// The relay that has not confirmed delivery, if that is the cause.
+    pub relay: Option<String>,
+}
+
+/// A run of windows with losses, each close to the one before.
+#[derive(Clone, Debug)]
+struct Run {
+    incomplete: Incomplete,
+    first: WindowIndex,
+    last: WindowIndex,
+}
+
+/// The losses in all open windows.
+#[derive(Clone, Debug)]
+pub(crate) struct Coverage {
+    rules: Rules,
+    window: Millis,
+    listening_since: UnixMillis,
+    losses: BTreeMap<Scope, BTreeMap<Loss, Gaps>>,
+    /// The relay that each unconfirmed source waits for, until the next window closes.
+    relays: BTreeMap<SourceId, String>,
+    runs: BTreeMap<SourceId, Run>,
+}
+
+impl Coverage {
+    pub(crate) const fn new(rules: Rules, window: Millis, listening_since: UnixMillis) -> Self {
+        Self {
+            rules,
+            window,
+            listening_since,
+            losses: BTreeMap::new(),
+            relays: BTreeMap::new(),
+            runs: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the scope under which a source's losses are recorded.
+    pub(crate) fn scope_of(&self, source: &SourceId, has_quota: bool) -> Scope {
+        let scope = Scope::Source(source.clone());
+        let is_kept = has_quota || self.losses.len() < MAX_NAMES || self.losses.contains_key(&scope);
+        if is_kept { scope } else { Scope::Others }
+    }
+
+    /// Records a loss in every window from the one of `from` to the one of `to`.
+    pub(crate) fn record(&mut self, scope: Scope, loss: Loss, from: UnixMillis, to: UnixMillis) {
+        // Whole windows, so that the losses in one window are one gap.
+        let [from, to] = [from, to].map(|time| WindowIndex::containing(time, self.window).start(self.window));
+        self.losses.entry(scope).or_default().entry(loss).or_default().note(from, to);
+    }
+
+    pub(crate) fn blame_relay(&mut self, source: SourceId, relay: String) {
+        self.relays.insert(source, relay);
+    }
+
+    /// Gives a source that gets its own quota the losses that may have been its own.
+    pub(crate) fn split(&mut self, source: &SourceId) {
+        let shared = self.losses.get(&Scope::Others).cloned().unwrap_or_default();
+        for (loss, gaps) in shared {
+            gaps.iter().for_each(|(from, to)| self.record(Scope::Source(source.clone()), loss, from, to));
+        }
+    }
+
+    /// Returns what the report of a window must state, and forgets that window's losses.
+    pub(crate) fn close(&mut self, window: WindowIndex, has_quota: impl Fn(&SourceId) -> bool) -> Unseen {
+        let (start, close) = (window.start(self.window), window.close(self.window));
+        if self.listening_since > start {
+            self.record(Scope::All, Loss::NotListening, start, start);
+        }
+        let (mut unseen, mut causes) = (Unseen::default(), BTreeMap::new());
+        for (scope, losses) in &self.losses {
+            for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.touch(start, close)) {
+                let Some(mark) = loss.mark(self.rules) else { continue };
+                match (scope, mark) {
+                    (Scope::All, _) => unseen.anything = true,
+                    (Scope::Source(source), Mark::Missed) if has_quota(source) => {
+                        unseen.sources.extend([source.clone()]);
+                    }
+                    (Scope::Source(_) | Scope::Others, Mark::Missed) => unseen.others = true,
+                    (Scope::Source(source), Mark::Unproven) => unseen.unheard.extend([source.clone()]),
+                    (Scope::Others, Mark::Unproven) => unseen.unheard_others = true,
+                }
+                if let Scope::Source(source) = scope {
+                    causes.insert(source.clone(), *loss);
+                }
+            }
+        }
+        self.follow_runs(window, causes);
+        self.forget_before(close);
+        unseen
+    }
+
+    pub(crate) fn forget_before(&mut self, time: UnixMillis) {
+        self.losses.retain(|_, losses| {
+            losses.retain(|_, gaps| {
+                gaps.forget_before(time);
+                gaps.iter().next().is_some()
+            });
+            !losses.is_empty()
+        });
+    }
+
+    fn follow_runs(&mut self, window: WindowIndex, causes: BTreeMap<SourceId, Loss>) {
+        let lossy: BTreeSet<&SourceId> = causes.keys().collect();
+        self.runs.retain(|source, run| {
+            let is_recent = window.index().saturating_sub(run.last.index()) <= REPEAT_WINDOWS;
+            lossy.contains(source) || is_recent && run.incomplete.cause.recurs_with_exports()
+        });
+        let mut relays = std::mem::take(&mut self.relays);
+        for (source, cause) in causes {
+            let first = self.runs.get(&source).map_or(window, |run| run.first);
+            let incomplete =
+                Incomplete { cause, since: first.start(self.window), relay: relays.remove(&source) };
+            self.runs.insert(source, Run { incomplete, first, last: window });
+        }
+    }
+
+    /// Returns why a source's silence is unknown, if it lost samples in this closed window, or repeatedly just before it.
+    pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<Incomplete> {
+        // One late export can touch two windows.
+        let is_shown = |run: &&Run| run.last == window || run.last > run.first.next();
+        self.runs.get(source).filter(is_shown).map(|run| run.incomplete.clone())
+    }
+}

@@ -1,0 +1,130 @@
+//! Every way in which a replica can lose a point that a source sent, and what each means for a report.
+
+use strum::IntoStaticStr;
+
+use crate::reason::Reason;
+use quorate_documents::rules::Rules;
+
+/// Why a replica may lack samples of a source. Later variants are the more specific explanation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum Loss {
+    /// The replica was not listening for the whole window.
+    NotListening,
+    /// A counter's sample only set its baseline. Rules 3 mark the series instead of its source.
+    NoBaseline,
+    /// Lineage events may be missing.
+    MissingEvents,
+    /// A point arrived after its window had closed.
+    Late,
+    /// A point's time was too far ahead.
+    Future,
+    /// A point could not be counted, for instance because its value was not a number.
+    InvalidPoint,
+    /// A request was refused, or its body could not be read.
+    RefusedBody,
+    /// One series arrived with two types, and a report holds only one.
+    TwoTypes,
+    /// The report had no space for a series.
+    ReportFull,
+    /// The source has more series than its quota.
+    SeriesQuota,
+    /// The source has more samples than its memory quota.
+    MemoryQuota,
+    /// The replica could not keep up with requests.
+    Overloaded,
+    /// A relay has not confirmed that it delivered everything.
+    RelayUnconfirmed,
+}
+
+/// How a report states a loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    /// As missed samples. Before rules 3, the report then does not count for the source at all.
+    Missed,
+    /// As unproven silence. The samples that arrived still count.
+    Unproven,
+}
+
+impl Loss {
+    /// Returns the loss that a refused point causes, or `None` if no policy could have read the point.
+    #[must_use]
+    pub const fn of(reason: Reason) -> Option<Self> {
+        match reason {
+            Reason::BadName | Reason::BadSource => None,
+            Reason::Late => Some(Self::Late),
+            Reason::Future => Some(Self::Future),
+            Reason::NotOpenYet => Some(Self::Overloaded),
+            Reason::TooManySeries => Some(Self::SeriesQuota),
+            Reason::TooManySamples | Reason::TooManySources => Some(Self::MemoryQuota),
+            Reason::NoTime
+            | Reason::StartAfterTime
+            | Reason::NoValue
+            | Reason::NotFinite
+            | Reason::OutOfRange
+            | Reason::Negative
+            | Reason::NoTemporality
+            | Reason::ChangeOfLevel
+            | Reason::NoSum
+            | Reason::BadBuckets
+            | Reason::UnknownKind
+            | Reason::BadAttribute
+            | Reason::TooManyAttributes
+            | Reason::IdentityTooLarge
+            | Reason::TooManyPoints => Some(Self::InvalidPoint),
+        }
+    }
+
+    /// Returns how a report states this loss. Rules 1 can only void a whole report, so they leave most losses unmarked.
+    pub(crate) fn mark(self, rules: Rules) -> Option<Mark> {
+        match self {
+            Self::NotListening | Self::Overloaded => Some(Mark::Missed),
+            Self::MemoryQuota => rules.counts_overflow_as_missed().then_some(Mark::Missed),
+            Self::NoBaseline
+            | Self::MissingEvents
+            | Self::Late
+            | Self::Future
+            | Self::InvalidPoint
+            | Self::RefusedBody
+            | Self::TwoTypes
+            | Self::ReportFull
+            | Self::SeriesQuota
+            | Self::RelayUnconfirmed => rules.reports_name_unconfirmed_sources().then_some(Mark::Unproven),
+        }
+    }
+
+    /// Returns whether it is noticed only when the source exports, so that a window without it proves no recovery.
+    pub(crate) const fn recurs_with_exports(self) -> bool {
+        !matches!(self, Self::NotListening | Self::NoBaseline | Self::MissingEvents | Self::RelayUnconfirmed)
+    }
+
+    /// Returns its name in the status and as a metric's label.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+
+    /// Returns the cause and the next step, for people.
+    #[must_use]
+    pub const fn advice(self) -> &'static str {
+        match self {
+            Self::NotListening => "this replica has just started",
+            Self::NoBaseline => "a counter has had only one sample, so its rise is not known yet",
+            Self::MissingEvents => "lineage events may be missing",
+            Self::Late => {
+                "its points arrive after their window has closed; check its clock and its export delay"
+            }
+            Self::Future => "its points are dated in the future; check its clock",
+            Self::InvalidPoint => {
+                "points of a metric that a policy reads are invalid; see the refused points"
+            }
+            Self::RefusedBody => "its requests are refused or unreadable; see the exporter's log",
+            Self::TwoTypes => "a series arrives with two types; rename one of them",
+            Self::ReportFull => "its series do not fit into the report; select fewer or raise `series_limit`",
+            Self::SeriesQuota => "it has more series than its quota; select fewer",
+            Self::MemoryQuota => "it sends more samples than its quota; export less often",
+            Self::Overloaded => "this replica cannot keep up with its requests",
+            Self::RelayUnconfirmed => "a relay that carries it is down, behind or refusing its requests",
+        }
+    }
+}
