@@ -106,22 +106,26 @@ impl Streams {
         own
     }
 
-    /// How much the stream rose in the window of these samples, which is the next one to close; nothing when its
-    /// counting only begins here.
+    /// Returns how much the stream rose in the next window to close, if that is known, and whether that is its whole rise.
+    /// It is not if the first sample only set the baseline.
     pub(crate) fn advance(
         &mut self,
         key: StreamKey,
         told: &StreamSamples,
         index: &SeriesIndex,
-    ) -> Option<Amount> {
-        let (series, start) = key;
+    ) -> (Option<Amount>, bool) {
+        let ((series, start), mut had_baseline) = (key, true);
         let mut samples = told.samples.by_time().peekable();
         let mut position = match self.positions.get(&key) {
             Some(position) => position.clone(),
             None if start >= self.started_at && start > index.forgotten(series) => {
                 Position { last: Amount::default(), time: start }
             }
-            None => samples.next().map(|(time, last)| Position { last: last.clone(), time })?,
+            None => {
+                let Some((time, last)) = samples.next() else { return (None, true) };
+                had_baseline = false;
+                Position { last: last.clone(), time }
+            }
         };
         let mut risen = samples.peek().map(|_| Amount::default());
         while let Some((time, amount)) = samples.next() {
@@ -143,7 +147,8 @@ impl Streams {
         if let Some(before) = self.positions.insert(key, position) {
             self.buckets -= before.last.bucket_count();
         }
-        risen
+        let is_whole = had_baseline && risen.is_some();
+        (risen, is_whole)
     }
 
     /// Forgets the streams that were silent since before a time: tasks come and go while their series stays.

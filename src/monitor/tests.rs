@@ -1,5 +1,6 @@
 //! The monitor as a whole: examples, and the laws that hold for any samples.
 
+mod losses;
 mod selections;
 mod shares;
 
@@ -79,9 +80,10 @@ fn increases(samples: &[(&str, Sample)], windows: u64) -> Vec<Option<i64>> {
     closed(samples, windows).iter().map(rise_of).collect()
 }
 
-/// By how much the series `m` rose.
+/// By how much the series `m` rose. "At least zero" says nothing.
 fn rise_of(closed: &Closed) -> Option<i64> {
     match closed.summary.series.get(&series("m")) {
+        Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
         Some(SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. }) | None => None,
     }

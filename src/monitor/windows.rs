@@ -3,7 +3,10 @@
 //! Nothing is added up before that, so no result depends on the order of arrival. Invariant: `held` is what the samples of all
 //! open windows weigh, in units of 64 bytes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{
     point::{Amount, Measure, MetricKind, Point, Temporality, UnixNanos},
@@ -12,9 +15,12 @@ use crate::{
     series::{SeriesId, SeriesIndex},
     streams::{MAX_STREAMS, StreamKey, StreamSamples, Streams},
 };
-use quorate_documents::observation::{
-    SeriesSummary,
-    buckets::{Buckets, MAX_REPORTED_BUCKETS},
+use quorate_documents::{
+    observation::{
+        SeriesSummary,
+        buckets::{Buckets, MAX_REPORTED_BUCKETS},
+    },
+    rules::Rules,
 };
 use quorate_types::{Quantity, SourceId, WindowIndex};
 
@@ -68,11 +74,14 @@ pub(crate) struct ClosedWindow {
     pub(crate) summaries: BTreeMap<SeriesId, SeriesSummary>,
     /// When each of these series said that it ended.
     pub(crate) ended: BTreeMap<SeriesId, UnixNanos>,
+    /// The series that had samples but have no summary, because their rise is unknown. Empty under rules 3.
+    pub(crate) without_baseline: Vec<SeriesId>,
 }
 
 /// All windows of a share that are still open and have samples.
 #[derive(Clone, Debug)]
 pub(crate) struct Windows {
+    rules: Rules,
     open: BTreeMap<WindowIndex, Window>,
     held: usize,
     limits: ShareLimits,
@@ -81,14 +90,14 @@ pub(crate) struct Windows {
 }
 
 impl Windows {
-    pub(crate) const fn new(limits: ShareLimits) -> Self {
-        Self { open: BTreeMap::new(), held: 0, limits, is_shared: false }
+    pub(crate) const fn new(rules: Rules, limits: ShareLimits) -> Self {
+        Self { rules, open: BTreeMap::new(), held: 0, limits, is_shared: false }
     }
 
     /// The windows of several sources, with twice the room, so that each has at most what one with a share of its own has.
-    pub(crate) const fn of_several(limits: ShareLimits) -> Self {
+    pub(crate) const fn of_several(rules: Rules, limits: ShareLimits) -> Self {
         let limits = ShareLimits { streams: 2 * limits.streams, samples: 2 * limits.samples };
-        Self { open: BTreeMap::new(), held: 0, limits, is_shared: true }
+        Self { rules, open: BTreeMap::new(), held: 0, limits, is_shared: true }
     }
 
     /// Takes out the samples of a source, whose series have other places now.
@@ -98,7 +107,7 @@ impl Windows {
         moved: &BTreeMap<SeriesId, SeriesId>,
         limits: ShareLimits,
     ) -> Self {
-        let mut own = Self::new(limits);
+        let mut own = Self::new(self.rules, limits);
         for (index, window) in &mut self.open {
             window.by_source.remove(source);
             let taken = window.split(moved);
@@ -151,14 +160,15 @@ impl Windows {
                 }
                 let stream = window.cumulative.entry(key).or_default();
                 stream.restarts |= *told == Temporality::Restarting;
-                place(&stream.samples) + stream.samples.add(time, amount.clone(), per_stream)
+                place(&stream.samples) + stream.samples.add(time, amount.under(self.rules), per_stream)
             }
             Measure::Growth(Temporality::Delta, amount) => {
                 let deltas = window.deltas.entry(series).or_default();
                 if deltas.all().len() >= MAX_DELTAS_PER_SERIES {
                     return Err(Reason::TooManySamples);
                 }
-                place(deltas) + deltas.add(time, (sample.start, amount.clone()), MAX_DELTAS_PER_SERIES)
+                place(deltas)
+                    + deltas.add(time, (sample.start, amount.under(self.rules)), MAX_DELTAS_PER_SERIES)
             }
             Measure::Ended => {
                 let before = window.ended.insert(series, time);
@@ -218,8 +228,13 @@ impl Windows {
             *total = total.plus(&amount);
             *count += samples as u64;
         };
+        let mut partial = BTreeSet::new();
         for (stream, told) in &window.cumulative {
-            if let Some(risen) = streams.advance(*stream, told, index) {
+            let (risen, is_whole) = streams.advance(*stream, told, index);
+            if !is_whole && self.rules.partial_values_are_bounds() {
+                partial.insert(stream.0);
+                grow(stream.0, risen.unwrap_or_default(), 0);
+            } else if let Some(risen) = risen {
                 grow(stream.0, risen, told.samples.by_time().count());
             }
         }
@@ -228,10 +243,13 @@ impl Windows {
                 grow(*series, amount.clone(), 1);
             }
         }
+        let streams = window.cumulative.keys().map(|(series, _)| *series);
+        let without_baseline = streams.filter(|series| !growth.contains_key(series)).collect();
         let growth = growth.into_iter().filter_map(|(series, (amount, samples))| {
+            let samples = if partial.contains(&series) { 0 } else { samples };
             Some((series, growth_summary(index.entry(series)?.kind, amount, samples)))
         });
-        ClosedWindow { summaries: levels.chain(growth).collect(), ended: window.ended }
+        ClosedWindow { summaries: levels.chain(growth).collect(), ended: window.ended, without_baseline }
     }
 }
 

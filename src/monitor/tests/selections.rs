@@ -99,7 +99,9 @@ fn what_a_counter_rose_while_nobody_named_it_is_no_increase() {
             let sample = cumulative(at(1), offset * 10_000 + 500, 1_000 + offset.cast_signed());
             monitor.ingest(&batch(&[("done", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
             let closed = monitor.close(window(offset)).expect("in order");
-            let SeriesSummary::Increase { increase, .. } = closed.summary.series.get(&series("done"))? else {
+            let SeriesSummary::Increase { increase, samples: 1.. } =
+                closed.summary.series.get(&series("done"))?
+            else {
                 return None;
             };
             increase.to_i64()

@@ -207,6 +207,7 @@ fn said(steps: &[Step], parameters: MonitorParameters) -> Vec<(WindowSummary, Un
                 summary.series.retain(|key, _| OTHERS.contains(&key.source.as_str()));
                 // What was missed of the rest is theirs alone, and so is the share of those without one.
                 unseen.sources.retain(|source| OTHERS.contains(&source.as_str()));
+                unseen.unheard.retain(|source| OTHERS.contains(&source.as_str()));
                 unseen.others = false;
                 said.push((summary, unseen));
                 // After an hour all that was idle is forgotten, marks included.

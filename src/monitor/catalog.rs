@@ -1,0 +1,242 @@
+//! What arrived under each metric name, so that the status can explain why a policy reads nothing. It decides nothing.
+//!
+//! Invariant: its size is bounded, and one source cannot fill it.
+
+use std::collections::BTreeMap;
+
+use crate::{point::MetricKind, reason::Reason, series::MAX_SOURCES};
+use quorate_documents::{
+    policy::{Condition, Indicator, Policy, Side, Statistic},
+    rules::Rules,
+};
+use quorate_types::{Quantity, SourceId};
+
+/// The memory for one source's metrics: about 3,000 of them.
+const MAX_BYTES: usize = 512 * 1_024;
+
+/// The same for the metrics that policies read of a source that they name. A template can read one for each target.
+const MAX_READ_BYTES: usize = 16 * MAX_BYTES;
+
+/// What an entry takes beside its name and bounds.
+const ENTRY_BYTES: usize = 128;
+
+/// The most bounds that are kept of one histogram.
+const MAX_BOUNDS: usize = 256;
+
+/// What arrived under one metric name.
+#[derive(Clone, Debug, Default)]
+struct Metric {
+    /// The type of its newest series. `None` while every point was refused.
+    kind: Option<MetricKind>,
+    /// A histogram's explicit bounds.
+    bounds: Vec<f64>,
+    /// Why its points were refused, while none was accepted.
+    refused: Option<Reason>,
+    is_read: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Source {
+    metrics: BTreeMap<String, Metric>,
+    bytes: usize,
+}
+
+/// The metrics that arrived since the replica started, by source and name.
+#[derive(Clone, Debug, Default)]
+pub struct Catalog {
+    sources: BTreeMap<SourceId, Source>,
+    version: u64,
+}
+
+impl Catalog {
+    pub(crate) const fn new() -> Self {
+        Self { sources: BTreeMap::new(), version: 0 }
+    }
+
+    /// Returns a number that changes whenever the contents do.
+    #[must_use]
+    pub const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Changes a metric's entry, which is added if there is space. `is_read` says that a policy names the metric and its source.
+    fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut Metric)) {
+        if !self.sources.contains_key(id) && (is_read || self.sources.len() < 2 * MAX_SOURCES) {
+            self.sources.insert(id.clone(), Source::default());
+        }
+        let Some(source) = self.sources.get_mut(id) else { return };
+        if !source.metrics.contains_key(name)
+            && source.bytes < if is_read { MAX_READ_BYTES } else { MAX_BYTES }
+        {
+            source.metrics.insert(name.to_owned(), Metric { is_read, ..Metric::default() });
+            source.bytes += ENTRY_BYTES + name.len();
+        }
+        let Some(metric) = source.metrics.get_mut(name) else { return };
+        let before = (metric.kind, metric.refused);
+        metric.is_read |= is_read;
+        change(metric);
+        self.version += u64::from(before != (metric.kind, metric.refused));
+    }
+
+    pub(crate) fn add_series(&mut self, source: &SourceId, name: &str, kind: MetricKind, is_read: bool) {
+        self.update(source, name, is_read, |metric| {
+            // A summary's quantiles arrive as gauges under its name.
+            if (metric.kind, kind) != (Some(MetricKind::Summary), MetricKind::Gauge) {
+                (metric.kind, metric.refused) = (Some(kind), None);
+            }
+        });
+    }
+
+    pub(crate) fn add_refusal(&mut self, source: &SourceId, name: &str, reason: Reason, is_read: bool) {
+        self.update(source, name, is_read, |metric| metric.refused = metric.kind.is_none().then_some(reason));
+    }
+
+    pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
+        let Some(Source { metrics, bytes }) = self.sources.get_mut(source) else { return };
+        let Some(metric) = metrics.get_mut(name) else { return };
+        let bounds = &bounds[..bounds.len().min(MAX_BOUNDS)];
+        let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
+        // Twice the limit, so that the entries that filled it can still get their bounds.
+        if !is_same && *bytes < 2 * if metric.is_read { MAX_READ_BYTES } else { MAX_BYTES } {
+            *bytes = *bytes + size_of_val(bounds) - size_of_val(&metric.bounds[..]);
+            metric.bounds = bounds.to_vec();
+            self.version += 1;
+        }
+    }
+
+    /// Returns the source, name and bounds of each histogram with explicit bounds.
+    pub fn histograms(&self) -> impl Iterator<Item = (&SourceId, &str, &[f64])> {
+        let all = self
+            .sources
+            .iter()
+            .flat_map(|(id, source)| source.metrics.iter().map(move |metric| (id, metric)));
+        let histograms = all.filter(|(_, (_, metric))| !metric.bounds.is_empty());
+        histograms.map(|(source, (name, metric))| (source, name.as_str(), metric.bounds.as_slice()))
+    }
+
+    /// Returns the sources that sent a metric of this name.
+    fn senders(&self, name: &str) -> impl Iterator<Item = (&SourceId, &Metric)> {
+        self.sources.iter().filter_map(move |(id, source)| Some((id, source.metrics.get(name)?)))
+    }
+
+    fn read_by(&self, indicator: &Indicator) -> Option<&Metric> {
+        match &indicator.selector.source {
+            Some(source) => self.sources.get(source)?.metrics.get(&indicator.selector.name),
+            None => self.senders(&indicator.selector.name).map(|(_, metric)| metric).next(),
+        }
+    }
+
+    /// Explains what arrived in place of an indicator that has never had a value.
+    #[must_use]
+    pub fn explain(&self, indicator: &Indicator) -> Arrival {
+        let (name, statistic) = (indicator.selector.name.escape_debug(), indicator.statistic.as_str());
+        let Some(metric) = self.read_by(indicator) else {
+            return match (self.senders(&indicator.selector.name).next(), &indicator.selector.source) {
+                (Some((other, _)), Some(source)) => Arrival::Unusable(format!(
+                    "{name} arrives from source {other}, but the policy reads source {source}"
+                )),
+                (_, _) => Arrival::Nothing,
+            };
+        };
+        let Some(kind) = metric.kind else {
+            let is_clock = matches!(metric.refused, Some(Reason::Late | Reason::Future));
+            let advice = if is_clock { "; check the sender's clock" } else { "" };
+            let cause = metric.refused.map_or_else(String::new, |reason| format!(" as `{reason}`{advice}"));
+            return Arrival::Unusable(format!("{name} arrives, but its points are refused{cause}"));
+        };
+        if !kind.statistics().contains(&indicator.statistic) {
+            return Arrival::Unusable(format!(
+                "{name} arrives as {}, which has no `{statistic}`",
+                kind.describe()
+            ));
+        }
+        if indicator.statistic.quantile().is_some()
+            && kind == MetricKind::Histogram
+            && metric.bounds.is_empty()
+        {
+            return Arrival::Unusable(format!(
+                "{name} arrives without buckets, so it has no `{statistic}`; enable them in the exporter"
+            ));
+        }
+        let lacks = if indicator.selector.attributes.is_empty() {
+            ""
+        } else {
+            " with the attributes that the policy names"
+        };
+        Arrival::Pending(format!("{name} arrives, but has had no `{statistic}`{lacks} yet"))
+    }
+
+    /// Explains why a histogram's buckets cannot decide a policy's threshold, if they cannot.
+    #[must_use]
+    pub fn undecidable(&self, policy: &Policy, rules: Rules) -> Option<String> {
+        undecidable(policy, rules, &self.read_by(&policy.indicator)?.bounds)
+    }
+}
+
+/// What arrived of an indicator that has never had a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Arrival {
+    /// No metric of that name.
+    Nothing,
+    /// The metric, in a form that the policy can read once a matching series has a value.
+    Pending(String),
+    /// Something that the policy can never read.
+    Unusable(String),
+}
+
+/// Explains why buckets with these bounds cannot decide a policy's threshold on a quantile, and names the bounds that can.
+#[must_use]
+pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<String> {
+    let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
+    let Indicator { selector, statistic, .. } = &policy.indicator;
+    let bounds: Vec<Quantity> = bounds.iter().filter_map(|bound| Quantity::from_f64(*bound).ok()).collect();
+    if statistic.quantile().is_none() || bounds.is_empty() {
+        return None;
+    }
+    let key = if side == Side::Above { "above" } else { "below" };
+    let is_decided = |bound: &Quantity| rules.quantiles_are_intervals() && bounds.contains(bound);
+    let (key, threshold) =
+        [(key, enter), ("until", leave)].into_iter().find(|(_, bound)| !is_decided(bound))?;
+    let (lower, upper) =
+        (bounds.iter().rfind(|bound| **bound < threshold), bounds.iter().find(|bound| **bound >= threshold));
+    let nearest = match (lower, upper) {
+        (Some(lower), Some(upper)) => format!("the nearest bounds are {lower} and {upper}"),
+        (Some(last), None) => format!("the last bound is {last}"),
+        (None, Some(first)) => format!("the first bound is {first}"),
+        (None, None) => return None,
+    };
+    let next = if rules.quantiles_are_intervals() {
+        "use a bound, or add one in the exporter".to_owned()
+    } else {
+        format!(
+            "{rules} read each value as just above its bucket's upper bound, and rules 3 decide a bound exactly"
+        )
+    };
+    Some(format!(
+        "the buckets of {} cannot decide `{key} = {threshold}`: {nearest}; {next}",
+        selector.name.escape_debug()
+    ))
+}
+
+impl MetricKind {
+    /// Returns the statistics that policies can read of such a metric.
+    #[must_use]
+    pub const fn statistics(self) -> &'static [Statistic] {
+        use Statistic::{Increase, Last, Max, Mean, Min, P50, P90, P99};
+        match self {
+            Self::Gauge | Self::Sum => &[Last, Min, Max, Mean],
+            Self::RisingSum => &[Increase],
+            Self::Summary => &[Mean, Increase],
+            Self::Histogram | Self::ExponentialHistogram => &[Mean, Increase, P50, P90, P99],
+        }
+    }
+
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::Gauge | Self::Sum => "a gauge",
+            Self::RisingSum => "a counter",
+            Self::Summary => "a summary",
+            Self::Histogram | Self::ExponentialHistogram => "a histogram",
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Tests that each way of losing a point makes its source's silence unknown, and only that source's.
+
+use std::sync::Arc;
+
+use super::{
+    Batch, Closed, Monitor, Reason, STARTED_AT, UnixNanos, WINDOW, batch, cumulative, level, parameters,
+    series, window,
+};
+use crate::{Arrival, Loss, MAX_SERIES_PER_SOURCE, MonitorParameters, undecidable};
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, SeriesKey},
+    policy::{Combine, Condition, Indicator, Policy, Selector, Side, Statistic},
+    rules::Rules,
+};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::{Millis, Quantity, SourceId};
+
+fn source(name: &str) -> SourceId {
+    SourceId::new(name).expect("a valid name")
+}
+
+fn selector(source_name: &str, name: &str) -> Selector {
+    Selector { source: Some(source(source_name)), name: name.to_owned(), attributes: Attributes::new() }
+}
+
+/// Returns a monitor whose policies read `queue` of `airflow` and of `shop`, and whose first window is closed.
+fn monitor(rules: Rules, series_limit: usize) -> Monitor {
+    let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
+    monitor.name_sources([source("airflow"), source("shop")].into());
+    monitor
+        .select(Arc::new(SeriesSelection::new(&[selector("airflow", "queue"), selector("shop", "queue")])));
+    monitor.close(window(0)).expect("it is open");
+    monitor
+}
+
+fn post_and_close(monitor: &mut Monitor, batch: &Batch, offset: u64) -> Closed {
+    monitor.ingest(batch, STARTED_AT.plus(WINDOW.times(offset)).plus(Millis::new(500)));
+    monitor.close(window(offset)).expect("it is open")
+}
+
+fn cause(monitor: &Monitor) -> Option<Loss> {
+    Some(monitor.sources().by_source.get("airflow")?.incomplete.as_ref()?.cause)
+}
+
+fn many(keys: impl Iterator<Item = SeriesKey>) -> Batch {
+    let mut batch = Batch::default();
+    keys.for_each(|key| batch.push(&key, level(10_000, 1)));
+    batch
+}
+
+fn queues(count: usize) -> impl Iterator<Item = SeriesKey> {
+    (0..).take(count).map(|nth| SeriesKey {
+        attributes: [("nth".to_owned(), AttributeValue::Integer(nth))].into(),
+        ..series("queue")
+    })
+}
+
+fn refused(metric: Option<&str>) -> Batch {
+    let mut batch = Batch::default();
+    batch.refuse_metric(Some(&source("airflow")), metric, Reason::NotFinite, 1, String::new);
+    batch
+}
+
+#[test]
+fn each_loss_marks_only_its_own_source_and_window_and_never_a_report_of_rules_1() {
+    let two_types = batch(&[("queue", level(10_000, 1)), ("queue", cumulative(super::at(1), 10_000, 1))]);
+    let rows = [
+        (batch(&[("queue", level(0, 1))]), 10, Loss::Late),
+        (batch(&[("queue", level(90_000, 1))]), 10, Loss::Future),
+        (refused(Some("queue")), 10, Loss::InvalidPoint),
+        (refused(None), 10, Loss::InvalidPoint),
+        (two_types, 10, Loss::TwoTypes),
+        (many(queues(11)), 10, Loss::ReportFull),
+        (many(queues(MAX_SERIES_PER_SOURCE + 1)), 20_000, Loss::SeriesQuota),
+    ];
+    for (batch, series_limit, loss) in rows {
+        for rules in [Rules::Two, Rules::Three] {
+            let mut monitor = monitor(rules, series_limit);
+            let unseen = post_and_close(&mut monitor, &batch, 1).unseen;
+            assert_eq!((unseen.unheard, unseen.anything), ([source("airflow")].into(), false), "{loss:?}");
+            assert_eq!(cause(&monitor), Some(loss));
+            assert!(post_and_close(&mut monitor, &Batch::default(), 2).unseen.is_empty(), "{loss:?}");
+            assert_eq!(cause(&monitor), None);
+        }
+        assert!(
+            post_and_close(&mut monitor(Rules::One, series_limit), &batch, 1).unseen.is_empty(),
+            "{loss:?}"
+        );
+    }
+}
+
+#[test]
+fn lost_points_that_no_policy_reads_mark_nothing() {
+    for batch in [batch(&[("other", level(0, 1)), ("other.heartbeat", level(0, 1))]), refused(Some("other"))]
+    {
+        assert!(post_and_close(&mut monitor(Rules::Three, 10), &batch, 1).unseen.is_empty());
+    }
+}
+
+#[test]
+fn a_source_that_is_late_with_every_export_stays_in_the_status_between_them() {
+    let mut monitor = monitor(Rules::Three, 10);
+    let (late, empty) = (batch(&[("queue", level(0, 1))]), Batch::default());
+    let shown: Vec<bool> = (1..=24)
+        .map(|offset| {
+            post_and_close(&mut monitor, if [1, 7, 13].contains(&offset) { &late } else { &empty }, offset);
+            cause(&monitor).is_some()
+        })
+        .collect();
+    assert_eq!(shown, Vec::from_iter((1..=24).map(|offset| offset == 1 || (7..=22).contains(&offset))));
+}
+
+#[test]
+fn heartbeats_displace_no_series_that_a_policy_reads() {
+    for (sender, count) in [("shop", 12), ("airflow", MAX_SERIES_PER_SOURCE)] {
+        let beats = (0..count)
+            .map(|nth| SeriesKey { source: source(sender), ..series(&format!("a{nth}.heartbeat")) });
+        let closed = post_and_close(&mut monitor(Rules::Three, 16), &many(beats.chain(queues(12))), 1);
+        assert_eq!(closed.summary.series.keys().filter(|key| key.name == "queue").count(), 12);
+        assert_eq!(closed.summary.series.len(), 16);
+        assert!(closed.unseen.is_empty());
+    }
+}
+
+#[test]
+fn the_first_sample_of_an_older_counter_is_not_silence() {
+    let first = batch(&[("queue", cumulative(UnixNanos::ZERO, 10_000, 40))]);
+    let closed = post_and_close(&mut monitor(Rules::Three, 10), &first, 1);
+    assert!(closed.summary.series[&series("queue")].is_partial() && closed.unseen.is_empty());
+    let closed = post_and_close(&mut monitor(Rules::Two, 10), &first, 1);
+    assert!(!closed.summary.series.contains_key(&series("queue")));
+    assert_eq!(closed.unseen.unheard, [source("airflow")].into());
+}
+
+#[test]
+fn the_catalog_says_what_arrived_instead() {
+    let mut monitor = monitor(Rules::Three, 10);
+    let points = [
+        ("count", cumulative(UnixNanos::ZERO, 10_000, 1)),
+        ("old", level(0, 1)),
+        ("depth", level(10_000, 1)),
+    ];
+    post_and_close(&mut monitor, &batch(&points), 1);
+    let explain = |source, name| {
+        let indicator =
+            Indicator { selector: selector(source, name), statistic: Statistic::Last, combine: Combine::Sum };
+        monitor.catalog().explain(&indicator)
+    };
+    let unusable = |text: &str| Arrival::Unusable(text.to_owned());
+    assert_eq!(explain("airflow", "none"), Arrival::Nothing);
+    assert_eq!(explain("airflow", "count"), unusable("count arrives as a counter, which has no `last`"));
+    assert_eq!(
+        explain("airflow", "old"),
+        unusable("old arrives, but its points are refused as `late`; check the sender's clock")
+    );
+    assert_eq!(
+        explain("shop", "depth"),
+        unusable("depth arrives from source airflow, but the policy reads source shop")
+    );
+    assert!(matches!(explain("airflow", "depth"), Arrival::Pending(_)));
+}
+
+#[test]
+fn a_threshold_inside_a_bucket_is_named_with_the_nearest_bounds() {
+    let check = |rules, enter, leave| {
+        let [enter, leave] = [enter, leave].map(Quantity::from_i64);
+        let policy = Policy {
+            name: "slow".to_owned(),
+            indicator: Indicator {
+                selector: selector("shop", "wait"),
+                statistic: Statistic::P90,
+                combine: Combine::Sum,
+            },
+            condition: Condition::Threshold { side: Side::Above, enter, leave, hold: Millis::ZERO },
+            action: None,
+            for_each: None,
+            over: None,
+        };
+        undecidable(&policy, rules, &[500.0, 1_000.0, 5_000.0]).unwrap_or_default()
+    };
+    assert_eq!(check(Rules::Three, 5_000, 1_000), "");
+    assert!(
+        check(Rules::Three, 3_000, 1_000).contains("`above = 3000`: the nearest bounds are 1000 and 5000")
+    );
+    assert!(check(Rules::Three, 5_000, 700).contains("`until = 700`: the nearest bounds are 500 and 1000"));
+    assert!(check(Rules::Three, 30_000, 1_000).contains("the last bound is 5000"));
+    assert!(check(Rules::Two, 5_000, 1_000).contains("rules 2 read each value as just above"));
+}
