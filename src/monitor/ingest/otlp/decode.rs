@@ -85,7 +85,10 @@ pub fn decode_within(
                 Ok(true) => finish(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
                 Ok(false) => {
                     let why = unknown::find_in_protobuf(&plain);
-                    Err(malformed(why.unwrap_or_else(|| "it has no resource_metrics".to_owned())))
+                    Err(malformed(why.map_or_else(
+                        || "it has no resource_metrics".to_owned(),
+                        |field| format!("it has no data points, and {field}"),
+                    )))
                 }
                 Err(error) => Err(malformed(error.to_string())),
             }
@@ -101,14 +104,14 @@ pub fn decode_within(
     }
 }
 
-/// Returns the batch, or an error message if the body has no points at all and an unknown field may be hiding them.
-fn finish(assembler: Assembler<'_>, find_unknown: impl FnOnce() -> Option<String>) -> Result<Batch, String> {
-    let batch = assembler.finish();
-    if batch.is_empty()
-        && batch.refused().is_empty()
-        && let Some(why) = find_unknown()
-    {
-        return Err(why);
+/// Returns the batch. If it has no point that counts, an unknown field may be the cause, and the client is told its name.
+fn finish(assembler: Assembler<'_>, find_unknown: impl Fn() -> Option<String>) -> Result<Batch, String> {
+    let mut batch = assembler.finish();
+    if batch.is_empty() && batch.refused().is_empty() {
+        return find_unknown().map_or(Ok(batch), |field| Err(format!("it has no data points, and {field}")));
+    }
+    if batch.is_empty() {
+        batch.explain_missing_fields(find_unknown);
     }
     Ok(batch)
 }

@@ -47,7 +47,7 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     }
     // Whatever has a name has a quote.
     if request.resource_metrics.is_none() && body.contains(&b'"') {
-        let why = unknown::find_in_json(body);
+        let why = unknown::find_in_json(body).map(|field| format!("it has no data points, and {field}"));
         return Err(serde_json::Error::custom(why.as_deref().unwrap_or("it has no resourceMetrics")));
     }
     Ok(request)

@@ -516,6 +516,14 @@ fn a_protobuf_body_without_points_is_refused_with_its_unknown_field() {
 }
 
 #[test]
+fn a_point_without_a_value_is_refused_with_its_unknown_key() {
+    let point = serde_json::json!({"timeUnixNano": 9, "as_double": 1});
+    let batch = decoded(&metrics(&serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}])));
+    let text = &batch.examples()[&Reason::NoValue].text;
+    assert!(text.ends_with("metrics[0].gauge.dataPoints[0] is unknown; did you mean asDouble?"), "{text}");
+}
+
+#[test]
 fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     let no_points = serde_json::json!([{"name": "m", "unit": "1", "gauge": {"dataPoints": []}}]);
     for body in [b"{}".to_vec(), metrics(&serde_json::json!([])), metrics(&no_points)] {
@@ -583,7 +591,8 @@ fn a_malformed_min_or_max_counts_as_absent() {
     let template = String::from_utf8(delta_histogram("histogram", &point)).expect("JSON is UTF-8");
     let range = |value: &str| p90_range(&decoded(template.replace(r#""@""#, value).as_bytes()));
     for value in ["null", "true", "[5]", r#"{"a":5}"#, r#""NaN""#, r#""-Infinity""#, r#""\ud800""#, "1e999"] {
-        assert_eq!(range(value), Some((Quantity::from_i64(4), Quantity::from_i64(8))), "{value}");
+        let above_four = Quantity::from_i64(4).plus(Quantity::from_nanos(1));
+        assert_eq!(range(value), Some((above_four, Quantity::from_i64(8))), "{value}");
     }
     assert_eq!(range(r#""5.5""#), range("5.5"));
 

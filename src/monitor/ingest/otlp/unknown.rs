@@ -18,7 +18,7 @@ const MAX_STEPS: usize = 32;
 /// The maximum number of characters of a client's key that an error repeats.
 const MAX_KEY_CHARACTERS: usize = 80;
 
-/// Returns an error message for an unknown key in a JSON request without data points, if there is such a key.
+/// Describes an unknown key in a JSON request without data points, if there is such a key.
 #[cold]
 pub(super) fn find_in_json(body: &[u8]) -> Option<String> {
     let mut search = Search::default();
@@ -28,7 +28,7 @@ pub(super) fn find_in_json(body: &[u8]) -> Option<String> {
     search.finish()
 }
 
-/// Returns an error message for an unknown field in a protobuf request without data points, if there is such a field.
+/// Describes an unknown field in a protobuf request without data points, if there is such a field.
 #[cold]
 pub(super) fn find_in_protobuf(body: &[u8]) -> Option<String> {
     let mut search = Search::default();
@@ -36,7 +36,7 @@ pub(super) fn find_in_protobuf(body: &[u8]) -> Option<String> {
     search.finish()
 }
 
-/// The OTLP messages that a request without data points can contain.
+/// The OTLP messages that are searched.
 #[derive(Clone, Copy)]
 enum Message {
     Request,
@@ -47,6 +47,8 @@ enum Message {
     Metric,
     /// A gauge, sum, histogram or summary. The decoders read the same fields in all of them.
     Data,
+    /// A data point of any type. Its protobuf numbers depend on the type, so only JSON is searched.
+    Point,
     KeyValue,
     AnyValue,
     ArrayValue,
@@ -90,9 +92,32 @@ impl Message {
                 ("summary", 11, Some(Self::Data)),
                 ("metadata", 12, Some(Self::KeyValue)),
             ],
-            Self::Data => {
-                &[("dataPoints", 1, None), ("aggregationTemporality", 2, None), ("isMonotonic", 3, None)]
-            }
+            Self::Data => &[
+                ("dataPoints", 1, Some(Self::Point)),
+                ("aggregationTemporality", 2, None),
+                ("isMonotonic", 3, None),
+            ],
+            Self::Point => &[
+                ("attributes", 0, Some(Self::KeyValue)),
+                ("startTimeUnixNano", 0, None),
+                ("timeUnixNano", 0, None),
+                ("asDouble", 0, None),
+                ("asInt", 0, None),
+                ("count", 0, None),
+                ("sum", 0, None),
+                ("min", 0, None),
+                ("max", 0, None),
+                ("bucketCounts", 0, None),
+                ("explicitBounds", 0, None),
+                ("scale", 0, None),
+                ("zeroCount", 0, None),
+                ("zeroThreshold", 0, None),
+                ("positive", 0, None),
+                ("negative", 0, None),
+                ("quantileValues", 0, None),
+                ("exemplars", 0, None),
+                ("flags", 0, None),
+            ],
             Self::KeyValue => {
                 &[("key", 1, None), ("value", 2, Some(Self::AnyValue)), ("keyStrindex", 3, None)]
             }
@@ -113,7 +138,15 @@ impl Message {
 
     /// Returns whether data points are nested in this message. An unknown field there is the likelier cause of their loss.
     const fn contains_points(self) -> bool {
-        matches!(self, Self::Request | Self::ResourceMetrics | Self::ScopeMetrics | Self::Metric | Self::Data)
+        matches!(
+            self,
+            Self::Request
+                | Self::ResourceMetrics
+                | Self::ScopeMetrics
+                | Self::Metric
+                | Self::Data
+                | Self::Point
+        )
     }
 
     /// Returns the closest valid key as a suggestion, or all valid keys if none is close.
@@ -163,13 +196,14 @@ impl Search {
     }
 
     fn finish(self) -> Option<String> {
-        self.found.map(|(_, field)| format!("it has no data points, and {field}"))
+        self.found.map(|(_, field)| field)
     }
 
     fn walk_protobuf(&mut self, mut fields: Fields<'_>, message: Message) {
         // The decoder has accepted the body. An error in a message that the decoder skips only ends that message.
         while let Ok(Some(field)) = fields.next() {
             match message.fields().iter().find(|(_, number, _)| *number == field.number).copied() {
+                Some((_, _, Some(Message::Point))) => {}
                 Some((key, _, Some(inner))) if self.path.len() < MAX_STEPS => {
                     self.path.push(Step::Key(key));
                     self.walk_protobuf(Fields(field.bytes().unwrap_or_default()), inner);
