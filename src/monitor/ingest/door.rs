@@ -13,7 +13,7 @@ pub mod reading;
 
 use axum::{
     Json, Router,
-    body::Body,
+    body::{Body, Bytes},
     extract::State,
     http::{Extensions, HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
@@ -35,12 +35,15 @@ use self::{
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES},
     form::{Form, Protocol},
+    origins::{UnlessTaken, client_of},
     otlp::DROPPED_PATHS,
     places::Places,
-    relays::{HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer, MAX_RELAY_BYTES},
+    relays::{
+        FORGET_PATH, ForgetRelay, Forgotten, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer, MAX_RELAY_BYTES,
+    },
     task::{LastTold, MonitorHandle},
 };
-use quorate_monitor::{Batch, Ingested};
+use quorate_monitor::{Batch, Client, Ingested, Loss};
 use quorate_types::{Millis, SourceId};
 
 pub use crate::places::SpeaksFor;
@@ -121,14 +124,20 @@ fn routes_of(door: Door) -> Router {
     let mut routes = Router::new();
     for protocol in Protocol::ALL {
         let take = async move |State(door): State<Door>, headers: HeaderMap, by: Extensions, body: Body| {
-            let answer = door.take(protocol, &headers, &by, body).await;
+            let client = client_of(&headers, &by);
+            let refused = UnlessTaken::new(|| door.note_refused(protocol, &client, by.get()));
+            let answer = door.take(protocol, &headers, &by, &client, body).await;
+            match answer {
+                IngestAnswer::Taken(..) | IngestAnswer::Overloaded(_) => refused.disarm(),
+                IngestAnswer::Refused { .. } => drop(refused),
+            }
             door.note(&answer);
             answer.into_response()
         };
         routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
     }
     let all = DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_signal)));
-    all.route(HEARTBEATS_PATH, post(hear)).with_state(door)
+    all.route(HEARTBEATS_PATH, post(hear)).route(FORGET_PATH, post(forget)).with_state(door)
 }
 
 /// A relay's heartbeat. It waits for nothing: what the relay was answered before is queued for the monitor.
@@ -146,8 +155,8 @@ async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response 
         return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
     }
     match serde_json::from_slice::<Heartbeat>(&body) {
-        Ok(heartbeat) if heartbeat.relay.len() > MAX_RELAY_BYTES => {
-            refused(StatusCode::BAD_REQUEST, &format!("a relay's name has at most {MAX_RELAY_BYTES} bytes"))
+        Ok(heartbeat) if !(1..=MAX_RELAY_BYTES).contains(&heartbeat.relay.len()) => {
+            refused(StatusCode::BAD_REQUEST, &format!("a relay's name has 1 to {MAX_RELAY_BYTES} bytes"))
         }
         Ok(heartbeat) => {
             let again_in_ms = door.monitor.hear(&heartbeat, by.get()).as_millis();
@@ -158,6 +167,29 @@ async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response 
         }
         Err(error) => refused(StatusCode::BAD_REQUEST, &format!("this is not a heartbeat: {error}")),
     }
+}
+
+/// Stops waiting for a relay. This needs the relay's own permission, with which one could also send its heartbeats.
+async fn forget(State(door): State<Door>, by: Extensions, body: Bytes) -> Response {
+    let relay = match serde_json::from_slice(&body) {
+        Ok(ForgetRelay { relay }) if relay.is_empty() => {
+            return refusal(Some(Form::Samples), StatusCode::BAD_REQUEST, "the relay's identifier is empty");
+        }
+        Ok(ForgetRelay { relay }) => relay,
+        Err(error) => {
+            return refusal(
+                Some(Form::Samples),
+                StatusCode::BAD_REQUEST,
+                &format!("the body does not name a relay: {error}"),
+            );
+        }
+    };
+    let permitted = by.get().map(|SpeaksFor(sources)| &**sources);
+    let sources = door.monitor.origins.with(|origins| origins.forget_relay(&relay, permitted));
+    if !sources.is_empty() {
+        tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "no longer waiting for a relay, on request");
+    }
+    Json(Forgotten { sources }).into_response()
 }
 
 async fn drop_signal(State(door): State<Door>, headers: HeaderMap, body: Body) -> Response {
@@ -233,6 +265,7 @@ impl Door {
         protocol: Protocol,
         headers: &HeaderMap,
         by: &Extensions,
+        client: &Client,
         body: Body,
     ) -> IngestAnswer {
         let encoding = content_encoding(headers);
@@ -246,7 +279,7 @@ impl Door {
         };
         let (body, room) = match read {
             Ok(read) => read,
-            Err(Unread::NoRoom) => return self.turn_away(form, speaker),
+            Err(Unread::NoRoom) => return self.turn_away(form, client, speaker),
             Err(unread @ (Unread::TooLarge | Unread::Broken(_) | Unread::TooSlow)) => {
                 let (status, why) = answer_to(&unread);
                 return refused(status, why);
@@ -254,16 +287,20 @@ impl Door {
         };
         let content_encoding = encoding.map(str::to_owned);
         let encoded = Encoded { body, form, content_encoding, room: room.map(Arc::new) };
-        let batch = match self.decoding.decode(encoded, speaker).await {
+        let batch = match self.decoding.decode_with(encoded, speaker, self.monitor.type_hints()).await {
             Ok(batch) => batch,
-            Err(NotDecoded::Overloaded) => return self.turn_away(form, speaker),
+            Err(NotDecoded::Overloaded) => return self.turn_away(form, client, speaker),
             Err(NotDecoded::Refused(error)) => return refused(status_of(&error), error.to_string()),
         };
         if let Err((status, why)) = SpeaksFor::check(by, &batch) {
             return refused(status, why);
         }
+        self.monitor.record_request(client, speaker, &batch);
         if form == Form::Lineage {
-            return self.take_events(batch, speaker);
+            return self.take_events(batch, client, speaker);
+        }
+        if batch.has_unattributed_loss() {
+            self.monitor.note_unread(client, speaker, Loss::InvalidPoint, self.monitor.now());
         }
         let as_decoded = Ingested::as_decoded(&batch);
         let over_quota = batch.over_quota(&self.monitor.counters().over_quota());
@@ -278,7 +315,7 @@ impl Door {
         }
     }
 
-    fn take_events(&self, mut batch: Batch, speaker: Option<&SpeaksFor>) -> IngestAnswer {
+    fn take_events(&self, mut batch: Batch, client: &Client, speaker: Option<&SpeaksFor>) -> IngestAnswer {
         if !self.monitor.rules().accepts_lineage() {
             let why = "lineage needs rules 2, and this cluster has rules 1: see docs/upgrade.md".to_owned();
             return IngestAnswer::Refused {
@@ -288,25 +325,37 @@ impl Door {
             };
         }
         let Some(accepted) = self.monitor.lineage.take(&mut batch, self.monitor.now()) else {
-            return self.turn_away(Form::Lineage, speaker);
+            return self.turn_away(Form::Lineage, client, speaker);
         };
         let ingested = Ingested { accepted, ..Ingested::as_decoded(&batch) };
         if !ingested.rejected.is_empty() {
-            // Only refusals are left, for the monitor's counters. The client is told either way.
+            // Only refusals are left, for the monitor's counters. One bad event must not disable every race policy.
+            batch.ignore_losses();
             drop(self.monitor.queue(batch, speaker));
         }
         IngestAnswer::Taken(Form::Lineage, Told::Counted(ingested))
     }
 
-    /// What is in a body that nobody decodes is not known, but for the sources that its token names; other replicas may have it.
-    fn turn_away(&self, form: Form, speaker: Option<&SpeaksFor>) -> IngestAnswer {
+    /// Marks the sources that a body may hold which found no capacity. Other replicas may have received it.
+    fn turn_away(&self, form: Form, client: &Client, speaker: Option<&SpeaksFor>) -> IngestAnswer {
         let now = self.monitor.now();
         if form == Form::Lineage {
             self.monitor.lineage.turn_away(now);
-        } else {
+        } else if !self.monitor.rules().reports_name_missed_sources()
+            || speaker.is_some() && !client.is_relay()
+        {
             self.monitor.note_missed(speaker, now.minus(TURNED_AWAY_SPAN), now);
+        } else {
+            self.monitor.note_unread(client, speaker, Loss::Overloaded, now.minus(TURNED_AWAY_SPAN));
         }
         IngestAnswer::Overloaded(form)
+    }
+
+    /// Marks the sources that a refused or abandoned body may hold. Lineage events hold no samples.
+    fn note_refused(&self, protocol: Protocol, client: &Client, speaker: Option<&SpeaksFor>) {
+        if protocol != Protocol::Lineage {
+            self.monitor.note_unread(client, speaker, Loss::RefusedBody, self.monitor.now());
+        }
     }
 
     fn note(&self, answer: &IngestAnswer) {

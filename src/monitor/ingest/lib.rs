@@ -7,6 +7,7 @@ pub mod body;
 pub mod door;
 pub mod form;
 pub mod lineage;
+pub mod origins;
 pub mod otlp;
 pub mod places;
 mod plain_json;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::{
     body::{DecodeError, Encoding, decompress},
-    relays::Relays,
+    origins::SharedOrigins,
 };
 use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey};
 use quorate_lineage::{BadEvent, Flaws, Gauge, Inbox, LAG, Tracker, Untimely};
@@ -145,7 +145,7 @@ impl Lineage {
     }
 
     /// Gives the monitor the gauges of a window that is about to close. Returns whether lineage is partial in it.
-    pub(crate) fn feed(&self, monitor: &mut Monitor, window: WindowIndex, relays: &Relays) -> bool {
+    pub(crate) fn feed(&self, monitor: &mut Monitor, window: WindowIndex, origins: &SharedOrigins) -> bool {
         if window < monitor.oldest_open() {
             return false;
         }
@@ -153,8 +153,11 @@ impl Lineage {
         let mut analysis = lock(&self.analysis);
         let mut arrivals = lock(&self.arrivals);
         let events = arrivals.inbox.take_before(close.minus(LAG));
-        let is_behind =
-            analysis.note_losses(&mut arrivals.turned_away_at, relays.delivered(&source()), close);
+        let is_behind = analysis.note_losses(
+            &mut arrivals.turned_away_at,
+            origins.with(|it| it.delivered(&source())),
+            close,
+        );
         drop(arrivals);
         let mut measured = analysis.tracker.advance(events, close.minus(LAG));
         if !analysis.tracker.has_events() {

@@ -18,15 +18,17 @@ use tokio::{
 
 use crate::{
     lineage::{self, Lineage},
+    origins::SharedOrigins,
     places::{Held, Places, SpeaksFor},
-    relays::{Heartbeat, Relays},
+    relays::Heartbeat,
+    remote_write::TypeHints,
     turned_away::{TurnedAway, Whose},
 };
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{
-    AlreadyClosed, Batch, Closed, Ingested, Monitor, OverQuotas, Reason, SourceCounts, Tally,
-    UnselectedSeries,
+    AlreadyClosed, Batch, Catalog, Client, Closed, Ingested, Loss, Monitor, Origins, OverQuotas, Reason,
+    SourceCounts, Tally, UnselectedSeries,
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
@@ -78,6 +80,7 @@ pub struct MonitorCounters {
     sources: Mutex<Tally>,
     over_quota: Mutex<Arc<OverQuotas>>,
     unselected: Mutex<Arc<Vec<UnselectedSeries>>>,
+    catalog: Mutex<Arc<Catalog>>,
 }
 
 impl MonitorCounters {
@@ -133,6 +136,12 @@ impl MonitorCounters {
     #[must_use]
     pub fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
         Arc::clone(&self.unselected.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns what has arrived under each metric name, as of the newest closed window.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn note(&self, ingested: &Ingested) {
@@ -197,7 +206,8 @@ pub struct MonitorHandle {
     memory: Places,
     counters: Arc<MonitorCounters>,
     turned_away: Arc<TurnedAway>,
-    relays: Arc<Relays>,
+    pub(crate) origins: SharedOrigins,
+    type_hints: watch::Sender<Arc<TypeHints>>,
     heartbeat: Millis,
     pub(crate) lineage: Lineage,
     /// The sources that the policies in force name.
@@ -219,7 +229,19 @@ pub fn spawn_with(
     lineage: Lineage,
     clock: fn() -> UnixMillis,
 ) -> (MonitorHandle, JoinHandle<()>) {
+    spawn_resumed(monitor, lineage, SharedOrigins::default(), clock)
+}
+
+/// Like [`spawn`], with the lineage and the origins of sources that an earlier monitor or process left.
+#[must_use]
+pub fn spawn_resumed(
+    monitor: Monitor,
+    lineage: Lineage,
+    origins: SharedOrigins,
+    clock: fn() -> UnixMillis,
+) -> (MonitorHandle, JoinHandle<()>) {
     let (mut handle, mut owner) = prepare(monitor, clock);
+    (handle.origins, owner.origins) = (origins.clone(), origins);
     (handle.lineage, owner.lineage) = (lineage.clone(), lineage);
     (handle, tokio::spawn(owner.run()))
 }
@@ -235,7 +257,8 @@ pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHa
         memory: Places::new(MAX_QUEUED_BYTES / MEMORY_UNIT),
         counters: Arc::default(),
         turned_away: Arc::default(),
-        relays: Arc::default(),
+        origins: SharedOrigins::default(),
+        type_hints: watch::Sender::default(),
         lineage: Lineage::default(),
         heartbeat: Millis::new(
             (monitor.window().as_millis() / HEARTBEATS_A_WINDOW).clamp(SHORTEST_BEAT_MS, LONGEST_BEAT_MS),
@@ -250,7 +273,7 @@ pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHa
         messages,
         counters: Arc::clone(&handle.counters),
         turned_away: Arc::clone(&handle.turned_away),
-        relays: Arc::clone(&handle.relays),
+        origins: handle.origins.clone(),
         lineage: handle.lineage.clone(),
         named: handle.named.subscribe(),
         selection: handle.selection.subscribe(),
@@ -267,7 +290,7 @@ pub(crate) struct Owner {
     messages: mpsc::Receiver<Message>,
     counters: Arc<MonitorCounters>,
     turned_away: Arc<TurnedAway>,
-    relays: Arc<Relays>,
+    origins: SharedOrigins,
     lineage: Lineage,
     named: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
@@ -282,8 +305,8 @@ struct Told {
     refused: LastTold,
     /// Series without room in a report.
     left_out: LastTold,
-    /// Nobody vouches for its silence.
-    unheard: LastTold,
+    /// Its silence is unknown.
+    incomplete: LastTold,
 }
 
 /// When something was last told of in the log; 0 while it never was.
@@ -316,37 +339,34 @@ impl Owner {
                     let _ = reply.send(ingested);
                 }
                 Message::Close { window, reply } => {
-                    let is_partial = self.lineage.feed(&mut self.monitor, window, &self.relays);
-                    let mut closed = self.monitor.close(window);
-                    if let Ok(closed) = &mut closed {
-                        closed.unseen.unheard = self.unheard(window);
-                    }
-                    let unheard = closed.as_ref().map(|closed| closed.unseen.unheard.clone());
-                    self.publish(&unheard.unwrap_or_default());
-                    // As unheard and not as missed, which would blind every policy that names no source for as long.
-                    if let (Ok(closed), true) = (&mut closed, is_partial) {
-                        closed.unseen.unheard.extend(self.named.borrow().get(&lineage::source()).cloned());
-                    }
+                    let closed = self.close(window);
+                    self.publish();
                     let _ = reply.send(closed);
                 }
             }
         }
     }
 
-    /// Rules 1 take whatever does not come for silent.
-    fn unheard(&self, window: WindowIndex) -> BTreeSet<SourceId> {
-        let length = self.monitor.window();
-        if !self.monitor.rules().reports_name_unconfirmed_sources() {
-            return BTreeSet::new();
+    fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
+        let (start, close) = (window.start(self.monitor.window()), window.close(self.monitor.window()));
+        let unconfirmed = self.origins.with(|origins| origins.unconfirmed(start, close));
+        self.monitor.note_unconfirmed(window, unconfirmed);
+        let is_partial = self.lineage.feed(&mut self.monitor, window, &self.origins);
+        // Only if policies name it, because the mark also affects every policy that names no source.
+        if is_partial && self.named.borrow().contains(&lineage::source()) {
+            self.monitor.note_loss(&lineage::source(), Loss::MissingEvents, start, start);
         }
-        self.relays.unheard(window.start(length), window.close(length), (self.clock)())
+        self.monitor.close(window)
     }
 
     fn follow_policies(&mut self) {
         // All senders are gone only with the messages.
         if self.named.has_changed().unwrap_or(false) {
             let sources = self.named.borrow_and_update().clone();
-            sources.iter().for_each(|source| self.keep_share(source));
+            for source in &sources {
+                self.keep_share(source);
+                self.origins.with(|origins| origins.expect(source));
+            }
             self.monitor.name_sources(sources);
         }
         if self.selection.has_changed().unwrap_or(false) {
@@ -362,6 +382,9 @@ impl Owner {
     }
 
     fn note_missed(&mut self) {
+        for ((source, loss), (from, to)) in self.turned_away.take_unread() {
+            self.monitor.note_loss(&source, loss, from, to);
+        }
         let newest = self.monitor.newest_taken((self.clock)());
         for (whose, (from, to)) in self.turned_away.take() {
             // Nobody checked these times: one of a broken clock must not spoil every window to come.
@@ -380,12 +403,13 @@ impl Owner {
         }
     }
 
-    fn publish(&mut self, unheard: &BTreeSet<SourceId>) {
+    fn publish(&mut self) {
         self.counters.series.store(self.monitor.series_count() as u64, Relaxed);
         self.counters.streams.store(self.monitor.stream_count() as u64, Relaxed);
-        let mut tally = self.monitor.sources().clone();
-        for (source, counts) in &mut tally.by_source {
-            counts.unheard = unheard.contains(source);
+        let tally = self.monitor.sources().clone();
+        if self.counters.catalog().version() != self.monitor.catalog().version() {
+            *self.counters.catalog.lock().unwrap_or_else(PoisonError::into_inner) =
+                Arc::new(self.monitor.catalog().clone());
         }
         let now = (self.clock)();
         self.told
@@ -415,11 +439,13 @@ impl Told {
                 "telemetry does not count; since the start"
             );
         }
-        if counts.unheard && self.unheard.is_due(now) {
+        if let Some(incomplete) = counts.incomplete.as_ref().filter(|_| self.incomplete.is_due(now)) {
             tracing::warn!(
                 target: LOG_TARGET,
                 source,
-                "a relay that carries it is away or behind, so its silence does not count"
+                cause = incomplete.cause.advice(),
+                relay = incomplete.relay,
+                "samples may be missing, so no policy treats the source as silent"
             );
         }
         let left_out = counts.left_out;
@@ -463,7 +489,7 @@ impl MonitorHandle {
             (_, Err(mpsc::error::TrySendError::Closed(()))) => return Err(IngestError::Ended),
             (_, Ok(_) | Err(mpsc::error::TrySendError::Full(()))) => {
                 self.counters.overloaded.fetch_add(1, Relaxed);
-                self.turned_away.add_batch(&batch, speaker);
+                self.turned_away.add_batch(&batch, speaker, self.now());
                 return Err(IngestError::Overloaded);
             }
         };
@@ -499,6 +525,7 @@ impl MonitorHandle {
     /// Tells the monitor which sources the genesis and its policies name, before anything that comes later: each has a share of its
     /// own, and comes first in reports.
     pub fn name_sources(&self, genesis: &Genesis) {
+        self.type_hints.send_replace(Arc::new(TypeHints::of(genesis)));
         self.name(genesis.named_sources().into_iter().cloned().collect());
     }
 
@@ -536,8 +563,38 @@ impl MonitorHandle {
     /// Takes up a relay's heartbeat; after how long the next one is wanted.
     pub(crate) fn hear(&self, heartbeat: &Heartbeat, speaker: Option<&SpeaksFor>) -> Millis {
         let named = self.named.borrow();
-        self.relays.hear(heartbeat, speaker, |source| named.contains(source), self.now());
+        let (permitted, now) = (speaker.map(|speaker| &*speaker.0), self.now());
+        self.origins
+            .with(|origins| origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now));
         self.heartbeat
+    }
+
+    /// Records which sources a client sent.
+    pub(crate) fn record_request(&self, client: &Client, speaker: Option<&SpeaksFor>, batch: &Batch) {
+        let (named, now) = (self.named.borrow(), self.now());
+        self.origins.with(|origins| {
+            let record = if speaker.is_some() { Origins::record_route } else { Origins::record_request };
+            batch
+                .source_runs()
+                .for_each(|source| record(origins, client, source, named.contains(source), now));
+        });
+    }
+
+    /// Records that a request's points were lost without being read, and may be as old as `from`.
+    pub(crate) fn note_unread(
+        &self,
+        client: &Client,
+        speaker: Option<&SpeaksFor>,
+        loss: Loss,
+        from: UnixMillis,
+    ) {
+        if !client.is_relay() {
+            self.turned_away.add_unread(self.origins.suspects(client, speaker), loss, from, self.now());
+        }
+    }
+
+    pub(crate) fn type_hints(&self) -> Arc<TypeHints> {
+        Arc::clone(&self.type_hints.borrow())
     }
 
     /// By which rules it counts.

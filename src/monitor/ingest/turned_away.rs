@@ -1,5 +1,4 @@
-//! What found no room on its way to the monitor, by whose it was, until the monitor is told. It holds no sample. Invariant: there are no
-//! more entries than sources with a share of their own, and two.
+//! What found no room on its way to the monitor, by whose it was, until the monitor is told. It holds no sample.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +6,7 @@ use std::{
 };
 
 use crate::places::SpeaksFor;
-use quorate_monitor::Batch;
+use quorate_monitor::{Batch, Loss};
 use quorate_types::{SourceId, UnixMillis};
 
 /// Whose samples were missed.
@@ -28,6 +27,8 @@ type Span = (UnixMillis, UnixMillis);
 struct Known {
     own: BTreeSet<SourceId>,
     spans: BTreeMap<Whose, Span>,
+    /// Losses of requests that were never decoded. A client has a bounded number of sources.
+    unread: BTreeMap<(SourceId, Loss), Span>,
 }
 
 /// The spans of the samples turned away that the monitor was not told of yet.
@@ -51,11 +52,12 @@ impl TurnedAway {
     }
 
     /// Adds all points of a batch, each by its source. What a token names has a share of its own, whether or not it was told apart yet.
-    pub(crate) fn add_batch(&self, batch: &Batch, speaker: Option<&SpeaksFor>) {
+    pub(crate) fn add_batch(&self, batch: &Batch, speaker: Option<&SpeaksFor>, now: UnixMillis) {
         let mut spans: BTreeMap<&str, Span> = BTreeMap::new();
         for point in batch.points() {
             let time = point.sample.time.to_millis();
-            let (first, last) = spans.entry(point.source()).or_insert((time, time));
+            // Late points mark the window in which they arrive.
+            let (first, last) = spans.entry(point.source()).or_insert((now, now));
             (*first, *last) = ((*first).min(time), (*last).max(time));
         }
         self.known(|known| {
@@ -70,6 +72,25 @@ impl TurnedAway {
 
     pub(crate) fn take(&self) -> BTreeMap<Whose, Span> {
         self.known(|known| std::mem::take(&mut known.spans))
+    }
+
+    pub(crate) fn add_unread(
+        &self,
+        sources: BTreeSet<SourceId>,
+        loss: Loss,
+        from: UnixMillis,
+        to: UnixMillis,
+    ) {
+        self.known(|known| {
+            for source in sources {
+                let (first, last) = known.unread.entry((source, loss)).or_insert((from, to));
+                (*first, *last) = ((*first).min(from), (*last).max(to));
+            }
+        });
+    }
+
+    pub(crate) fn take_unread(&self) -> BTreeMap<(SourceId, Loss), Span> {
+        self.known(|known| std::mem::take(&mut known.unread))
     }
 
     fn known<T>(&self, change: impl FnOnce(&mut Known) -> T) -> T {

@@ -114,7 +114,7 @@ impl Server {
             serving.counters.accepted();
             match places.take(address.ip()) {
                 Ok(place) => {
-                    connections.spawn(serving.clone().connection(stream, place));
+                    connections.spawn(serving.clone().connection(stream, address, place));
                 }
                 Err(cut) => {
                     serving.counters.cut(cut);
@@ -136,6 +136,10 @@ impl Server {
     }
 }
 
+/// A request's extension that identifies its client: its IP address, or its token's name once it is authenticated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientName(pub Arc<str>);
+
 /// What every connection needs.
 #[derive(Clone, Debug)]
 struct Serving {
@@ -147,13 +151,14 @@ struct Serving {
 }
 
 impl Serving {
-    async fn connection(mut self, stream: TcpStream, _place: Place) {
+    async fn connection(mut self, stream: TcpStream, address: SocketAddr, _place: Place) {
         // Answers are small; waiting for more bytes to fill a packet only delays them.
         let _ = stream.set_nodelay(true);
         let Some(transport) = self.encrypt(stream).await else { return };
         let watch = Watch::new(Arc::clone(&self.bounds));
         let exchange = Exchange {
             router: self.router.clone(),
+            client: ClientName(address.ip().to_canonical().to_string().into()),
             watch: Arc::clone(&watch),
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),

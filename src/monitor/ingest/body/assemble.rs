@@ -28,7 +28,7 @@ const MAX_TOLD_CHARACTERS: usize = 80;
 /// The resource attribute that names the source.
 pub(crate) const SERVICE_NAME: &str = "service.name";
 /// What OpenTelemetry calls a service that does not say its name.
-const UNKNOWN_SERVICE: &str = "unknown_service";
+pub(crate) const UNKNOWN_SERVICE: &str = "unknown_service";
 /// The attribute that tells a summary's quantiles apart, as in other systems.
 const QUANTILE: &str = "quantile";
 /// OTLP's data point flag for "the series ended".
@@ -81,6 +81,8 @@ pub(crate) struct Head {
 pub(crate) struct Histogram {
     pub(crate) count: u64,
     pub(crate) sum: Option<f64>,
+    pub(crate) min: Option<f64>,
+    pub(crate) max: Option<f64>,
     pub(crate) buckets: Result<Buckets, BucketsError>,
 }
 
@@ -109,6 +111,9 @@ pub(crate) struct Assembler<'a> {
     is_mended: bool,
     name: Result<&'a str, Reason>,
     identity: Vec<u8>,
+    /// The explicit bounds of the metric's first point, until the batch has them.
+    bounds: Option<Vec<f64>>,
+    has_bounds: bool,
 }
 
 impl<'a> Assembler<'a> {
@@ -125,6 +130,8 @@ impl<'a> Assembler<'a> {
             is_mended: false,
             name: Err(Reason::BadName),
             identity: Vec::new(),
+            bounds: None,
+            has_bounds: false,
         }
     }
 
@@ -231,6 +238,14 @@ impl<'a> Assembler<'a> {
     pub(crate) fn metric(&mut self, name: &'a str) {
         let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.is_text(name);
         self.name = if is_name { Ok(name) } else { Err(Reason::BadName) };
+        (self.bounds, self.has_bounds) = (None, false);
+    }
+
+    /// Takes the explicit bounds of the next histogram point. Only those of a metric's first point are kept.
+    pub(crate) fn bounds(&mut self, bounds: &[f64]) {
+        if !self.has_bounds && !bounds.is_empty() {
+            self.bounds = Some(bounds.to_vec());
+        }
     }
 
     /// Counts points that cannot even be looked at.
@@ -240,7 +255,7 @@ impl<'a> Assembler<'a> {
             let source = self.source.as_ref().map_or(self.other_source.as_str(), SourceId::as_str);
             reason.example(&metric, source)
         };
-        self.batch.refuse(self.source.as_ref(), reason, points, text);
+        self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text);
     }
 
     /// A point of a gauge or a sum.
@@ -268,13 +283,21 @@ impl<'a> Assembler<'a> {
 
     /// A point of a histogram of either kind.
     pub(crate) fn histogram(&mut self, shape: Shape, head: Head, histogram: Histogram) {
-        self.point(shape.kind, head, || {
+        let measure = || {
             let temporality = shape.temporality.ok_or(Reason::NoTemporality)?;
-            let Histogram { count, sum, buckets } = histogram;
-            let buckets = buckets.map_err(|_| Reason::BadBuckets)?;
+            let Histogram { count, sum, min, max, buckets } = histogram;
+            let buckets = buckets.map_err(|_| Reason::BadBuckets)?.with_extremes(count, min, max);
             let buckets = (!buckets.is_empty()).then(|| Arc::new(buckets));
             Ok(Measure::Growth(temporality, Amount { buckets, ..distribution(count, sum)? }))
-        });
+        };
+        match (self.try_point(shape.kind, head, measure, false), self.bounds.take()) {
+            (Ok(()), Some(bounds)) => {
+                self.batch.push_bounds(bounds);
+                self.has_bounds = true;
+            }
+            (Ok(()), None) => {}
+            (Err(reason), _) => self.refuse(reason, 1),
+        }
     }
 
     /// A point of a summary: a distribution without buckets, and each quantile as a gauge of its own. Quantiles

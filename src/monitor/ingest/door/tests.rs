@@ -360,14 +360,18 @@ async fn what_does_not_count_is_told_by_source() {
     let example = Reason::Future.example("open_slots", "airflow")
         + "; by this replica's clock it comes from 60 s ahead";
     let examples = std::collections::BTreeMap::from([(Reason::Future, example)]);
+    let since = WindowIndex::containing(NOW, WINDOW).start(WINDOW);
+    let incomplete =
+        Some(quorate_monitor::Incomplete { cause: quorate_monitor::Loss::Future, since, relay: None });
+    let unknown = quorate_monitor::SourceCounts { incomplete, ..quorate_monitor::SourceCounts::default() };
     let counts = quorate_monitor::SourceCounts {
         series: 1,
         accepted: 2,
         refused: one_late,
         examples,
-        ..quorate_monitor::SourceCounts::default()
+        ..unknown.clone()
     };
-    assert_eq!(airflow.collect::<Vec<_>>(), [("airflow", counts)]);
+    assert_eq!(airflow.collect::<Vec<_>>(), [("airflow", counts), ("prefect", unknown)]);
     let others = std::collections::BTreeMap::from([(Reason::Future, 1), (Reason::BadSource, 1)]);
     assert_eq!(tally.others.refused, others, "a source gets counts of its own once a point of it counts");
     let example = &tally.others.examples[&Reason::BadSource];
@@ -559,5 +563,62 @@ async fn a_heartbeat_is_taken_unless_its_relay_has_an_endless_name() {
         let body = format!(r#"{{"relay":"{relay}","since_ms":9,"until_ms":1,"sources":{{}}}}"#);
         let response = post(&router, "/v1/heartbeats", &[JSON], body).await;
         assert_eq!(response.status().as_u16(), status);
+    }
+}
+
+/// Returns the sources whose silence the first window leaves unproven.
+async fn unproven(monitor: &MonitorHandle) -> Vec<String> {
+    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    closed.unseen.unheard.iter().map(ToString::to_string).collect()
+}
+
+#[tokio::test]
+async fn an_unreadable_body_marks_the_sources_of_its_token_or_else_of_its_client() {
+    let from = |router: &Router, address: &str| {
+        router.clone().layer(axum::Extension(quorate_runtime::http::server::ClientName(address.into())))
+    };
+    let token = SpeaksFor(Arc::new([SourceId::new("billing").expect("a valid name")].into()));
+    let rows = [
+        ("10.0.0.1", None, vec!["airflow"]),
+        ("10.0.0.9", None, vec![]),
+        ("10.0.0.1", Some(token), vec!["billing"]),
+    ];
+    for (address, token, expected) in rows {
+        let monitor = monitor();
+        let (router, _) = routes(monitor.clone());
+        post(&from(&router, "10.0.0.1"), "/v1/metrics", &[JSON], of("airflow", &[1])).await;
+        post(&from(&router, "10.0.0.2"), "/v1/metrics", &[JSON], of("prefect", &[1])).await;
+        let client = token
+            .into_iter()
+            .fold(from(&router, address), |router, token| router.layer(axum::Extension(token)));
+        assert_eq!(post(&client, "/v1/metrics", &[JSON], "{").await.status(), StatusCode::BAD_REQUEST);
+        assert_eq!(unproven(&monitor).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn an_invalid_point_of_another_source_marks_only_the_tokens_own() {
+    let monitor = monitor();
+    let token = SpeaksFor(Arc::new([SourceId::new("billing").expect("a valid name")].into()));
+    let router = routes(monitor.clone()).0.layer(axum::Extension(token));
+    let without_value = of("airflow", &[1]).replace("asInt", "other");
+    assert_eq!(
+        post(&router, "/v1/metrics", &[JSON], without_value).await.status(),
+        StatusCode::UNPROCESSABLE_ENTITY
+    );
+    assert_eq!(unproven(&monitor).await, ["billing"]);
+}
+
+#[tokio::test]
+async fn a_forwarded_body_waits_for_its_relay_until_an_operator_forgets_that() {
+    let relayed = [JSON, (header::HeaderName::from_static(crate::relays::RELAY_HEADER), "a1")];
+    for (forgotten, expected) in [("a1", vec![]), ("b2", vec!["airflow"])] {
+        let monitor = monitor();
+        let (router, _) = routes(monitor.clone());
+        post(&router, "/v1/metrics", &relayed, of("airflow", &[1])).await;
+        let response =
+            post(&router, "/v1/relays/forget", &[JSON], format!(r#"{{"relay":"{forgotten}"}}"#)).await;
+        assert_eq!(text(response).await.contains("airflow"), expected.is_empty());
+        assert_eq!(unproven(&monitor).await, expected);
     }
 }

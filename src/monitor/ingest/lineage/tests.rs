@@ -12,7 +12,8 @@ use super::{Lineage, Saved, decode, source};
 use crate::{
     body::MAX_BODY_BYTES,
     door::{self, SpeaksFor},
-    relays::{CarriedSource, Delivered, Heartbeat, Relays},
+    origins::SharedOrigins,
+    relays::{CarriedSource, Delivered, Heartbeat},
     task::{self, MonitorHandle},
 };
 use quorate_documents::{genesis::Parameters, observation::SeriesSummary, rules::Rules};
@@ -120,15 +121,16 @@ async fn overload_is_answered_429_and_leaves_lineage_alone_partial_until_open_ru
 #[test]
 fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
     let close = |lineage: &Lineage, second: u64, event: Value, relay_since: Option<u64>| {
-        let (mut monitor, relays) = (monitor(Rules::NEWEST), Relays::default());
+        let (mut monitor, origins) = (monitor(Rules::NEWEST), SharedOrigins::default());
         if let Some(since) = relay_since {
             let delivered = Delivered { since_ms: 1_000 * (second - since), until_ms: 0 };
             let sources = [(source(), CarriedSource { carried_ms: 0, delivered })].into();
-            relays.hear(&Heartbeat { relay: "r".to_owned(), delivered, sources }, None, |_| true, at(second));
+            let heartbeat = Heartbeat { relay: "r".to_owned(), delivered, sources };
+            origins.with(|origins| origins.record_heartbeat(&heartbeat, None, |_| true, at(second)));
         }
         let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES).expect("it is an event");
         assert_eq!(lineage.take(&mut batch, at(second)), Some(1));
-        lineage.feed(&mut monitor, ending_at(second), &relays);
+        lineage.feed(&mut monitor, ending_at(second), &origins);
         writers(&monitor.close(ending_at(second)).expect("it is open"))
     };
     let rows = [

@@ -362,7 +362,8 @@ fn what_the_collector_and_vector_write_adds_up() {
         assert!(taken.rejected.is_empty(), "{:?}", taken.rejected);
     }
     let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
-    let rose = SeriesSummary::Increase { increase: Quantity::from_i64(3), samples: 2 };
+    // The first sample only sets the baseline, so the rise is a lower bound, which `samples: 0` states.
+    let rose = SeriesSummary::Increase { increase: Quantity::from_i64(3), samples: 0 };
     let host = ("host", "a");
     for (source, name, attributes) in [
         ("unknown_service", "etl_jobs", &[host, ("state", "done")][..]),
@@ -561,8 +562,9 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
         let attributes: Vec<(&str, &str)> = attributes.iter().copied().chain([instance]).collect();
         closed.get(&key("nightly-etl", name, &attributes)).cloned()
     };
+    // The first sample only sets the baseline, so the rise is a lower bound, which `samples: 0` states.
     let rose =
-        |increase: i64| Some(SeriesSummary::Increase { increase: Quantity::from_i64(increase), samples: 5 });
+        |increase: i64| Some(SeriesSummary::Increase { increase: Quantity::from_i64(increase), samples: 0 });
     // The target counts from k = 8 to k = 28.
     let success = [("dag", "load"), ("state", "success")];
     assert_eq!(of("etl_runs_total", &success), rose(20), "7 + k");

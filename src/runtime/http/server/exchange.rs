@@ -35,6 +35,7 @@ pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"
 #[derive(Clone, Debug)]
 pub(super) struct Exchange {
     pub(super) router: Router,
+    pub(super) client: super::ClientName,
     pub(super) watch: Arc<Watch>,
     pub(super) bounds: Arc<Bounds>,
     pub(super) counters: Arc<HttpCounters>,
@@ -54,10 +55,17 @@ impl hyper::service::Service<Request<Incoming>> for Exchange {
 }
 
 impl Exchange {
-    async fn answer(mut self, request: Request<Incoming>) -> Response {
+    async fn answer(mut self, mut request: Request<Incoming>) -> Response {
+        request.extensions_mut().insert(self.client.clone());
         let pace = Arc::new(Pace::new(request.body().is_end_stream()));
         let is_lineage = LINEAGE_PATHS.contains(&request.uri().path());
         let mut response = match self.refused(&request) {
+            Some(Cut::BodyTooLarge) if request.method() == axum::http::Method::POST => {
+                // The route gets a body that fails at once, so that it can record what the client lost.
+                let unreadable = request.map(|_| Body::new(Limited::new(Body::from("?"), 0)));
+                drop(self.router.call(unreadable).await);
+                self.refuse(Cut::BodyTooLarge)
+            }
             Some(cut) => self.refuse(cut),
             None => {
                 let timeout = self.timeout(request.uri());
