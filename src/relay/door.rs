@@ -35,10 +35,11 @@ use quorate_ingest::{
         reading::{self, Unread},
     },
     form::{Form, Protocol},
+    origins::{SharedOrigins, UnlessTaken, direct_client},
     otlp::DROPPED_PATHS,
     places::Places,
 };
-use quorate_monitor::{Batch, Ingested};
+use quorate_monitor::{Batch, Client, Ingested};
 use quorate_runtime::clock::wall_clock;
 
 /// How many bytes of one speaker's bodies are read, decoded or wait for the disk at once: sixteen of the largest.
@@ -60,18 +61,26 @@ pub(crate) struct Door {
     room: Places,
     decoding: Decoding,
     carried: Carried,
+    origins: SharedOrigins,
     counters: Arc<Counters>,
 }
 
 impl Door {
-    pub(crate) fn new(keeper: Keeper, carried: Carried) -> Self {
-        Self::with_room(keeper, carried, MAX_BODIES_BYTES)
+    pub(crate) fn new(keeper: Keeper, carried: Carried, origins: SharedOrigins) -> Self {
+        Self { origins, ..Self::with_room(keeper, carried, MAX_BODIES_BYTES) }
     }
 
     /// One with room for so many bytes of bodies.
     pub(crate) fn with_room(keeper: Keeper, carried: Carried, bytes: usize) -> Self {
         let room = reading::room(bytes);
-        Self { keeper, room, decoding: Decoding::default(), carried, counters: Arc::default() }
+        Self {
+            keeper,
+            room,
+            decoding: Decoding::default(),
+            carried,
+            origins: SharedOrigins::default(),
+            counters: Arc::default(),
+        }
     }
 
     /// The paths of a replica's own door.
@@ -80,7 +89,15 @@ impl Door {
         for protocol in Protocol::ALL {
             let take =
                 async move |State(door): State<Self>, headers: HeaderMap, by: Extensions, body: Body| {
-                    let answer = door.take(protocol, &headers, &by, body).await;
+                    let client = direct_client(&by);
+                    let lost = UnlessTaken::new(|| door.note_lost(&client, &by));
+                    let answer = door.take(protocol, &headers, &by, &client, body).await;
+                    match answer {
+                        // Lineage events hold no samples, and one bad event must not disable every race policy.
+                        RelayAnswer::Refused(..) if protocol == Protocol::Lineage => lost.disarm(),
+                        RelayAnswer::Taken(..) | RelayAnswer::Unwritable(..) => lost.disarm(),
+                        RelayAnswer::Refused(..) | RelayAnswer::Overloaded(_) => drop(lost),
+                    }
                     door.counted(answer)
                 };
             routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
@@ -109,6 +126,7 @@ impl Door {
         protocol: Protocol,
         headers: &HeaderMap,
         by: &Extensions,
+        client: &Client,
         body: Body,
     ) -> RelayAnswer {
         let encoding = content_encoding(headers);
@@ -123,7 +141,7 @@ impl Door {
         // The room is held for as long as the body is in memory, also after its client was given up.
         let (body, room) = match read {
             Ok((body, room)) => (body, room.map(Arc::new)),
-            Err(Unread::NoRoom) => return self.turn_away(form, by),
+            Err(Unread::NoRoom) => return RelayAnswer::Overloaded(form),
             Err(unread @ (Unread::TooLarge | Unread::Broken(_) | Unread::TooSlow)) => {
                 let (status, why) = answer_to(&unread);
                 return refused(status, why);
@@ -133,7 +151,7 @@ impl Door {
         let encoded = Encoded { body: body.clone(), form, content_encoding, room: room.clone() };
         let batch = match self.decoding.decode(encoded, speaker).await {
             Ok(batch) => batch,
-            Err(NotDecoded::Overloaded) => return self.turn_away(form, by),
+            Err(NotDecoded::Overloaded) => return RelayAnswer::Overloaded(form),
             Err(NotDecoded::Refused(error)) => return refused(status_of(&error), error.to_string()),
         };
         if let Err((status, why)) = SpeaksFor::check(by, &batch) {
@@ -143,7 +161,14 @@ impl Door {
             return refused(StatusCode::BAD_REQUEST, "the content encoding is too long".to_owned());
         }
         let speaker = speaker_of(by, &batch);
-        self.carried.note(&batch, &speaker, wall_clock());
+        let now = wall_clock();
+        self.carried.note(&batch, &speaker, now);
+        self.origins.with(|origins| {
+            batch.source_runs().for_each(|source| origins.record_client(client, source, now));
+        });
+        if batch.has_unattributed_loss() {
+            self.note_lost(client, by);
+        }
         let kept = Kept {
             speaker: speaker.clone(),
             protocol,
@@ -167,11 +192,10 @@ impl Door {
         }
     }
 
-    /// Nobody reads it, so that only its token says whose it is.
-    fn turn_away(&self, form: Form, by: &Extensions) -> RelayAnswer {
-        let speaker = by.get().map(|token: &TokenName| Speaker::named(token.as_str()));
-        self.carried.miss(speaker.as_ref(), wall_clock());
-        RelayAnswer::Overloaded(form)
+    /// Withdraws the confirmation of the sources that a request may have held.
+    fn note_lost(&self, client: &Client, by: &Extensions) {
+        let sent = self.origins.with(|origins| origins.sources_of(client));
+        self.carried.miss_sources(&sent, by.get().map(|SpeaksFor(sources)| &**sources), wall_clock());
     }
 
     fn counted(&self, answer: RelayAnswer) -> Response {

@@ -52,6 +52,8 @@ struct Sources {
     over_quota: BTreeMap<usize, OverQuotas>,
     /// When something was last turned away of which nobody knows whose it was.
     missed_at: UnixMillis,
+    /// When a request was last lost of a source that heartbeats do not list.
+    unlisted_missed_at: UnixMillis,
     /// Where the relay reads a topic: everything that was in it at this time is in the queue.
     read_until: Option<UnixMillis>,
 }
@@ -64,27 +66,48 @@ struct Source {
     missed_at: UnixMillis,
 }
 
+impl Sources {
+    /// Records that a source is in use. Returns `None` if a heartbeat has no space to list it.
+    fn carry(&mut self, source: &str, now: UnixMillis) -> Option<&mut Source> {
+        if !self.known.contains_key(source) && self.known.len() < MAX_CARRIED {
+            self.known.extend(SourceId::new(source).map(|source| (source, Source::default())));
+        }
+        let source = self.known.get_mut(source)?;
+        source.carried_at = now;
+        Some(source)
+    }
+}
+
 impl Carried {
     /// A speaker gave the relay a batch.
     pub(crate) fn note(&self, batch: &Batch, speaker: &Speaker, now: UnixMillis) {
         let mut sources = self.lock();
-        let mut last = "";
-        for source in batch.sources() {
-            if source == last {
-                continue;
-            }
-            last = source;
-            if !sources.known.contains_key(last)
-                && sources.known.len() < MAX_CARRIED
-                && let Ok(source) = SourceId::new(last)
+        for source in batch.source_runs() {
+            if let Some(source) = sources.carry(source, now)
+                && source.speakers.len() < MAX_SPEAKERS
+                && !source.speakers.contains(speaker)
             {
-                sources.known.insert(source, Source::default());
+                source.speakers.insert(speaker.clone());
             }
-            if let Some(source) = sources.known.get_mut(last) {
-                source.carried_at = now;
-                if source.speakers.len() < MAX_SPEAKERS && !source.speakers.contains(speaker) {
-                    source.speakers.insert(speaker.clone());
-                }
+        }
+    }
+
+    /// Records the loss of a request from a client that has sent these sources, and whose token permits those.
+    pub(crate) fn miss_sources(
+        &self,
+        sent: &BTreeSet<SourceId>,
+        permitted: Option<&BTreeSet<SourceId>>,
+        now: UnixMillis,
+    ) {
+        let mut sources = self.lock();
+        // A source that has never used this relay must not start to wait for it.
+        for source in permitted.into_iter().flatten() {
+            sources.known.get_mut(source).into_iter().for_each(|known| known.missed_at = now);
+        }
+        for source in sent {
+            match sources.carry(source.as_str(), now) {
+                Some(source) => source.missed_at = now,
+                None => sources.unlisted_missed_at = now,
             }
         }
     }
@@ -227,14 +250,14 @@ impl Delivery {
             self.speakers.iter().filter(|(speaker, _)| !is_known(*speaker)).map(|(_, span)| span);
         Heartbeat {
             relay: relay.to_owned(),
-            delivered: delivered(begun, &mut others),
+            delivered: delivered(begun.max(sources.unlisted_missed_at), &mut others),
             sources: sources.known.iter().map(|(source, known)| (source.clone(), of(known))).collect(),
         }
     }
 
-    /// Those of a source's speakers. One with more than are remembered may wait under any name.
+    /// Those of a source's speakers. One with none, or more than are remembered, may wait under any name.
     fn spans<'a>(&'a self, source: &'a Source) -> Vec<&'a Span> {
-        if source.speakers.len() >= MAX_SPEAKERS {
+        if source.speakers.is_empty() || source.speakers.len() >= MAX_SPEAKERS {
             return self.speakers.values().collect();
         }
         // Those without a place of their own wait in that of all others.

@@ -30,7 +30,7 @@ use crate::{
     run::Replica,
     status::Reach,
 };
-use quorate_ingest::form::Protocol;
+use quorate_ingest::{form::Protocol, relays::RELAY_HEADER};
 use quorate_runtime::{
     causes::with_causes,
     clock::{Stopwatch, wall_clock},
@@ -100,6 +100,8 @@ impl LaneWindow {
 /// What a lane is started with.
 #[derive(Debug)]
 pub(crate) struct LaneParts {
+    /// The identifier by which replicas know the relay.
+    pub(crate) relay: String,
     /// Its place in the queue's list.
     pub(crate) lane: usize,
     pub(crate) replica: Replica,
@@ -283,8 +285,9 @@ impl Lane {
             && let Some(body) = self.held.pop_front()
         {
             let (client, address) = (self.parts.client.clone(), self.parts.replica.address.clone());
+            let headers = headers(&body.kept, &self.parts.relay);
             self.sends.spawn(async move {
-                let attempt = attempt(&client, &address, &body.kept).await;
+                let attempt = attempt(&client, &address, headers, &body.kept).await;
                 (body, attempt, under_way)
             });
         }
@@ -399,11 +402,11 @@ impl Lane {
     }
 }
 
-async fn attempt(client: &HttpClient, address: &str, kept: &Kept) -> Attempt {
+async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &Kept) -> Attempt {
     let again = |why: String, asked| Attempt::Again { why, asked };
     let body = Bytes::copy_from_slice(&kept.body);
     let address = address_for(address, kept.protocol);
-    match client.forward(&address, headers(kept), body, BOUNDS).await {
+    match client.forward(&address, headers, body, BOUNDS).await {
         Ok(HttpAnswer { status, .. }) if status.is_success() => Attempt::Settled(Outcome::Sent, status),
         Ok(HttpAnswer { status, retry_after: Some(asked), .. }) if is_want_of_room(status) => {
             Attempt::Later { why: format!("it answered {status}"), asked }
@@ -459,8 +462,9 @@ fn is_retryable(status: StatusCode) -> bool {
     .contains(&status)
 }
 
-fn headers(kept: &Kept) -> HeaderMap {
+fn headers(kept: &Kept, relay: &str) -> HeaderMap {
     let named = [
+        (header::HeaderName::from_static(RELAY_HEADER), Some(relay)),
         (header::CONTENT_TYPE, Some(kept.content_type.as_str())),
         (header::CONTENT_ENCODING, kept.content_encoding.as_deref()),
     ];

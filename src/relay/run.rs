@@ -22,7 +22,7 @@ use crate::{
 };
 use quorate_api::entrance::EntranceMetrics;
 use quorate_disk::{Disk, FileDisk, FileDiskError, SALT_BYTES, Salt};
-use quorate_ingest::relays::HEARTBEATS_PATH;
+use quorate_ingest::{origins::SharedOrigins, relays::HEARTBEATS_PATH};
 use quorate_runtime::{
     clock::wall_clock,
     edges::{EdgeStatus, SharedEdge},
@@ -43,6 +43,14 @@ pub struct Replica {
     pub name: String,
     /// Its door: a full address, path included.
     pub address: String,
+}
+
+impl Replica {
+    /// Returns the address of another of the replica's paths.
+    #[must_use]
+    pub fn address_of(&self, path: &str) -> String {
+        beside(&self.address, path)
+    }
 }
 
 /// What a relay is started with.
@@ -136,13 +144,14 @@ impl Relay {
             lanes.spawn(heartbeats::run(HeartbeatParts {
                 relay: id.clone(),
                 lane,
-                address: beside(&replica.address, HEARTBEATS_PATH),
+                address: replica.address_of(HEARTBEATS_PATH),
                 keeper: keeper.clone(),
                 client: client.clone(),
                 carried: carried.clone(),
                 ending: ended.clone(),
             }));
             lanes.spawn(lane::run(LaneParts {
+                relay: id.clone(),
                 lane,
                 replica,
                 keeper: keeper.clone(),
@@ -153,17 +162,21 @@ impl Relay {
                 ending: ended.clone(),
             }));
         }
+        let origins = SharedOrigins::load(&config.folder);
         let ticks = tokio::spawn({
-            let keeper = keeper.clone();
-            async move {
+            let (keeper, saving) = (keeper.clone(), origins.clone().keep_saved(config.folder.clone()));
+            let ticking = async move {
                 let mut tick = tokio::time::interval(TICK);
                 loop {
                     tick.tick().await;
                     keeper.tick();
                 }
+            };
+            async {
+                tokio::join!(ticking, saving);
             }
         });
-        let door = Door::new(keeper.clone(), carried);
+        let door = Door::new(keeper.clone(), carried, origins);
         let insight = Insight { config: config.into(), door, keeper, windows: windows.into(), topic: None };
         Ok(Self { insight, thread, lanes, ticks, ending, recovery })
     }

@@ -2,6 +2,7 @@
 //!
 //! It decides nothing. Invariant: it ends with code 0 only when it was asked to end.
 
+mod forget;
 mod kafka;
 
 use serde::Serialize;
@@ -71,6 +72,10 @@ pub struct Arguments {
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
           value_parser = clap::value_parser!(u64).range(1..=MOST_SECONDS))]
     max_age: u64,
+    /// Start no relay, but ask the replicas to stop waiting for this one, which will not return. `quorate status` shows its
+    /// identifier. Its sources then count as silent unless they arrive another way.
+    #[arg(long, value_name = "RELAY")]
+    forget: Option<String>,
     /// Which events are logged, such as `info` or `quorate=debug`.
     #[arg(long, env = "QUORATE_LOG_FILTER", value_name = "FILTER", default_value = "info")]
     log_filter: String,
@@ -118,6 +123,9 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     }
     let addresses: Vec<String> = arguments.replicas.iter().map(|replica| replica.address.clone()).collect();
     let client = arguments.reach.client(&addresses)?;
+    if let Some(relay) = &arguments.forget {
+        return forget::run(relay, &arguments.replicas, &client, output).await;
+    }
     let telemetry =
         TelemetryConfig { log_filter: arguments.log_filter.clone(), ..TelemetryConfig::default() };
     let telemetry = telemetry::init(&telemetry).map_err(Failure::configuration)?;

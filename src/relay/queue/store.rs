@@ -151,7 +151,7 @@ impl<D: Disk> Queue<D> {
     /// Says what became of a body that a lane took.
     pub fn settle(&mut self, lane: usize, sequence: u64, outcome: Outcome) {
         let Some(lane) = self.lanes.get_mut(lane) else { return };
-        if !lane.settle(sequence, outcome == Outcome::TooOld) {
+        if !lane.settle(sequence, outcome != Outcome::Sent) {
             return;
         }
         match outcome {

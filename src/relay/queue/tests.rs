@@ -84,6 +84,17 @@ fn fill(queue: &mut Queue<MemoryDisk>, range: Range<usize>, batch: usize) {
 }
 
 #[test]
+fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
+    let (mut queue, _) = open(&MemoryDisk::default(), LARGE);
+    fill(&mut queue, 0..1, 1);
+    for (lane, outcome, lost) in [(0, Outcome::Refused, 1), (1, Outcome::Sent, 0)] {
+        let sequence = take(&mut queue, lane, 1)[0].sequence;
+        queue.settle(lane, sequence, outcome);
+        assert_eq!(queue.progress(lane).iter().map(|speaker| speaker.lost).sum::<u64>(), lost);
+    }
+}
+
+#[test]
 fn each_lane_gets_every_body_in_order_and_what_all_have_is_removed() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE.min(16 * 1_000));

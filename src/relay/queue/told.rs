@@ -70,7 +70,7 @@ pub struct SpeakerProgress {
     pub speaker: Speaker,
     /// The number of the first body that is not settled; past the newest durable one when all are.
     pub next: u64,
-    /// Bodies that it never got, or waits for under another number, since the start.
+    /// Bodies that it refused, never got, or waits for under another number, since the start.
     pub lost: u64,
 }
 

@@ -1,0 +1,87 @@
+//! `quorate relay --forget`: asks each replica to stop waiting for a relay that will not return.
+
+use serde::Serialize;
+use std::{fmt, time::Duration};
+
+use crate::{ExitCode, Failure, output::Output};
+use quorate_documents::genesis::some_names;
+use quorate_ingest::relays::{FORGET_PATH, ForgetRelay, Forgotten};
+use quorate_relay::Replica;
+use quorate_runtime::{
+    causes::with_causes,
+    http::client::{Bounds, HttpClient},
+};
+
+/// The most characters of a replica's error that are shown.
+const MAX_MESSAGE: usize = 200;
+
+const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
+
+/// Sends the request to every replica, and fails if one of them did not take it or none knew the relay.
+pub(super) async fn run(
+    relay: &str,
+    replicas: &[Replica],
+    client: &HttpClient,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let body = serde_json::to_vec(&ForgetRelay { relay: relay.to_owned() }).map_err(Failure::failed)?;
+    let (mut errors, mut was_known) = (Vec::new(), false);
+    for replica in replicas {
+        match ask(replica, body.clone(), client).await {
+            Ok(forgotten) => {
+                was_known |= !forgotten.sources.is_empty();
+                output.event(&Done { replica: &replica.name, relay, forgotten })?;
+            }
+            Err(error) => errors.push(format!("{}: {error}", replica.name)),
+        }
+    }
+    if !errors.is_empty() {
+        let error = anyhow::anyhow!("some replicas did not take the request: {}", errors.join("; "));
+        return Err(Failure::failed(error).next(
+            "check that they run this version and accept the relay's token, then run the command again",
+        ));
+    }
+    if !was_known {
+        let error =
+            anyhow::anyhow!("no replica waits for relay {relay:?} for the sources that this token permits");
+        return Err(
+            Failure::failed(error).next("`quorate status` shows the identifier of each relay that is down")
+        );
+    }
+    Ok(ExitCode::Done)
+}
+
+async fn ask(replica: &Replica, body: Vec<u8>, client: &HttpClient) -> Result<Forgotten, String> {
+    let address = replica.address_of(FORGET_PATH);
+    let answer =
+        client.post(&address, "application/json", body, BOUNDS).await.map_err(|error| with_causes(&error))?;
+    serde_json::from_slice(&answer.body).map_err(|_| {
+        let message: String =
+            String::from_utf8_lossy(&answer.body).trim().chars().take(MAX_MESSAGE).collect();
+        format!("{address} returned {}: {message:?}", answer.status)
+    })
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "relay_forgotten")]
+struct Done<'a> {
+    replica: &'a str,
+    relay: &'a str,
+    #[serde(flatten)]
+    forgotten: Forgotten,
+}
+
+impl fmt::Display for Done<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { replica, relay, forgotten: Forgotten { sources } } = self;
+        if sources.is_empty() {
+            write!(f, "{replica}: was not waiting for relay {relay}")
+        } else {
+            write!(
+                f,
+                "{replica}: no longer waits for relay {relay}; the silence of {} counts again",
+                some_names(sources)
+            )
+        }
+    }
+}
