@@ -15,4 +15,4 @@ pub mod tokens;
 
 pub use outcome::{HeadMark, Outcome, RequestOutcome};
 pub use responses::{Heads, Plans, ProvenOffences, ServedPolicies};
-pub use series::{SeriesList, ServedSeries};
+pub use series::{SeriesList, ServedHistogram, ServedSeries};

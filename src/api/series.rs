@@ -54,6 +54,21 @@ pub struct SeriesList {
     pub rules: u32,
     /// The reported series, sorted by source and name, then those that no policy or target names.
     pub series: Vec<ServedSeries>,
+    /// The histograms that have explicit bounds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub histograms: Vec<ServedHistogram>,
+}
+
+/// The bucket bounds with which a histogram arrives.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServedHistogram {
+    /// The source that posts it.
+    pub source: SourceId,
+    /// The metric's name.
+    pub name: String,
+    /// The upper bounds of its buckets, in rising order.
+    pub bounds: Vec<f64>,
 }
 
 /// A replica that does not say them knows no others.

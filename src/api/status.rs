@@ -20,7 +20,7 @@ mod working;
 pub use drill::{DrillReport, Pace};
 pub use margin::Margin;
 pub use policies::{HinderedPolicyStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus};
-pub use sources::{AboveShare, SourceStatus};
+pub use sources::{AboveShare, SourceStatus, UnknownStatus};
 pub use targets::{AdviceStatus, ApprovalStatus, AwaitedApprovals, StandingStatus, StopStatus, TargetStatus};
 pub use vitals::{Vital, VitalKind};
 pub use working::Working;
@@ -183,7 +183,8 @@ pub struct FindingStatus {
     pub since_ms: UnixMillis,
     /// What was seen; absent where the symptom is that nothing was.
     pub observed: Option<String>,
-    /// Against what: of an absence, the longest allowed silence in seconds.
+    /// What it was compared with: the bound that starts the symptom in its first window, and the one that ends it afterwards. For an
+    /// absence, the longest allowed silence in seconds.
     pub against: Option<String>,
     /// What an agent said that the series contradict; absent for every other symptom.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -17,6 +17,7 @@ mod snapshot;
 mod submissions;
 #[cfg(test)]
 mod tests;
+mod visibility;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -60,6 +61,7 @@ use reports::HeardReports;
 pub use seals::Seal;
 use seals::{Known, Seals};
 use submissions::Submission;
+pub use visibility::{Undecided, Visibility};
 
 /// What a replica needs to take part in the control cycle.
 #[derive(Clone, Debug)]
@@ -621,23 +623,36 @@ impl Cycle {
     }
 }
 
-/// What a report says of the samples that its monitor may have missed: by the sources that the policies in force name, because all
-/// replicas know these.
+/// Encodes what the monitor may have missed by the sources that the policies in force name, because all replicas know those.
 fn missed(unseen: &Unseen, genesis: &Genesis) -> Missed {
-    let Unseen { anything, sources, others, unheard, selection: _ } = unseen;
+    let Unseen { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
+    let (rules, known) = (genesis.rules, genesis.named_sources());
+    let named_of = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
+        sources.iter().filter(|source| known.contains(source)).cloned().collect()
+    };
+    let unheard_of = |sources: &BTreeSet<SourceId>, others: bool| {
+        if sources.is_empty() && !others {
+            Unheard::Nobody
+        } else {
+            Unheard::of(named_of(sources), &known, rules)
+        }
+    };
+    if rules.partial_values_are_bounds() {
+        // MERGE-14: the samples that did arrive count, however the others were lost.
+        let unheard = if *anything {
+            Unheard::Anybody
+        } else {
+            unheard_of(&(sources | unheard), *others || *unheard_others)
+        };
+        return Missed::of(MissedSources { unheard, ..MissedSources::default() });
+    }
     if *anything {
         return Missed::Anything;
     }
-    if !genesis.rules.reports_name_missed_sources() {
+    if !rules.reports_name_missed_sources() {
         return if sources.is_empty() && !others { Missed::Nothing } else { Missed::Anything };
     }
-    let known = genesis.named_sources();
-    let (named, unnamed): (BTreeSet<SourceId>, BTreeSet<SourceId>) =
-        sources.iter().cloned().partition(|source| known.contains(source));
-    let unnamed = (*others || !unnamed.is_empty()).then(|| Digest::of_value(&known));
-    let unheard = match unheard {
-        unheard if unheard.is_empty() => Unheard::Nobody,
-        unheard => Unheard::Of(unheard.iter().filter(|source| known.contains(source)).cloned().collect()),
-    };
-    Missed::of(MissedSources { named, unnamed, unheard })
+    let named = named_of(sources);
+    let unnamed = (*others || named.len() < sources.len()).then(|| Digest::of_value(&known));
+    Missed::of(MissedSources { named, unnamed, unheard: unheard_of(unheard, *unheard_others) })
 }

@@ -3,9 +3,10 @@
 //! It only observes: the control loop passes in its [`Blockers`] and never reads the status back.
 //! Invariant: a reason against being ready stands on the board exactly while it holds.
 
+mod hindered;
 mod lines;
 
-use std::{collections::BTreeMap, mem::take};
+use std::{collections::BTreeMap, mem::take, sync::Arc};
 
 use self::lines::Lines;
 use crate::{
@@ -25,17 +26,19 @@ use quorate_consensus::{
     certify::{EndorsementError, SubjectKind},
 };
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
-use quorate_cycle::{Alarm, Cycle, Folded};
+use quorate_cycle::{Alarm, Cycle, Folded, Visibility};
 use quorate_documents::{
     finding::Finding,
     genesis::{Genesis, Parameters},
     head::Head,
+    reading::Reading,
 };
 use quorate_knowledge::{
     fold::State,
     log::change::{Change, ClosedWindow},
+    windows::uneven::Difference,
 };
-use quorate_monitor::Tally;
+use quorate_monitor::{Catalog, Tally};
 use quorate_plan::PlanningReport;
 use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex};
 
@@ -56,6 +59,10 @@ pub(crate) struct Board {
     began: UnixMillis,
     /// How far the newest closed window's end lay behind agreed time when it closed.
     closing_lag: Millis,
+    visibility: Visibility,
+    /// The readings of the newest closed window.
+    readings: Vec<Reading>,
+    catalog: Arc<Catalog>,
 }
 
 impl Board {
@@ -69,6 +76,9 @@ impl Board {
             returned: BTreeMap::new(),
             began: UnixMillis::ZERO,
             closing_lag: Millis::ZERO,
+            visibility: Visibility::default(),
+            readings: Vec::new(),
+            catalog: Arc::default(),
         }
     }
 
@@ -196,8 +206,9 @@ impl Board {
             .chain(blockers.is_silent.then_some(&snapshot.replica))
             .filter_map(|name| name.parse().ok());
         let size = state.committee().size();
-        snapshot.margin =
-            Some(Margin::of(size, missing.collect(), snapshot.conduct.as_ref(), state.operators()));
+        let margin = Margin::of(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
+        let [lacking, extra] = [Difference::Missing, Difference::Extra].map(|it| self.visibility.uneven(it));
+        snapshot.margin = Some(margin.with_telemetry(size, &lacking, &extra));
         snapshot.drill = drill;
         if let Some(vitals) = vitals {
             snapshot.vitals = vitals;
@@ -283,6 +294,7 @@ impl Board {
                 self.found(finding);
             } else if let Change::WindowClosed(closed) = change {
                 self.closed(closed);
+                self.visibility.observe(closed, state.genesis());
             }
         }
         if folded.changes.iter().any(Change::touches_conduct) {
@@ -314,7 +326,8 @@ impl Board {
     }
 
     /// Shows what the door took of each source.
-    pub(crate) fn sources(&mut self, tally: &Tally) {
+    pub(crate) fn sources(&mut self, tally: &Tally, catalog: Arc<Catalog>) {
+        self.catalog = catalog;
         self.snapshot.sources = SourceStatus::all(tally);
     }
 
@@ -349,6 +362,7 @@ impl Board {
         self.has_judged = true;
         self.snapshot.findings.retain(|finding| finding.window == closed.window);
         self.snapshot.windows.closed = Some(closed.window);
+        self.readings.clone_from(&closed.readings);
         self.closing_lag = closed.closed_at.since(closed.window.close(self.parameters.window));
         self.snapshot.windows.lag_ms = self.closing_lag;
         let since = self.snapshot.windows.without_series_since_ms.unwrap_or(closed.closed_at);
@@ -357,8 +371,11 @@ impl Board {
 
     /// Shows the policies that do nothing as things are.
     pub(crate) fn decided(&mut self, report: &PlanningReport, cycle: &Cycle) {
-        let hindered =
-            HinderedPolicyStatus::unseeing(report).chain(HinderedPolicyStatus::failing(cycle.state()));
+        let genesis = cycle.state().genesis();
+        let hindered = HinderedPolicyStatus::unseeing(report)
+            .map(|status| hindered::explain_unseen(status, genesis, &self.readings, &self.catalog))
+            .chain(hindered::undecided(genesis, &self.visibility, &self.catalog))
+            .chain(HinderedPolicyStatus::failing(cycle.state()));
         let unprepared = cycle.hindered().map(|(policy, by, detail)| HinderedPolicyStatus {
             policy: policy.to_owned(),
             by: by.to_owned(),
@@ -508,6 +525,7 @@ mod tests {
             readings: Vec::new(),
             series: BTreeMap::new(),
             by_report: BTreeMap::new(),
+            uneven: Vec::new(),
         };
         let parameters = Parameters::for_window(Millis::from_secs(10));
         let mut board = Board::new(snapshot(), parameters, KeyId::ZERO);

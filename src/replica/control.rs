@@ -216,8 +216,8 @@ impl Control {
     /// Reports a window that the monitor has closed.
     fn report(&mut self, window: WindowIndex, closed: Option<Closed>) {
         let Some(Closed { summary, unseen, .. }) = closed else { return };
-        self.board.sources(&self.windows.sources());
-        self.published.unselected(self.windows.unselected());
+        self.board.sources(&self.windows.sources(), self.windows.catalog());
+        self.published.arrived(self.windows.unselected(), self.windows.catalog());
         if !self.gate.may_report() {
             tracing::debug!(
                 target: LOG_TARGET,

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, watch};
 
 pub use epochs::Epochs;
 pub use error::ReplicaError;
-pub use event::{ReplicaEvent, seen};
+pub use event::{ReplicaEvent, finding_details, seen};
 pub use membership::{Appointment, Membership, Participation};
 pub use storing::StoreStartError;
 

@@ -392,6 +392,14 @@ impl Sources {
             let labels = [("source", source)];
             ConstGauge::new(u64::from(counts.unheard)).encode(unheard.encode_family(&labels)?)?;
         }
+        let help = "1 while samples of the source may be missing, so that its silence is unknown, by cause";
+        let mut unknown = encoder.encode_descriptor("source_unknown", help, None, MetricType::Gauge)?;
+        for (source, incomplete) in
+            all().filter_map(|(source, counts)| Some((source, counts.incomplete.as_ref()?)))
+        {
+            let labels = [("source", source), ("cause", incomplete.cause.as_str())];
+            ConstGauge::new(1_u64).encode(unknown.encode_family(&labels)?)?;
+        }
         Ok(())
     }
 

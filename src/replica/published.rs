@@ -16,7 +16,7 @@ use quorate_knowledge::{
     fold::{Conduct, EvidenceLog, Operations, State},
     log::change::Change,
 };
-use quorate_monitor::UnselectedSeries;
+use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_types::SecretKey;
 
 /// The senders.
@@ -77,9 +77,12 @@ impl Published {
         &self.refused
     }
 
-    /// Publishes the series that are posted and not reported.
-    pub(crate) fn unselected(&self, series: Arc<Vec<UnselectedSeries>>) {
-        self.series.send_modify(|known| Arc::make_mut(known).unselected = series);
+    /// Publishes the series that are posted and not reported, and what has arrived under each metric name.
+    pub(crate) fn arrived(&self, unselected: Arc<Vec<UnselectedSeries>>, catalog: Arc<Catalog>) {
+        self.series.send_modify(|known| {
+            let known = Arc::make_mut(known);
+            (known.unselected, known.catalog) = (unselected, catalog);
+        });
     }
 
     /// Publishes what a block changed of what is served.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::{
     net::TcpListener,
     sync::{mpsc, watch},
-    task::JoinHandle,
+    task::{JoinHandle, JoinSet},
 };
 
 use crate::{
@@ -45,7 +45,7 @@ use quorate_documents::{
     root::Roots,
 };
 use quorate_execute::feed::{BUNDLES_KEPT, Feed, Recalled};
-use quorate_ingest::{door::DoorCounters, lineage::Lineage, task::MonitorHandle};
+use quorate_ingest::{door::DoorCounters, lineage::Lineage, origins::SharedOrigins, task::MonitorHandle};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{Monitor, MonitorParameters};
 use quorate_runtime::{causes::with_causes, clock, http::server, telemetry::CycleTracer};
@@ -65,6 +65,9 @@ pub(crate) struct Lasting {
     counts: MonitorParameters,
     monitor: MonitorHandle,
     pub(crate) lineage: LineageFile,
+    origins: SharedOrigins,
+    /// The task that saves the origins. It ends when this is dropped.
+    saving: JoinSet<()>,
     door: Router,
     door_counters: Arc<DoorCounters>,
     metrics: Arc<Metrics>,
@@ -80,18 +83,23 @@ impl Lasting {
         told: mpsc::Sender<ReplicaEvent>,
     ) -> Self {
         let lineage = LineageFile::read(&config.data_dir);
-        let (monitor, door, door_counters) = start_monitor(&member.genesis, lineage.lineage.clone());
+        let (origins, saving) = (SharedOrigins::load(&config.data_dir), JoinSet::new());
+        let (monitor, door, door_counters) =
+            start_monitor(&member.genesis, lineage.lineage.clone(), origins.clone());
         let status = watch::Sender::new(starting(config, member));
         let (counts, metrics) = (counting(&member.genesis), Arc::new(Metrics::new()));
-        Self { tracer, counts, monitor, lineage, door, door_counters, metrics, status, told }
+        Self { tracer, counts, monitor, lineage, origins, saving, door, door_counters, metrics, status, told }
     }
 
     /// A monitor that counts in another way, as in other windows, begins anew: one window is lost, as at a restart.
-    async fn go_by(&mut self, genesis: &Genesis) {
+    async fn go_by(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.keep().await;
+        if self.saving.is_empty() {
+            self.saving.spawn(self.origins.clone().keep_saved(config.data_dir.clone()));
+        }
         if self.counts != counting(genesis) {
             (self.monitor, self.door, self.door_counters) =
-                start_monitor(genesis, self.lineage.lineage.clone());
+                start_monitor(genesis, self.lineage.lineage.clone(), self.origins.clone());
             self.counts = counting(genesis);
         }
     }
@@ -137,7 +145,7 @@ impl Running {
         let Entered { seat, opened, mut remembered } = member.enter()?;
         let committee = Arc::clone(&seat.committee);
         warn_of_interval(&seat.genesis.parameters);
-        lasting.go_by(&seat.genesis).await;
+        lasting.go_by(&seat.genesis, config).await;
         // Before anything is signed: the database may know that the journal is not the one that signed.
         let signed = opened.signed_view();
         let database = reach_database(config, &seat, member, signed, &mut remembered).await?;
@@ -308,9 +316,10 @@ fn start_links(
 pub(crate) fn start_monitor(
     genesis: &Genesis,
     lineage: Lineage,
+    origins: SharedOrigins,
 ) -> (MonitorHandle, Router, Arc<DoorCounters>) {
     let monitor = Monitor::new(counting(genesis), clock::wall_clock());
-    let (monitor, _) = quorate_ingest::task::spawn_with(monitor, lineage, clock::wall_clock);
+    let (monitor, _) = quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::wall_clock);
     monitor.name_sources(genesis);
     monitor.select(Arc::new(SeriesSelection::of(genesis)));
     let (door, counters) = quorate_ingest::door::routes(monitor.clone());

@@ -10,7 +10,7 @@ use std::{
 
 use quorate_documents::root::Operators;
 use quorate_knowledge::conduct::{Overview, ReplicaSummary, listed};
-use quorate_types::{CommitteeSize, Millis, ReplicaIndex};
+use quorate_types::{CommitteeSize, Millis, ReplicaIndex, SourceId};
 
 /// How much more may go wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,15 @@ pub struct Margin {
     pub critical_replicas: BTreeSet<ReplicaIndex>,
     /// The owners of which each alone would stop it if all of its replicas failed.
     pub critical_owners: BTreeSet<String>,
+    /// The replicas that receive nothing from sources that the others receive, with those sources. They lower `failures`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub without_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
+    /// The replicas that report series which the others lack, with their sources. Those posted only to them, or they lie.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub with_extra_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
+    /// The sources that too few working replicas receive for any policy to read them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unseen_sources: BTreeSet<SourceId>,
 }
 
 impl Margin {
@@ -59,15 +68,54 @@ impl Margin {
             missing,
             critical_replicas: if spare == Some(0) { working } else { BTreeSet::new() },
             critical_owners: by_owner.into_keys().map(str::to_owned).collect(),
+            ..Self::default()
         }
+    }
+
+    /// Counts the replicas that lack a source's telemetry against the margin: a value needs 2f + 1 reports.
+    #[must_use]
+    pub fn with_telemetry(
+        mut self,
+        size: CommitteeSize,
+        lacking: &BTreeMap<ReplicaIndex, BTreeSet<SourceId>>,
+        extra: &BTreeMap<ReplicaIndex, BTreeSet<SourceId>>,
+    ) -> Self {
+        for source in lacking.values().flatten() {
+            let lacks =
+                |replica: &ReplicaIndex| lacking.get(replica).is_some_and(|sources| sources.contains(source));
+            let seeing: Vec<_> =
+                size.places().filter(|replica| !self.missing.contains(replica) && !lacks(replica)).collect();
+            let spare = seeing.len().checked_sub(size.honest_majority());
+            // A negative number means that the quorum is lost.
+            self.failures = self.failures.min(spare.and_then(|spare| i64::try_from(spare).ok()).unwrap_or(0));
+            match spare {
+                Some(0) => self.critical_replicas.extend(seeing),
+                Some(_) => {}
+                None => drop(self.unseen_sources.insert(source.clone())),
+            }
+        }
+        let by_name = |replicas: &BTreeMap<ReplicaIndex, BTreeSet<SourceId>>| {
+            replicas.iter().map(|(replica, sources)| (replica.to_string(), sources.clone())).collect()
+        };
+        Self { without_telemetry: by_name(lacking), with_extra_telemetry: by_name(extra), ..self }
     }
 }
 
 impl fmt::Display for Margin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { failures, liars, missing, critical_replicas, critical_owners } = self;
+        let Self { failures, liars, missing, critical_replicas, critical_owners, .. } = self;
         match failures {
             ..0 => f.write_str("the quorum is lost")?,
+            0 if !self.unseen_sources.is_empty() => {
+                write!(f, "too few replicas receive {} to read it", listed(&self.unseen_sources))?;
+            }
+            0 if !self.without_telemetry.is_empty() => {
+                write!(
+                    f,
+                    "the failure of any one of {} stops or blinds the cluster",
+                    listed(critical_replicas)
+                )?;
+            }
             0 => write!(f, "the failure of any one of {} stops the cluster", listed(critical_replicas))?,
             1.. => write!(f, "{failures} more may fail")?,
         }
@@ -78,10 +126,45 @@ impl fmt::Display for Margin {
         if !missing.is_empty() {
             write!(f, "; no votes from {}", listed(missing))?;
         }
+        for (replica, sources) in &self.without_telemetry {
+            write!(
+                f,
+                "; {replica} receives no telemetry from {}: add it to the relay's --to",
+                listed(sources)
+            )?;
+        }
+        for (replica, sources) in &self.with_extra_telemetry {
+            write!(
+                f,
+                "; {replica} reports series of {} that the others lack: a client posts only to it, or it lies",
+                listed(sources)
+            )?;
+        }
         if *failures > 0 && !critical_owners.is_empty() {
             write!(f, "; it stops if one of these owners fails: {}", listed(critical_owners))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod telemetry_tests {
+    use std::collections::BTreeMap;
+
+    use super::{CommitteeSize, Margin, SourceId};
+
+    #[test]
+    fn a_replica_without_telemetry_counts_against_the_margin() {
+        let size = CommitteeSize::new(4).expect("a possible size");
+        let replicas: Vec<_> = size.places().collect();
+        let lacking = [(replicas[3], [SourceId::new("airflow").expect("a valid name")].into())].into();
+        let margin =
+            Margin { failures: 1, ..Margin::default() }.with_telemetry(size, &lacking, &BTreeMap::new());
+        assert_eq!((margin.failures, margin.unseen_sources.len()), (0, 0));
+        assert!(margin.to_string().contains("r3 receives no telemetry from airflow"), "{margin}");
+        let one_down = Margin { missing: [replicas[0]].into(), ..Margin::default() };
+        let margin = one_down.with_telemetry(size, &lacking, &BTreeMap::new());
+        assert!(margin.to_string().starts_with("too few replicas receive airflow"), "{margin}");
     }
 }
 

@@ -60,6 +60,19 @@ pub struct HinderedPolicyStatus {
 }
 
 impl HinderedPolicyStatus {
+    /// The value of `by` for a policy whose metric arrives in a form that it can never read.
+    pub const UNUSABLE: &str = "unusable_series";
+    /// The value of `by` for a policy whose reading is unknown, or a range that is too wide.
+    pub const UNDECIDED: &str = "undecided";
+    /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
+    pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
+
+    /// Returns whether the policy could not see its symptom now.
+    #[must_use]
+    pub fn is_blind(&self) -> bool {
+        [Self::UNUSABLE, Self::UNDECIDED].contains(&self.by.as_str())
+    }
+
     /// Those that saw nothing in a control cycle. A template stands for its instances, and only when none of them sees anything: most
     /// DAGs have never failed, and that is no reason for an alert.
     pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {

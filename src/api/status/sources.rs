@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
-use quorate_monitor::{OverQuota, Reason, SourceCounts, Tally};
-use quorate_types::SourceId;
+use quorate_monitor::{Incomplete, OverQuota, Reason, SourceCounts, Tally};
+use quorate_types::{SourceId, UnixMillis, Utc};
 
 /// What became of a source's telemetry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +36,35 @@ pub struct SourceStatus {
     /// Whether its silence does not count, because a relay that carries it is away or behind.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unheard: bool,
+    /// Why samples of it may be missing, so that its silence is unknown and its values are only bounds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<UnknownStatus>,
+}
+
+/// Why a source's silence is unknown.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct UnknownStatus {
+    /// The cause's name, such as `late` or `relay_unconfirmed`.
+    pub cause: String,
+    /// The cause and the next step, for people.
+    pub detail: String,
+    /// The start of the first window with a loss.
+    pub since_ms: UnixMillis,
+    /// The identifier of the relay that has not confirmed delivery, if that is the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<String>,
+}
+
+impl UnknownStatus {
+    fn of(Incomplete { cause, since, relay }: &Incomplete) -> Self {
+        Self {
+            cause: cause.as_str().to_owned(),
+            detail: cause.advice().to_owned(),
+            since_ms: *since,
+            relay: relay.clone(),
+        }
+    }
 }
 
 impl SourceStatus {
@@ -60,16 +89,27 @@ impl SourceStatus {
             left_out: counts.left_out,
             forgotten: counts.forgotten,
             unheard: counts.unheard,
+            unknown: counts.incomplete.as_ref().map(UnknownStatus::of),
         }
     }
 
-    /// That its silence does not count, for want of a relay.
+    /// Explains why no policy treats the source as silent, if that is so.
     #[must_use]
     pub fn stopped(&self) -> Option<String> {
-        let source = self.source.as_ref().filter(|_| self.unheard)?;
-        Some(format!(
-            "source {source}: a relay that carries it is away or behind, so no policy takes the source for silent"
-        ))
+        let source = self.source.as_ref()?;
+        let Some(UnknownStatus { detail, since_ms, relay, .. }) = &self.unknown else {
+            // A replica of an earlier release gives no cause.
+            return self.unheard.then(|| {
+                format!("source {source}: silence is unknown: a relay that carries it is down or behind")
+            });
+        };
+        let forget = relay.as_ref().map_or_else(String::new, |relay| {
+            format!(
+                "; if it is gone for good, run `quorate relay --forget {} --to ...`",
+                relay.escape_debug()
+            )
+        });
+        Some(format!("source {source}: silence is unknown since {}: {detail}{forget}", Utc(*since_ms)))
     }
 
     /// What is wrong with a source of whose points a tenth or more do not count.
@@ -154,9 +194,7 @@ mod tests {
         let told = |unheard| {
             SourceStatus::of(Some(&source), &SourceCounts { unheard, ..SourceCounts::default() }).stopped()
         };
-        assert!(
-            told(true).is_some_and(|told| told.starts_with("source etl: a relay that carries it is away"))
-        );
+        assert!(told(true).is_some_and(|told| told.starts_with("source etl: silence is unknown: a relay")));
         assert_eq!(told(false), None);
     }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 use super::{NotReadyReason, StatusSnapshot, TargetStatus};
-use quorate_documents::genesis::Parameters;
+use quorate_documents::genesis::{Parameters, some_names};
 use quorate_types::{Millis, Utc};
 
 /// How long windows may stay behind before nothing new counts as certified, beside the length of three of them.
@@ -26,7 +26,7 @@ pub enum Working {
     Full,
     /// The loop runs, without something.
     Degraded,
-    /// The loop runs, and no series come: it sees nothing.
+    /// The loop runs, but no series come, or too few replicas receive a source.
     Blind,
     /// Nothing new is certified: what is in force stays.
     Holding,
@@ -67,7 +67,7 @@ impl StatusSnapshot {
         self.without = self.missing(stands_still, is_blind, is_settled);
         self.works = if stands_still || self.not_ready.iter().any(|reason| holds(&reason.reason)) {
             Working::Holding
-        } else if is_blind {
+        } else if is_blind || self.margin.as_ref().is_some_and(|margin| !margin.unseen_sources.is_empty()) {
             Working::Blind
         } else if self.without.is_empty() {
             Working::Full
@@ -106,14 +106,32 @@ impl StatusSnapshot {
         if let more @ 1.. = lacking.count() {
             missing.push(format!("the agents or receipts of {more} more targets"));
         }
-        let unheard = self.sources.iter().filter(|source| source.unheard && is_settled);
-        missing.extend(unheard.filter_map(|status| {
-            status.source.as_ref().map(|source| format!("a relay of source {source} (away or behind)"))
-        }));
+        if is_settled {
+            missing.extend(self.missing_telemetry());
+        }
         // The database has a reason of its own.
         let edges = self.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
         missing.extend(edges.map(|edge| format!("the collector of {}", edge.name)));
         missing
+    }
+
+    /// Lists what keeps the loop from seeing symptoms.
+    fn missing_telemetry(&self) -> Vec<String> {
+        let sources = self.sources.iter().filter_map(|status| match (&status.source, &status.unknown) {
+            (Some(source), _) if status.unheard => {
+                Some(format!("a relay of source {source} (away or behind)"))
+            }
+            (Some(source), Some(unknown)) => {
+                Some(format!("some samples of source {source} ({})", unknown.cause))
+            }
+            (_, _) => None,
+        });
+        let replicas = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
+        let replicas = replicas.map(|replica| format!("telemetry at replica {replica}"));
+        let blind = self.hindered.iter().filter(|policy| policy.is_blind());
+        let blind: Vec<&String> = blind.map(|hindered| &hindered.policy).collect();
+        let policies = (!blind.is_empty()).then(|| format!("a usable reading for {}", some_names(blind)));
+        sources.chain(replicas).chain(policies).collect()
     }
 }
 

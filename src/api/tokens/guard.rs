@@ -26,9 +26,12 @@ use quorate_ingest::{
     door::{self, SpeaksFor, answer},
     form::Protocol,
     otlp::DROPPED_PATHS,
-    relays::HEARTBEATS_PATH,
+    relays::{FORGET_PATH, HEARTBEATS_PATH},
 };
-use quorate_runtime::{clock::wall_clock, http::reload};
+use quorate_runtime::{
+    clock::wall_clock,
+    http::{reload, server::ClientName},
+};
 use quorate_types::UnixMillis;
 
 /// What a path asks of whoever comes.
@@ -49,7 +52,7 @@ impl Access {
         }
         match path {
             "/livez" | "/readyz" | "/v1/openapi.json" => Self::Open,
-            HEARTBEATS_PATH => Self::Needs(&[Scope::Ingest]),
+            HEARTBEATS_PATH | FORGET_PATH => Self::Needs(&[Scope::Ingest]),
             path if DROPPED_PATHS.contains(&path) => Self::Telemetry(Protocol::Otlp),
             "/v1/heads" | "/v1/plans" => Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator]),
             "/v1/receipts" => Self::Needs(&[Scope::Agent]),
@@ -166,6 +169,7 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
                 if !token.sources.is_empty() {
                     request.extensions_mut().insert(SpeaksFor(Arc::new(token.sources)));
                 }
+                request.extensions_mut().insert(ClientName(format!("token {}", token.name.as_str()).into()));
                 request.extensions_mut().insert(token.name);
             }
             next.run(request).await

@@ -55,13 +55,13 @@ impl Fleet {
         fleet
     }
 
-    /// A window in which so many tasks of these DAGs fail. Gives the plans that are logged.
+    /// A window in which so many runs of these DAGs fail. Gives the plans that are logged.
     fn fail(&mut self, failures: &[(&str, i64)]) -> Vec<String> {
         let series = |(dag, tasks): &(&str, i64)| {
-            let attributes = [("dag_id", *dag), ("state", "failed")];
+            let attributes = [("dag_id", *dag), ("run_type", "scheduled")];
             let key = SeriesKey {
                 source: SourceId::new("airflow").expect("a valid name"),
-                name: "airflow.ti.finish".to_owned(),
+                name: "airflow.dagrun.duration.failed".to_owned(),
                 attributes: attributes
                     .map(|(key, value)| (key.to_owned(), AttributeValue::Text(value.to_owned())))
                     .into(),

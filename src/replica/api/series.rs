@@ -21,14 +21,14 @@ use std::{
 };
 
 use super::AgentApi;
-use quorate_api::ServedSeries;
+use quorate_api::{ServedHistogram, ServedSeries};
 use quorate_documents::{
     observation::{AttributeValue, SeriesKey},
     policy::Statistic,
 };
 use quorate_knowledge::log::change::ClosedWindow;
-use quorate_monitor::{MetricKind, UnselectedSeries};
-use quorate_types::{Millis, WindowIndex};
+use quorate_monitor::{Catalog, UnselectedSeries};
+use quorate_types::{Millis, SourceId, WindowIndex};
 
 /// How many unselected series are written at once: a request holds no more of them in memory.
 const SERIES_A_PIECE: usize = 512;
@@ -39,6 +39,8 @@ pub struct KnownSeries {
     reported: BTreeMap<SeriesKey, Known>,
     /// Those that this replica's door took and no policy or target names.
     pub unselected: Arc<Vec<UnselectedSeries>>,
+    /// What has arrived at this replica under each metric name.
+    pub catalog: Arc<Catalog>,
 }
 
 #[derive(Clone, Debug)]
@@ -53,15 +55,7 @@ struct Known {
 impl Known {
     /// What reports would tell of it.
     fn unselected(series: &UnselectedSeries, window: Millis) -> Self {
-        use Statistic::{Increase, Last, Max, Mean, Min, P50, P90, P99};
-        let statistics = match series.kind {
-            MetricKind::Gauge | MetricKind::Sum => [Last, Min, Max, Mean].into(),
-            MetricKind::RisingSum => [Increase].into(),
-            MetricKind::Summary => [Mean, Increase].into(),
-            MetricKind::Histogram | MetricKind::ExponentialHistogram => {
-                [Mean, Increase, P50, P90, P99].into()
-            }
-        };
+        let statistics = series.kind.statistics().iter().copied().collect();
         let before = (series.apart > Millis::ZERO).then(|| series.last.minus(series.apart.max(window)));
         let of = |time| WindowIndex::containing(time, window);
         Self { last: of(series.last), before: before.map(of), statistics }
@@ -151,7 +145,7 @@ struct Pieces {
 impl Pieces {
     /// The first one has the reported series, too.
     fn piece(&mut self, from: usize) -> serde_json::Result<Bytes> {
-        let (KnownSeries { reported, unselected }, window) = (&*self.known, self.window);
+        let (KnownSeries { reported, unselected, catalog }, window) = (&*self.known, self.window);
         let end = unselected.len().min(from + SERIES_A_PIECE);
         let first =
             reported.iter().take_while(|_| from == 0).map(|(key, known)| served_series(key, known, window));
@@ -171,7 +165,18 @@ impl Pieces {
         }
         self.next = (end < unselected.len()).then_some(end);
         if self.next.is_none() {
-            piece.extend(b"]}");
+            piece.push(b']');
+            let served = |(source, name, bounds): (&SourceId, &str, &[f64])| ServedHistogram {
+                source: source.clone(),
+                name: name.to_owned(),
+                bounds: bounds.to_vec(),
+            };
+            let histograms: Vec<_> = catalog.histograms().map(served).collect();
+            if !histograms.is_empty() {
+                piece.extend(br#","histograms":"#);
+                serde_json::to_writer(&mut piece, &histograms)?;
+            }
+            piece.push(b'}');
         }
         Ok(piece.into())
     }
@@ -227,6 +232,7 @@ mod tests {
             readings: Vec::new(),
             series: names.iter().map(|name| (key(name), BTreeMap::new())).collect(),
             by_report: BTreeMap::new(),
+            uneven: Vec::new(),
         }
     }
 

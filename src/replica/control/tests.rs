@@ -149,7 +149,7 @@ impl Rig {
         let (consensus_sender, consensus) = watch::channel(ConsensusStatus::default());
         let (told_sender, told) = mpsc::channel(1_024);
         let (stop, stopping) = watch::channel(false);
-        let (monitor, ..) = start_monitor(&genesis(), Default::default());
+        let (monitor, ..) = start_monitor(&genesis(), Default::default(), Default::default());
         let around = Surroundings {
             trouble: watch::Sender::new(None),
             folder: std::env::temp_dir(),

@@ -8,7 +8,7 @@ use quorate_cycle::Reporting;
 use quorate_documents::genesis::Parameters;
 use quorate_ingest::task::{Closing, MonitorHandle};
 use quorate_knowledge::fold::State;
-use quorate_monitor::{Closed, Tally, UnselectedSeries};
+use quorate_monitor::{Catalog, Closed, Tally, UnselectedSeries};
 use quorate_types::{UnixMillis, WindowIndex};
 
 pub(super) struct Windows {
@@ -66,7 +66,7 @@ impl Windows {
         let by_other_policies = self.by_other_policies > 0;
         self.by_other_policies = self.by_other_policies.saturating_sub(1);
         if let Some(Closed { unseen, .. }) = &mut closed {
-            unseen.anything |= unseen.others && by_other_policies;
+            unseen.anything |= (unseen.others || unseen.unheard_others) && by_other_policies;
         }
         (window, closed)
     }
@@ -74,6 +74,11 @@ impl Windows {
     /// What is posted and not reported.
     pub(super) fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
         self.monitor.counters().unselected()
+    }
+
+    /// Returns what has arrived under each metric name.
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
+        self.monitor.counters().catalog()
     }
 
     /// What was taken of each source.

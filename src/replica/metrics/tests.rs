@@ -74,6 +74,9 @@ async fn scraped() -> String {
     let (_consensus, consensus) = watch::channel(consensus);
     let mut tally = Tally::default();
     tally.others.refused.insert(Reason::BadSource, 1);
+    let cause = quorate_monitor::Loss::Late;
+    tally.others.incomplete =
+        Some(quorate_monitor::Incomplete { cause, since: UnixMillis::ZERO, relay: None });
     let sources = Sources {
         status,
         consensus,

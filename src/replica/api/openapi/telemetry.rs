@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::describe::{Description, GUARDED, Operation};
 use quorate_ingest::{
     otlp::{DROPPED_PATHS, METRICS_PATHS},
-    relays::{HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
+    relays::{FORGET_PATH, ForgetRelay, Forgotten, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
 };
 use quorate_runtime::http::server::LINEAGE_PATHS;
 use quorate_types::SourceId;
@@ -54,6 +54,12 @@ pub(super) fn describe(document: &mut Description) {
             (413, "The body is too large"),
             (503, "Too much telemetry waits"),
         ]);
+    let mut forget = document.post(FORGET_PATH, "Stop waiting for a relay that will not return");
+    let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<Forgotten>());
+    forget
+        .takes(&json!({"application/json": {"schema": body}}))
+        .answers(200, "The sources that it carried", json!({"application/json": {"schema": answer}}))
+        .refuses(&[(400, "The body does not name a relay")]);
 }
 
 fn aliases(paths: &[&str]) -> String {

@@ -70,7 +70,7 @@ fn replica() -> Router {
     let (_, feed) = watch::channel(Arc::new(Feed::new(verified_root(), [])));
     let (agents, _) = api_over(feed);
     let genesis = agents.in_force.borrow().genesis.clone();
-    let (monitor, door, door_counters) = start_monitor(&genesis, Default::default());
+    let (monitor, door, door_counters) = start_monitor(&genesis, Default::default(), Default::default());
     let sources = Sources {
         status: watch::channel(snapshot()).1,
         consensus: watch::channel(Default::default()).1,
