@@ -224,7 +224,7 @@ demo:
     envelopes=$(sed -n '$s/^envelopes: //p' "$dir/demo.out")
     python3 examples/verify.py "$envelopes/root.json" "$envelopes/plan.json" "$envelopes/head.json"
 
-# Incidents of a real Airflow: backlog, retries, failing, silent, broken, races, circle, trials, or all; installs it once, takes some minutes each, not part of CI
+# Incidents of a real Airflow: backlog, retries, failing, killed, silent, locked, broken, races, circle, trials, or all; installs it once, takes some minutes each, not part of CI
 airflow *incidents:
     scripts/airflow {{ incidents }}
 

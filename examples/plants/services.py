@@ -33,7 +33,7 @@ class FragileSource:
 
 
 class FailingDag:
-    """From the twentieth minute on two of its tasks fail a minute, for as long as it runs."""
+    """From the twentieth minute on two of its runs fail a minute, for as long as it runs."""
 
     minutes = 60
 
@@ -46,7 +46,7 @@ class FailingDag:
         return fails
 
     def samples(self):
-        return [("airflow.ti.finish", "counter", self.failed, {"dag_id": "nightly_load", "state": "failed"})]
+        return [("airflow.dagrun.duration.failed", "counter", self.failed, {"dag_id": "nightly_load"})]
 
 
 class SilentEngine:

@@ -21,7 +21,7 @@ mod values;
 pub use check::{Checked, check_file};
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 pub use policy_diff::{Difference, DifferenceKind, PolicyDiff};
-pub use policy_file::{Completion, Found, IncompleteTarget, Listing, PolicyFile, Proposal};
+pub use policy_file::{Completion, Found, IncompleteTarget, Listing, MetricLabel, PolicyFile, Proposal};
 pub use policy_text::{attribute_text, policy_text};
 pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};
 pub use scale::{Speed, SpeedError, scaled};

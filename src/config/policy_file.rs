@@ -12,7 +12,7 @@ use toml::Spanned;
 use self::action::check_then;
 pub(crate) use self::each::ROW_KEYS;
 use self::expression::Written;
-pub use self::proposal::{Found, Listing, Proposal};
+pub use self::proposal::{Found, Listing, MetricLabel, Proposal};
 use self::target::FileTarget;
 use self::text::{CapacityText, CycleText, FileText, ForEachText, PolicyText, SeriesText, WhenText};
 use crate::values::Decimal;
@@ -455,7 +455,12 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
     if let Some(condition) = text.take_detection(whole.clone(), source)? {
         return Ok(condition);
     }
-    let (side, enter) = match (text.above, text.below, &text.absent, text.capacity) {
+    if let (Some(_), Some(inactive)) = (&text.absent, &text.inactive) {
+        return Err(source.error(inactive.span(), "`inactive` already covers `absent`: use one of them"));
+    }
+    let key = if text.inactive.is_some() { "inactive" } else { "absent" };
+    let silence = text.absent.as_ref().or(text.inactive.as_ref());
+    let (side, enter) = match (text.above, text.below, silence, text.capacity) {
         (Some(enter), None, None, None) => (Side::Above, enter.0),
         (None, Some(enter), None, None) => (Side::Below, enter.0),
         (None, None, None, Some(capacity)) if text.until.is_none() && text.hold.is_none() => {
@@ -470,14 +475,18 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
                 return Err(source.error(until.span(), "silence ends with the next sample: no `until`"));
             }
             if let Some(hold) = &text.hold {
-                let message = "`absent` already says how long: no `for`";
+                let message = format!("`{key}` already says how long: no `for`");
                 return Err(source.error(hold.span(), message));
             }
-            return check_absent(absent, source);
+            let after_milli_intervals = check_intervals(key, absent, source)?;
+            return Ok(match text.inactive {
+                Some(_) => Condition::Inactivity { after_milli_intervals },
+                None => Condition::Absence { after_milli_intervals },
+            });
         }
         (_, _, _, _) => {
-            let message = "a condition is one of `above`, `below`, `absent`, `capacity`, `unusual`, `burns`, `reaches`, \
-                           `stalls_while` and `expr`";
+            let message = "a condition is one of `above`, `below`, `absent`, `inactive`, `capacity`, `unusual`, `burns`, \
+                           `reaches`, `stalls_while` and `expr`";
             return Err(source.error(whole, message));
         }
     };
@@ -501,13 +510,13 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
     Ok(Condition::Threshold { side, enter, leave, hold })
 }
 
-fn check_absent(absent: &Spanned<Decimal>, source: Source<'_>) -> Result<Condition, ConfigError> {
-    let intervals = thousandths(absent.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli));
-    let Some(after_milli_intervals) = intervals else {
-        let message = "`absent` counts learned intervals: 1 to 1000, with at most three decimal places";
-        return Err(source.error(absent.span(), message));
-    };
-    Ok(Condition::Absence { after_milli_intervals })
+/// Reads a number of learned intervals, in thousandths.
+fn check_intervals(key: &str, intervals: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
+    thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
+        let message =
+            format!("`{key}` counts learned intervals: 1 to 1000, with at most three decimal places");
+        source.error(intervals.span(), message)
+    })
 }
 
 mod action;

@@ -237,6 +237,9 @@ fn put_condition(lines: &mut Lines, condition: &Condition, indicator: &Indicator
                 "when = {{ {side} = \"{enter}\", until = \"{leave}\", for = \"{hold}\"{over} }}"
             ));
         }
+        Condition::Inactivity { after_milli_intervals } => {
+            lines.put(format_args!("when = {{ inactive = \"{}\" }}", share(*after_milli_intervals)));
+        }
         Condition::Absence { after_milli_intervals } => {
             lines.put(format_args!("when = {{ absent = \"{}\" }}", share(*after_milli_intervals)));
         }

@@ -89,7 +89,7 @@ pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
             | Condition::Expression { hold: span, .. } => {
                 *span = speed.shorten(*span);
             }
-            Condition::Absence { .. } => {}
+            Condition::Absence { .. } | Condition::Inactivity { .. } => {}
             Condition::Detection { detection, hold } => {
                 *hold = speed.shorten(*hold);
                 if let Detection::Limit { within, .. } = detection.as_mut() {

@@ -179,7 +179,7 @@ for number, line in enumerate(sys.stdin, 1):
     let idle = lines.last().expect("it tells how it ended")["without_a_plan"].as_array().cloned();
     let idle = idle.expect("no policy planned");
     let why = |name: &str| idle.iter().find(|line| line["policy"] == name).map(|line| line["why"].clone());
-    assert_eq!(why("mistyped"), Some("quiet: its series was never seen".into()));
+    assert_eq!(why("mistyped"), Some("quiet: it has not read a value yet".into()));
     assert_eq!(why("rare"), Some("quiet: no symptom".into()));
 }
 

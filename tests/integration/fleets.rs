@@ -136,11 +136,11 @@ fn begin_next_epoch(cluster: &Cluster, run: impl Fn(&str) -> String) {
     run("cluster submit root-2.json --root root.json");
 }
 
-/// Three tasks of each of these DAGs fail.
+/// Three runs of each of these DAGs fail.
 fn fail(cluster: &Cluster, dags: &[&String]) {
     let sample = |dag| {
-        let attributes = json!({"dag_id": dag, "state": "failed"});
-        json!({"name": "airflow.ti.finish", "kind": "increase", "value": 3, "at_ms": wall_clock(), "attributes": attributes})
+        let attributes = json!({"dag_id": dag, "run_type": "scheduled"});
+        json!({"name": "airflow.dagrun.duration.failed", "kind": "increase", "value": 3, "at_ms": wall_clock(), "attributes": attributes})
     };
     let body =
         json!({"source": "airflow", "samples": dags.iter().map(sample).collect::<Vec<_>>()}).to_string();
@@ -192,7 +192,7 @@ async fn a_dozen_lines_serve_a_fleet_from_its_founding_into_the_next_epoch() {
     let plan = planned(&cluster, 0, &old);
     let replica = format!("--replica http://{}", replicas[0]);
     let checked = run(&format!("policy check policy.toml {replica}"));
-    says(&checked, &format!("{old} finds 1 series\n    airflow.ti.finish{{dag_id=\"{old}\""));
+    says(&checked, &format!("{old} finds 1 series\n    airflow.dagrun.duration.failed{{dag_id=\"{old}\""));
     says(&checked, &format!("each of {} of the {count} instances", count - 2));
     run(&format!("plan evidence {plan} {replica} --write bundle"));
     says(&run(&format!("plan replay {plan} --bundle bundle")), &old);

@@ -118,7 +118,7 @@ fn post_until_killed(relay: &mut Relay, acknowledged: &Mutex<BTreeSet<Bytes>>, r
                         return;
                     }
                     let filling = "x".repeat(number * 97 % 3_000);
-                    let body = json!({"resourceMetrics": [], "id": [round, poster, number], "x": filling});
+                    let body = json!({"resourceMetrics": [{"schemaUrl": format!("{round}/{poster}/{number}/{filling}")}]});
                     let body = body.to_string();
                     if http::post_json(address, "/v1/metrics", body.as_bytes()).is_some() {
                         acknowledged.lock().expect("nobody panics").insert(body.into());

@@ -176,6 +176,7 @@ fn closed_window(start: UnixMillis, cycle: u64) -> ClosedWindow {
             (series("nul\0name"), BTreeMap::from([(Statistic::Min, value), (Statistic::Max, widest)])),
         ]),
         by_report: BTreeMap::new(),
+        uneven: Vec::new(),
     }
 }
 

@@ -280,7 +280,15 @@ fn before(after: Option<&Path>, replicas: ReplicaArguments, output: Output) -> R
     let Some(after) = after else { return wait_for(fetch_current(replicas, output)) };
     let root = read_root(after)?;
     let addresses = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
-    let rules = root.root().rules;
+    // A first root does not state its rules, but it has the digest of the genesis, which `init` writes beside it.
+    let beside = || {
+        let genesis = PolicyFile::read(&after.with_file_name("genesis.toml"))
+            .ok()?
+            .genesis(&Completion::default())
+            .ok()?;
+        (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
+    };
+    let rules = root.root().rules.or_else(beside);
     Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules })
 }
 

@@ -267,7 +267,7 @@ mod tests {
             "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: silent for longer than 30 s\n",
             "target pool: plan 4 (0000000000000000), act\n",
             "target pool: its series have contradicted its agent since 1970-01-01 00:00:01.000 UTC; nothing is planned",
-            "policy mistyped is idle: its series was never seen\n",
+            "policy mistyped is idle: it has not read a value yet\n",
             "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
             "advice of backlog for pool: 3 slots -> 6 slots since cycle 6; not followed, 4 regretted, 1 needless, 2 unknown",
             "1 of 3 replicas asked are ready; the quorum is 3 of 4",

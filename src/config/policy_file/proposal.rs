@@ -29,8 +29,19 @@ pub struct Listing {
     pub prefix: String,
     /// The labels that tell one from another.
     pub labels: &'static [&'static str],
+    /// The label for a target's name in the engine's metrics, if that name can differ from the one in its API.
+    pub metric_label: Option<MetricLabel>,
     /// Each one's state, by the values of these labels.
     pub found: BTreeMap<Vec<String>, Found>,
+}
+
+/// A label that holds the name under which an engine's metrics report a target.
+#[derive(Clone, Copy, Debug)]
+pub struct MetricLabel {
+    /// The label's key.
+    pub key: &'static str,
+    /// Converts the name in the engine's API to the name in its metrics.
+    pub value: fn(&str) -> String,
 }
 
 /// The state of something in an engine.
@@ -83,12 +94,22 @@ impl Listing {
         })
     }
 
+    /// Returns the key and value of the metric label, unless the target's name already ends in that value.
+    fn needed_label(&self, id: &TargetId, values: &[String]) -> Option<(&'static str, String)> {
+        let label = self.metric_label?;
+        let value = (label.value)(values.last()?);
+        (id.as_str() != format!("{}/{value}", self.prefix)).then_some((label.key, value))
+    }
+
     fn row(&self, values: &[String], found: Found) -> String {
         let labels = self.labels.iter().zip(values);
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
         let id = self.id(values);
         keys.extend((id.as_str() != self.name(values)).then(|| format!("id = \"{id}\"")));
+        if let Some((key, value)) = self.needed_label(&id, values) {
+            keys.push(format!("labels = {{ {key} = {} }}", quoted(&value)));
+        }
         match found {
             Found::Paused => keys.push("initially = \"paused\"".to_owned()),
             Found::Slots(slots) => keys.push(format!("initial = {slots}")),
@@ -132,7 +153,13 @@ impl Listing {
             let mut keep = |why| proposal.passed_over.entry(why).or_default().push(target.id.clone());
             match target.row.clone().filter(|row| source.text[row.clone()].starts_with('{')) {
                 _ if !in_scope(&target.id) => {}
-                _ if new.contains_key(&listed) => proposal.unchanged += 1,
+                _ if new.contains_key(&listed) => {
+                    let needed = self.needed_label(&target.id, new[&listed].0);
+                    if needed.is_some_and(|(key, _)| !target.labels.contains_key(key)) {
+                        keep("its metrics use another name; add that name to its `labels` (docs/fleets.md)");
+                    }
+                    proposal.unchanged += 1;
+                }
                 _ if named.contains(&target.id) => {
                     keep("gone from the engine, but a policy names it; remove both by hand");
                 }
@@ -223,7 +250,7 @@ mod tests {
 
     fn propose(text: &str, dags: &[&str]) -> Proposal {
         let found = dags.iter().map(|dag| (vec![(*dag).to_owned()], Found::Running)).collect();
-        let listing = Listing { prefix: "dag".to_owned(), labels: &["d"], found };
+        let listing = Listing { prefix: "dag".to_owned(), labels: &["d"], metric_label: None, found };
         let proposal = listing.propose(Source { file: "f", text }, |_| true, "").expect("it is valid");
         PolicyFile::parse("f", &proposal.text).expect(&proposal.text);
         proposal

@@ -80,7 +80,7 @@ fn the_demo_policy_is_what_it_says() {
             over: None
         }
     );
-    assert_eq!(silent.condition, Condition::Absence { after_milli_intervals: 1500 });
+    assert_eq!(silent.condition, Condition::Inactivity { after_milli_intervals: 1500 });
     assert_eq!((silent.indicator.statistic, &silent.action), (Statistic::Increase, &None));
 }
 

@@ -188,6 +188,7 @@ pub(super) struct WhenText {
     pub(super) hold: Option<Spanned<SpanText>>,
     pub(super) over: Option<SpanText>,
     pub(super) absent: Option<Spanned<Decimal>>,
+    pub(super) inactive: Option<Spanned<Decimal>>,
     pub(super) capacity: Option<Spanned<CapacityText>>,
     pub(super) unusual: Option<Spanned<Detection>>,
     pub(super) sensitivity: Option<Spanned<Sensitivity>>,
@@ -201,7 +202,7 @@ impl WhenText {
     /// Whether it says a bound, silence or a model.
     pub(super) const fn has_bounds(&self) -> bool {
         let has_threshold = self.above.is_some() || self.below.is_some() || self.until.is_some();
-        has_threshold || self.absent.is_some() || self.capacity.is_some()
+        has_threshold || self.absent.is_some() || self.inactive.is_some() || self.capacity.is_some()
     }
 
     /// Whether it names a detector.

@@ -51,7 +51,8 @@ impl Cluster {
     pub(crate) fn found_by(rules: Rules, databases: &[Option<String>; REPLICAS]) -> Self {
         let example = include_str!("../../../examples/policies/airflow.toml");
         let cycle = format!("[cycle]\nrules = {}\ncheckpoint_interval = {INTERVAL}\n", rules.number());
-        Self::found_with(&(cycle + example), "20", databases)
+        let condition = if rules.has_inactivity_condition() { "inactive =" } else { "absent =" };
+        Self::found_with(&(cycle + &example.replace("inactive =", condition)), "20", databases)
     }
 
     /// The same for a cluster with this policy file, at this speed.

@@ -286,7 +286,10 @@ fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String 
             | Detection::Frozen
             | Detection::Tuned { .. } => return say(0, &policy.indicator),
         },
-        Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Conservation { .. } => {
+        Condition::Threshold { .. }
+        | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
+        | Condition::Conservation { .. } => {
             return say(0, &policy.indicator);
         }
     };
@@ -380,6 +383,10 @@ fn condition(condition: &Condition) -> String {
             };
             let hold = if *hold == Millis::ZERO { String::new() } else { format!(" for {}", span(*hold)) };
             format!("{from} {enter}{hold}, until it is {back} {leave}")
+        }
+        Condition::Inactivity { after_milli_intervals } => {
+            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
+            format!("silent or not rising for {whole}.{thousandths:03} of the learned intervals")
         }
         Condition::Absence { after_milli_intervals } => {
             let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
@@ -581,7 +588,10 @@ when = { absent = 1.5 }
         assert_eq!(explained(&snapshot), expected);
         let missing = Reading::NoSamples { since: None, learned_interval_ms: 0 };
         let account = explained(&Snapshot { readings: vec![exactly(37), exactly(1), missing], ..snapshot });
-        assert!(account.contains("quiet: it cannot be told, because this was never seen: done"), "{account}");
+        assert!(
+            account.contains("quiet: it cannot be told, because this has not had a value yet: done"),
+            "{account}"
+        );
         assert!(account.contains("done / started < 0.5 cannot be decided: ? / ? < 0.5"), "{account}");
     }
 }

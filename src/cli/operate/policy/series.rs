@@ -12,7 +12,7 @@ use std::{
 
 use crate::{ClientFlags, ExitCode, Failure, output::Output};
 use quorate_analyze::series::Method;
-use quorate_api::{ServedPolicies, ServedSeries};
+use quorate_api::{ServedHistogram, ServedPolicies, ServedSeries};
 use quorate_config::{
     Completion, PolicyFile, attribute_text,
     coverage::{Coverage, Covered},
@@ -66,6 +66,11 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         for (policy, places) in genesis.declarations() {
             let policies = &genesis.policies[places];
             warnings.extend(doubts(&policy.name, policies, &known));
+            warnings.extend(
+                policies
+                    .iter()
+                    .find_map(|instance| inside_bucket(&policy.name, instance, rules, &list.histograms)),
+            );
             if policy.for_each.is_some() {
                 instances.extend(policies.iter().map(|instance| Instance::of(instance, &known)));
             }
@@ -110,6 +115,24 @@ fn doubts(name: &str, policies: &[Policy], known: &Known<'_>) -> Vec<String> {
     doubts.extend(misread.find(|told| !told.is_empty()).unwrap_or_default());
     doubts.extend(policies.iter().find_map(|policy| slow(&what, policy, known)));
     doubts
+}
+
+/// Warns of a threshold that the buckets of the policy's histogram cannot decide.
+fn inside_bucket(
+    name: &str,
+    policy: &Policy,
+    rules: Rules,
+    histograms: &[ServedHistogram],
+) -> Option<String> {
+    let Selector { source, name: metric, .. } = &policy.indicator.selector;
+    let is_read = |it: &&ServedHistogram| {
+        it.name == *metric && source.as_ref().is_none_or(|source| *source == it.source)
+    };
+    let why = histograms
+        .iter()
+        .filter(is_read)
+        .find_map(|it| quorate_monitor::undecidable(policy, rules, &it.bounds))?;
+    Some(format!("policy {name}: {why}"))
 }
 
 /// Targets whose `seen` selects nothing. Finding the reason takes a pass over all series, so only the first few get one.
@@ -230,6 +253,7 @@ fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
         }
         Condition::Threshold { .. }
         | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Capacity(_)
         | Condition::Detection { .. }
