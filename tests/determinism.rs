@@ -3,7 +3,7 @@
 //! optimisation; the simulator's package runs it in its release build. Invariant: it needs nothing but the pure library.
 //!
 //! A digest holds every plan that was logged, every finding, and the replicated state at the end. It changes when one of their
-//! encodings does, or a rule; its transcript in `tests/transcripts/` shows how. Those of rules 1 are released and never change. Whoever
+//! encodings does, or a rule; its transcript in `tests/transcripts/` shows how. Those of rules 1 and 2 are released and never change. Whoever
 //! changes what the state or a detector remembers raises `Rules::state_version` as well.
 
 #[path = "support/transcript.rs"]
@@ -283,7 +283,11 @@ fn check(
 #[test]
 fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
     // The digests are also pinned here, where `just transcripts` cannot rewrite them.
-    let pinned = [(Rules::One, "7bc3b9e16af893c8a16622f"), (Rules::Two, "7620ca4a79930a7d916dda5")];
+    let pinned = [
+        (Rules::One, "7bc3b9e16af893c8a16622f"),
+        (Rules::Two, "7620ca4a79930a7d916dda5"),
+        (Rules::Three, "4627a83a8869e3e27f1ce3d"),
+    ];
     for (rules, expected) in pinned {
         let (totals, digest) = check("airflow", rules, airflow(), Recording::of(AIRFLOW, 12), 4);
         assert_eq!(totals, "18 plans; 48 absence, 271 burn-rate, 264 threshold", "{rules}");
@@ -296,6 +300,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
+        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "3eefef3bcf7c093b9f43ffc"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check("latency", rules, latency(), generated_latency(), 1);
