@@ -286,6 +286,23 @@ tests:
               summary: "Relay a refuses telemetry, because it cannot write to its queue"
               runbook_url: docs/runbooks.md#quoraterelayaway
 
+  - name: A source stays unknown for changing causes; a short loss and a relay do not fire this alert
+    interval: 1m
+    input_series:
+      - {series: 'quorate_source_unknown{source="airflow",cause="late",instance="r0"}', values: '1 1 1 stale'}
+      - {series: 'quorate_source_unknown{source="airflow",cause="report_full",instance="r0"}', values: '_ _ _ 1+0x10'}
+      - {series: 'quorate_source_unknown{source="shop",cause="late",instance="r0"}', values: '1 1 stale'}
+      - {series: 'quorate_source_unknown{source="etl",cause="relay_unconfirmed",instance="r0"}', values: '1+0x13'}
+    alert_rule_test:
+      - {alertname: QuorateSourceUnknown, eval_time: 4m, exp_alerts: []}
+      - alertname: QuorateSourceUnknown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: ticket, source: airflow}
+            exp_annotations:
+              summary: "1 of the replicas keep losing samples of source airflow, so they cannot prove its silence"
+              runbook_url: docs/runbooks.md#quoratesourceunknown
+
   - name: Three of four replicas miss a receipt, an approval and an agent of `pool`; of `dag`, one lies
     interval: 1m
     input_series:

@@ -128,6 +128,16 @@ groups:
             {{- else }}Relay {{ $labels.instance }} refuses telemetry, because it cannot write to its queue{{ end }}
           runbook_url: docs/runbooks.md#quoraterelayaway
 
+      # QuorateRelayAway covers relays. The cause can change from one window to the next, so it is not a label here.
+      - alert: QuorateSourceUnknown
+        expr: count by (source) (max by (source, instance) (quorate_source_unknown{cause!="relay_unconfirmed"})) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $value }} of the replicas keep losing samples of source {{ $labels.source }}, so they cannot prove its silence"
+          runbook_url: docs/runbooks.md#quoratesourceunknown
+
       # It is 1 from a minute after the plan's issue, and a plan expires after 15 minutes unless its policy says otherwise.
       - alert: QuoratePlanNotApplied
         expr: quantile by (target) (0.5, quorate_plan_unapplied) > 0
