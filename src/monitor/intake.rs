@@ -14,6 +14,7 @@ use crate::{
     catalog::Catalog,
     coverage::{Coverage, Scope},
     loss::Loss,
+    origins::Origins,
     point::{ANY_METRIC, Batch, Example, Examples, Point, Refused},
     quota::{OverQuotas, Quotas},
     reason::{Reason, refused_in_words},
@@ -226,6 +227,14 @@ impl Monitor {
         }
     }
 
+    /// Lowers each source's series quota, so that a short simulation can exceed it. Call it before any source is named.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_series_quota(mut self, series: usize) -> Self {
+        self.others.set_series_quota(series);
+        self
+    }
+
     /// Takes up the sources that the policies in force name. Each has a share of its own from now on, and its series come first in
     /// reports; under rules 1 those of all sources take turns.
     pub fn name_sources(&mut self, sources: BTreeSet<SourceId>) {
@@ -406,10 +415,10 @@ impl Monitor {
         self.coverage.record(scope, loss, from, to);
     }
 
-    /// Records the sources whose relays have not confirmed a window, as [`Origins::unconfirmed`](crate::Origins::unconfirmed) returns them.
-    pub fn note_unconfirmed(&mut self, window: WindowIndex, unconfirmed: BTreeMap<SourceId, String>) {
-        let start = window.start(self.parameters.window);
-        for (source, relay) in unconfirmed {
+    /// Records the sources whose relays have not confirmed a window. Call it just before that window is closed.
+    pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins) {
+        let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
+        for (source, relay) in origins.unconfirmed(start, close) {
             self.note_loss(&source, Loss::RelayUnconfirmed, start, start);
             self.coverage.blame_relay(source, relay);
         }

@@ -15,6 +15,7 @@
 mod alive;
 mod catalog;
 mod coverage;
+pub mod delivery;
 mod gaps;
 pub mod heartbeat;
 mod intake;

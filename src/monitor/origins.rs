@@ -173,6 +173,12 @@ impl Origins {
         self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
     }
 
+    /// Returns the sources that an unreadable request may hold: those that its token permits, or else those that its client sent before.
+    #[must_use]
+    pub fn suspects(&self, client: &Client, permitted: Option<&BTreeSet<SourceId>>) -> BTreeSet<SourceId> {
+        permitted.cloned().unwrap_or_else(|| self.sources_of(client))
+    }
+
     fn use_route(&mut self, source: &str, name: &str, is_named: bool, used: UnixMillis, now: UnixMillis) {
         if !self.routes.contains_key(source) && (is_named || self.routes.len() < MAX_CARRIED) {
             self.routes.extend(SourceId::new(source).map(|source| (source, BTreeMap::new())));

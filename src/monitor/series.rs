@@ -93,6 +93,8 @@ pub(crate) struct SeriesIndex {
     forgotten: UnixNanos,
     /// How many bytes the identities of all series have.
     identities: usize,
+    /// The most series of one source.
+    pub(crate) quota: usize,
 }
 
 impl SeriesIndex {
@@ -104,13 +106,14 @@ impl SeriesIndex {
             sources: BTreeMap::new(),
             forgotten: UnixNanos::ZERO,
             identities: 0,
+            quota: MAX_SERIES_PER_SOURCE,
         }
     }
 
     /// Takes out a source, with the new place of each of its series. Nothing is forgotten by that.
     pub(crate) fn split(&mut self, source: &SourceId) -> (Self, BTreeMap<SeriesId, SeriesId>) {
         let (mut own, mut moved) = (Self::new(), BTreeMap::new());
-        own.forgotten = self.forgotten;
+        (own.forgotten, own.quota) = (self.forgotten, self.quota);
         let is_its = |entry: &Option<Entry>| entry.as_ref().is_some_and(|entry| entry.key.source == *source);
         let places: Vec<SeriesId> =
             (0..).map(SeriesId).zip(&self.entries).filter(|(_, e)| is_its(e)).map(|(id, _)| id).collect();
@@ -148,7 +151,7 @@ impl SeriesIndex {
         }
         let (sources, heartbeats) = (self.sources.len(), usize::from(is_heartbeat(&key)));
         match self.sources.get_mut(&key.source) {
-            Some(source) if source.series >= MAX_SERIES_PER_SOURCE => return Err(Reason::TooManySeries),
+            Some(source) if source.series >= self.quota => return Err(Reason::TooManySeries),
             Some(source) => {
                 source.series += 1;
                 source.heartbeats += heartbeats;

@@ -46,6 +46,10 @@ impl Share {
         }
     }
 
+    pub(crate) const fn set_series_quota(&mut self, series: usize) {
+        self.index.quota = series;
+    }
+
     /// Takes out what is known of a source, which has a share of its own from now on.
     pub(crate) fn split(&mut self, limits: ShareLimits, source: &SourceId) -> Self {
         let (index, moved) = self.index.split(source);

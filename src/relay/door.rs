@@ -162,9 +162,9 @@ impl Door {
         }
         let speaker = speaker_of(by, &batch);
         let now = wall_clock();
-        self.carried.note(&batch, &speaker, now);
+        self.carried.with(|carried| carried.note(&batch, &speaker, now));
         self.origins.with(|origins| {
-            batch.source_runs().for_each(|source| origins.record_client(client, source, now));
+            batch.source_runs().for_each(|source| origins.record_client(client, source, now))
         });
         if batch.has_unattributed_loss() {
             self.note_lost(client, by);
@@ -181,7 +181,7 @@ impl Door {
         drop(batch);
         let kept = self.keeper.commit(kept, room).await;
         if kept.is_err() {
-            self.carried.miss(Some(&speaker), wall_clock());
+            self.carried.with(|carried| carried.miss(Some(&speaker), wall_clock()));
         }
         match kept {
             Ok(()) => RelayAnswer::Taken(form, ingested),
@@ -195,7 +195,8 @@ impl Door {
     /// Withdraws the confirmation of the sources that a request may have held.
     fn note_lost(&self, client: &Client, by: &Extensions) {
         let sent = self.origins.with(|origins| origins.sources_of(client));
-        self.carried.miss_sources(&sent, by.get().map(|SpeaksFor(sources)| &**sources), wall_clock());
+        let permitted = by.get().map(|SpeaksFor(sources)| &**sources);
+        self.carried.with(|carried| carried.miss_sources(&sent, permitted, wall_clock()));
     }
 
     fn counted(&self, answer: RelayAnswer) -> Response {

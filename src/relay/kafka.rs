@@ -151,7 +151,7 @@ impl Topic {
         ending: watch::Receiver<bool>,
     ) -> io::Result<(SharedEdge, oneshot::Receiver<()>)> {
         let (edge, (running, ended)) = (SharedEdge::new("kafka", LIMITS), oneshot::channel());
-        door.carried().topic_read_until(wall_clock());
+        door.carried().with(|carried| carried.topic_read_until(wall_clock()));
         let reader = Reader {
             topic: self,
             door: door.routes(),
@@ -271,7 +271,7 @@ impl Reader {
             &self.topic.list(next.iter().map(|(partition, at)| (*partition, Offset::Offset(*at))))?,
         )?;
         // Producers may have lost what they could not send while the brokers were away.
-        self.carried.miss(None, wall_clock());
+        self.carried.with(|carried| carried.miss(None, wall_clock()));
         let mut listed = Stopwatch::start();
         loop {
             if listed.elapsed() >= PARTITIONS_EVERY {
@@ -287,7 +287,7 @@ impl Reader {
             if is_ending(&self.ending) {
                 return Ok(());
             }
-            self.carried.topic_read_until(asked_at);
+            self.carried.with(|carried| carried.topic_read_until(asked_at));
             if let Some(attempt) = attempt.take() {
                 attempt.answered();
                 tracing::info!(
@@ -379,7 +379,7 @@ impl Reader {
 
     /// Unlike a client that posts, a producer never hears of this. So its engine must not look silent.
     fn skip(&mut self, why: &str) {
-        self.carried.miss(None, wall_clock());
+        self.carried.with(|carried| carried.miss(None, wall_clock()));
         self.skipped += 1;
         if self.skipped.is_power_of_two() {
             tracing::warn!(

@@ -88,10 +88,7 @@ impl SharedOrigins {
     /// Returns the sources that an unreadable request may hold: its token's, or else those that its client sent before.
     #[must_use]
     pub fn suspects(&self, client: &Client, speaker: Option<&SpeaksFor>) -> BTreeSet<SourceId> {
-        match speaker {
-            Some(SpeaksFor(sources)) => BTreeSet::clone(sources),
-            None => self.with(|origins| origins.sources_of(client)),
-        }
+        self.with(|origins| origins.suspects(client, speaker.map(|SpeaksFor(sources)| &**sources)))
     }
 }
 

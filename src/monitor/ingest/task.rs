@@ -348,12 +348,11 @@ impl Owner {
     }
 
     fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
-        let (start, close) = (window.start(self.monitor.window()), window.close(self.monitor.window()));
-        let unconfirmed = self.origins.with(|origins| origins.unconfirmed(start, close));
-        self.monitor.note_unconfirmed(window, unconfirmed);
+        self.origins.with(|origins| self.monitor.note_relays(window, origins));
         let is_partial = self.lineage.feed(&mut self.monitor, window, &self.origins);
         // Only if policies name it, because the mark also affects every policy that names no source.
         if is_partial && self.named.borrow().contains(&lineage::source()) {
+            let start = window.start(self.monitor.window());
             self.monitor.note_loss(&lineage::source(), Loss::MissingEvents, start, start);
         }
         self.monitor.close(window)

@@ -1,0 +1,207 @@
+//! Decides what a relay's [`Heartbeat`] confirms: for each source, the period for which a replica has everything that clients sent.
+//!
+//! Bodies are forwarded concurrently, so a time counts as delivered only once every earlier body has been answered. The period starts
+//! again whenever a request is refused or dropped. `S` identifies the sender under whose name a body waits in the relay's queue, and
+//! its default value stands for all senders that share one queue.
+//!
+//! Invariant: no heartbeat covers a body that the replica has not answered.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::{
+    heartbeat::{CARRIED, CarriedSource, Delivered, Heartbeat, MAX_CARRIED},
+    point::Batch,
+};
+use quorate_types::{SourceId, UnixMillis};
+
+/// The most senders that are remembered for one source. A source with more waits for all senders.
+const MAX_SENDERS: usize = 64;
+
+/// How many past times are remembered, each with the newest durable body: about a minute of heartbeats.
+const MAX_MARKS: usize = 128;
+
+/// What clients have sent to a relay, and what it has lost, by source.
+#[derive(Debug, Default)]
+pub struct Carried<S> {
+    sources: BTreeMap<SourceId, Source<S>>,
+    /// When a request of unknown sources was last lost.
+    missed_at: UnixMillis,
+    /// When a request was last lost of a source that heartbeats do not list.
+    unlisted_missed_at: UnixMillis,
+    /// If the relay reads a topic: everything that was in it at this time is in the queue.
+    read_until: Option<UnixMillis>,
+}
+
+#[derive(Debug, Default)]
+struct Source<S> {
+    carried_at: UnixMillis,
+    senders: BTreeSet<S>,
+    missed_at: UnixMillis,
+}
+
+impl<S: Clone + Default + Ord> Carried<S> {
+    /// Records that a source is in use. Returns `None` if a heartbeat has no space to list it.
+    fn carry(&mut self, source: &str, now: UnixMillis) -> Option<&mut Source<S>> {
+        if !self.sources.contains_key(source) && self.sources.len() < MAX_CARRIED {
+            self.sources.extend(SourceId::new(source).map(|source| (source, Source::default())));
+        }
+        let source = self.sources.get_mut(source)?;
+        source.carried_at = now;
+        Some(source)
+    }
+
+    /// Records that a sender gave the relay a batch.
+    pub fn note(&mut self, batch: &Batch, sender: &S, now: UnixMillis) {
+        for source in batch.source_runs() {
+            if let Some(source) = self.carry(source, now)
+                && source.senders.len() < MAX_SENDERS
+                && !source.senders.contains(sender)
+            {
+                source.senders.insert(sender.clone());
+            }
+        }
+    }
+
+    /// Records the loss of a request from a client that has sent these sources, and whose token permits those.
+    pub fn miss_sources(
+        &mut self,
+        sent: &BTreeSet<SourceId>,
+        permitted: Option<&BTreeSet<SourceId>>,
+        now: UnixMillis,
+    ) {
+        // A source that has never used this relay must not start to wait for it.
+        for source in permitted.into_iter().flatten() {
+            self.sources.get_mut(source).into_iter().for_each(|known| known.missed_at = now);
+        }
+        for source in sent {
+            match self.carry(source.as_str(), now) {
+                Some(source) => source.missed_at = now,
+                None => self.unlisted_missed_at = now,
+            }
+        }
+    }
+
+    /// Records that a request of this sender was lost, or one of any sender.
+    pub fn miss(&mut self, sender: Option<&S>, now: UnixMillis) {
+        let Some(sender) = sender else {
+            self.missed_at = now;
+            return;
+        };
+        let theirs = self.sources.values_mut().filter(|source| source.senders.contains(sender));
+        theirs.for_each(|source| source.missed_at = now);
+    }
+
+    /// Records how far the relay has read its topic. From then on, no heartbeat covers a later time.
+    pub const fn topic_read_until(&mut self, time: UnixMillis) {
+        self.read_until = Some(time);
+    }
+}
+
+/// How far a replica is with the bodies of one sender.
+#[derive(Clone, Debug)]
+pub struct Progress<S> {
+    /// The sender.
+    pub sender: S,
+    /// The number of its first body that the replica has not answered, or one past the newest durable body.
+    pub next: u64,
+    /// How many of its bodies the replica will never get, since the relay started.
+    pub lost: u64,
+}
+
+/// What a relay has delivered to one replica.
+#[derive(Debug)]
+pub struct Delivery<S> {
+    started_at: UnixMillis,
+    /// Past times, each with the newest body that was durable then.
+    marks: VecDeque<(UnixMillis, u64)>,
+    senders: BTreeMap<S, Period>,
+    read_until: Option<UnixMillis>,
+}
+
+/// A period for which everything of a sender was delivered.
+#[derive(Clone, Copy, Debug)]
+struct Period {
+    since: UnixMillis,
+    until: UnixMillis,
+    /// How many bodies had been lost when it began.
+    lost: u64,
+}
+
+impl<S: Default + Ord> Delivery<S> {
+    /// Creates the state of a relay that started at this time. It confirms nothing earlier.
+    #[must_use]
+    pub const fn new(started_at: UnixMillis) -> Self {
+        Self { started_at, marks: VecDeque::new(), senders: BTreeMap::new(), read_until: None }
+    }
+
+    /// Copies how far the topic was read. Call it before reading the queue's progress, so that all that was read is durable by then.
+    pub const fn note_topic(&mut self, carried: &Carried<S>) {
+        self.read_until = carried.read_until;
+    }
+
+    /// Returns the next heartbeat. Every body that arrived before `at` has a number up to `durable`.
+    pub fn heartbeat(
+        &mut self,
+        relay: &str,
+        at: UnixMillis,
+        durable: u64,
+        progress: Vec<Progress<S>>,
+        carried: &mut Carried<S>,
+    ) -> Heartbeat {
+        let complete = self.read_until.map_or(at, |until| until.min(at));
+        self.marks.push_back((complete, durable));
+        if self.marks.len() > MAX_MARKS {
+            self.marks.pop_front();
+        }
+        self.senders.retain(|sender, _| progress.iter().any(|progress| progress.sender == *sender));
+        for progress in progress {
+            self.advance(progress, at);
+        }
+
+        carried.sources.retain(|_, source| at.since(source.carried_at) < CARRIED);
+        let begun = self.started_at.max(carried.missed_at);
+        let delivered = |begun, periods: &mut dyn Iterator<Item = &Period>| {
+            let (since, until) =
+                periods.fold((begun, complete), |(since, until): (UnixMillis, UnixMillis), period| {
+                    (since.max(period.since), until.min(period.until))
+                });
+            Delivered { since_ms: at.since(since).as_millis(), until_ms: at.since(until).as_millis() }
+        };
+        let of = |source: &Source<S>| CarriedSource {
+            carried_ms: at.since(source.carried_at).as_millis(),
+            delivered: delivered(begun.max(source.missed_at), &mut self.periods(source).into_iter()),
+        };
+        let is_known = |sender| carried.sources.values().any(|source| source.senders.contains(sender));
+        let mut others =
+            self.senders.iter().filter(|(sender, _)| !is_known(*sender)).map(|(_, period)| period);
+        Heartbeat {
+            relay: relay.to_owned(),
+            delivered: delivered(begun.max(carried.unlisted_missed_at), &mut others),
+            sources: carried.sources.iter().map(|(source, known)| (source.clone(), of(known))).collect(),
+        }
+    }
+
+    /// Returns the periods of a source's senders. A source with none, or with too many to remember, may wait under any name.
+    fn periods<'a>(&'a self, source: &'a Source<S>) -> Vec<&'a Period> {
+        if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
+            return self.senders.values().collect();
+        }
+        let shared = self.senders.get(&S::default());
+        source.senders.iter().filter_map(|sender| self.senders.get(sender).or(shared)).collect()
+    }
+
+    fn advance(&mut self, progress: Progress<S>, at: UnixMillis) {
+        let Progress { sender, next, lost } = progress;
+        let begun = Period { since: self.started_at, until: self.started_at, lost: 0 };
+        let period = self.senders.entry(sender).or_insert(begun);
+        if let Some((delivered, _)) = self.marks.iter().rev().find(|(_, durable)| *durable < next) {
+            period.until = period.until.max(*delivered);
+        }
+        if lost > period.lost {
+            (period.since, period.lost) = (at, lost);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,102 @@
+//! What a relay's heartbeats confirm while bodies wait, are dropped or are refused.
+
+use super::{Batch, Delivered, Progress, SourceId, UnixMillis};
+use crate::{Measure, MetricKind, Sample, UnixNanos};
+use quorate_documents::observation::{Attributes, SeriesKey};
+use quorate_types::{Millis, Quantity};
+
+type Carried = super::Carried<&'static str>;
+type Delivery = super::Delivery<&'static str>;
+
+fn at(second: u64) -> UnixMillis {
+    UnixMillis::ZERO.plus(Millis::from_secs(second))
+}
+
+/// Gives the relay a point whose source has the sender's name.
+fn give(carried: &mut Carried, sender: &'static str, second: u64) {
+    let source = SourceId::new(sender).expect("a valid name");
+    let key = SeriesKey {
+        source,
+        name: "m".to_owned(),
+        attributes: Attributes::new(),
+        resource: Attributes::new(),
+    };
+    let (start, time, measure) = (UnixNanos::ZERO, UnixNanos::new(5), Measure::Level(Quantity::ONE));
+    let mut batch = Batch::default();
+    batch.push(&key, Sample { kind: MetricKind::Gauge, start, time, measure });
+    carried.note(&batch, &sender, at(second));
+}
+
+/// Returns the confirmed period of each named source, in seconds ago. An empty name stands for all unlisted sources.
+fn confirmed<const N: usize>(
+    delivery: &mut Delivery,
+    carried: &mut Carried,
+    (second, durable): (u64, u64),
+    senders: [(&'static str, u64, u64); N],
+    names: [&str; N],
+) -> [(u64, u64); N] {
+    let progress = senders.map(|(sender, next, lost)| Progress { sender, next, lost }).into();
+    let heartbeat = delivery.heartbeat("a", at(second), durable, progress, carried);
+    let of = |name: &str| heartbeat.sources.get(name).map_or(heartbeat.delivered, |source| source.delivered);
+    names.map(of).map(|Delivered { since_ms, until_ms }| (since_ms / 1_000, until_ms / 1_000))
+}
+
+#[test]
+fn a_time_is_delivered_once_every_body_before_it_is_answered() {
+    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
+    let names = ["quick", "slow"];
+    names.into_iter().for_each(|name| give(&mut carried, name, 101));
+    let mut confirmed = |moment, next: [u64; 2], lost| {
+        confirmed(
+            &mut delivery,
+            &mut carried,
+            moment,
+            [("quick", next[0], 0), ("slow", next[1], lost)],
+            names,
+        )
+    };
+    assert_eq!(confirmed((110, 5), [6, 6], 0), [(10, 0), (10, 0)], "all are answered");
+    assert_eq!(confirmed((111, 9), [10, 7], 0), [(11, 0), (11, 1)], "those up to 6 are, as at 110 s");
+    assert_eq!(confirmed((112, 9), [10, 9], 0), [(12, 0), (12, 2)], "of those up to 9 one is missing");
+    assert_eq!(confirmed((113, 9), [10, 10], 0), [(13, 0), (13, 0)]);
+    assert_eq!(confirmed((114, 9), [10, 10], 1), [(14, 0), (0, 0)], "one was dropped");
+    assert_eq!(confirmed((115, 9), [10, 10], 1), [(15, 0), (1, 0)]);
+}
+
+#[test]
+fn a_lost_request_restarts_the_period_of_each_source_that_it_may_have_held() {
+    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
+    let names = ["quiet", "loud"];
+    names.into_iter().for_each(|name| give(&mut carried, name, 101));
+    let senders = names.map(|name| (name, 6, 0));
+    carried.miss(Some(&"loud"), at(108));
+    assert_eq!(confirmed(&mut delivery, &mut carried, (110, 5), senders, names), [(10, 0), (2, 0)]);
+    carried.miss(None, at(111));
+    assert_eq!(confirmed(&mut delivery, &mut carried, (112, 5), senders, names), [(1, 0), (1, 0)]);
+    carried.miss_sources(&SourceId::new("quiet").into_iter().collect(), None, at(114));
+    assert_eq!(confirmed(&mut delivery, &mut carried, (115, 5), senders, names), [(1, 0), (4, 0)]);
+}
+
+#[test]
+fn what_waits_from_before_a_restart_holds_back_the_sources_that_are_not_known_yet() {
+    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
+    give(&mut carried, "new", 105);
+    let mut confirmed = |second, next| {
+        confirmed(&mut delivery, &mut carried, (second, 9), [("new", 10, 0), ("old", next, 0)], ["new", ""])
+    };
+    assert_eq!(confirmed(110, 3), [(10, 0), (10, 10)]);
+    assert_eq!(confirmed(111, 10), [(11, 0), (11, 0)]);
+}
+
+#[test]
+fn a_relay_confirms_only_as_far_as_it_has_read_its_topic() {
+    let (mut delivery, mut carried) = (Delivery::new(at(0)), Carried::default());
+    for (read, now, behind_ms) in [(4, 5, 1_000), (4, 60, 56_000), (61, 61, 0)] {
+        carried.topic_read_until(at(read));
+        delivery.note_topic(&carried);
+        assert_eq!(
+            delivery.heartbeat("a", at(now), 0, Vec::new(), &mut carried).delivered.until_ms,
+            behind_ms
+        );
+    }
+}
