@@ -25,6 +25,7 @@ pub mod scenario;
 pub mod statements;
 pub mod telemetry;
 pub mod trace;
+pub mod whole_loop;
 pub mod world;
 
 pub use report::{Outcome, Report};

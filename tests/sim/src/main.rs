@@ -7,7 +7,7 @@
 use clap::{Parser, builder::PossibleValuesParser};
 use quorate_sim::{
     Outcome, Report, Scenario, adversary::AdversaryKind, conduct, liveness, report::BUSY_COMMITS_PER_HOUR,
-    run, run_traced,
+    run, run_traced, whole_loop,
 };
 use quorate_types::Protocol;
 use std::{
@@ -27,15 +27,8 @@ use std::{
 struct Arguments {
     #[command(subcommand)]
     command: Option<SimCommand>,
-    /// How many seeds to run
-    #[arg(long, default_value_t = 200, conflicts_with = "seed")]
-    seeds: u64,
-    /// The first of them
-    #[arg(long, default_value_t = 0, conflicts_with = "seed")]
-    first: u64,
-    /// Run this seed alone
-    #[arg(long)]
-    seed: Option<u64>,
+    #[command(flatten)]
+    run: Seeds,
     /// The committee's size; by default the seed chooses a small one: 1, 4, 5, 6, 7 or 10
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=100))]
     replicas: Option<u16>,
@@ -45,6 +38,20 @@ struct Arguments {
     /// The protocol; by default the seed chooses
     #[arg(long, value_parser = PossibleValuesParser::new(Protocol::ALL.map(Protocol::name)))]
     protocol: Option<String>,
+}
+
+/// Which seeds to run, and how.
+#[derive(Clone, Copy, Debug, clap::Args)]
+struct Seeds {
+    /// How many seeds to run
+    #[arg(long, default_value_t = 200, conflicts_with = "seed")]
+    seeds: u64,
+    /// The first of them
+    #[arg(long, default_value_t = 0, conflicts_with = "seed")]
+    first: u64,
+    /// Run this seed alone
+    #[arg(long)]
+    seed: Option<u64>,
     /// How many seeds to run at once; by default as many as there are processors
     #[arg(long)]
     jobs: Option<NonZero<usize>>,
@@ -63,6 +70,8 @@ enum SimCommand {
     Liveness,
     /// Run each adversary against conduct and its responses, and tell what followed, as a table
     Conduct,
+    /// Run the whole loop, from engines to agents, and check its plans and status against the truth
+    WholeLoop(Seeds),
 }
 
 /// Progress is told each time that so many seeds are done.
@@ -73,6 +82,7 @@ fn main() -> ExitCode {
     let done = match arguments.command {
         Some(SimCommand::Liveness) => tell_liveness(),
         Some(SimCommand::Conduct) => tell_conduct(),
+        Some(SimCommand::WholeLoop(seeds)) => simulate_whole_loop(seeds),
         None => simulate(&arguments),
     };
     match done {
@@ -113,13 +123,13 @@ fn tell_conduct() -> io::Result<bool> {
 
 /// Says whether all went well.
 fn simulate(arguments: &Arguments) -> io::Result<bool> {
-    let report = match arguments.seed {
+    let report = match arguments.run.seed {
         Some(seed) => one_seed(seed, arguments)?,
         None => many_seeds(arguments)?,
     };
     write!(io::stdout(), "{}", report.details())?;
     // One seed may be any.
-    let idle = arguments.seed.is_none() && !report.is_busy();
+    let idle = arguments.run.seed.is_none() && !report.is_busy();
     if idle {
         let commits = report.busy_commits_per_hour();
         writeln!(
@@ -139,38 +149,63 @@ fn scenario(seed: u64, arguments: &Arguments) -> Scenario {
 }
 
 fn one_seed(seed: u64, arguments: &Arguments) -> io::Result<Report> {
-    let mut out = io::stdout().lock();
-    let mut failed = None;
-    let outcome = if arguments.trace {
-        run_traced(scenario(seed, arguments), &mut |line| {
-            failed = failed.take().or_else(|| writeln!(out, "{line}").err());
-        })
-    } else {
-        run(scenario(seed, arguments))
-    };
-    failed.map_or(Ok(()), Err)?;
-    tell_violation(&mut out, &outcome, arguments)?;
+    let scenario = scenario(seed, arguments);
+    let outcome =
+        if arguments.run.trace { print_trace(|trace| run_traced(scenario, trace))? } else { run(scenario) };
+    tell_violation(&mut io::stdout(), &outcome, arguments)?;
     let mut report = Report::default();
     report.add(&outcome);
     Ok(report)
 }
 
-/// Runs share nothing, so each seed's outcome is the same whatever runs beside it.
+/// Calls `run` with a function that prints each line.
+fn print_trace<T>(run: impl FnOnce(&mut dyn FnMut(&str)) -> T) -> io::Result<T> {
+    let mut out = io::stdout().lock();
+    let mut failed = None;
+    let outcome = run(&mut |line| failed = failed.take().or_else(|| writeln!(out, "{line}").err()));
+    failed.map_or(Ok(outcome), Err)
+}
+
 fn many_seeds(arguments: &Arguments) -> io::Result<Report> {
-    let processors = || thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
-    let jobs = arguments.jobs.unwrap_or_else(processors).get();
-    let taken = AtomicU64::new(0);
     let mut report = Report::default();
+    let is_violation = |outcome: &Outcome| outcome.violation.is_some();
+    in_parallel(
+        arguments.run,
+        |seed| run(scenario(seed, arguments)),
+        is_violation,
+        |outcome| {
+            tell_violation(&mut io::stdout(), &outcome, arguments)?;
+            report.add(&outcome);
+            if report.seeds % PROGRESS_SEEDS == 0 && report.seeds < arguments.run.seeds {
+                let (ms, seed) = report.slowest;
+                writeln!(io::stderr(), "{report}; slowest to settle: seed {seed}, {ms} ms after healing")?;
+            }
+            Ok(())
+        },
+    )?;
+    Ok(report)
+}
+
+/// Runs the seeds and passes each outcome to `collect`. Runs share nothing, so an outcome is the same whatever runs beside it.
+fn in_parallel<T: Send>(
+    seeds: Seeds,
+    run: impl Fn(u64) -> T + Sync,
+    is_violation: impl Fn(&T) -> bool + Sync,
+    collect: impl FnMut(T) -> io::Result<()>,
+) -> io::Result<()> {
+    let processors = || thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
+    let jobs = seeds.jobs.unwrap_or_else(processors).get();
+    let taken = AtomicU64::new(0);
     thread::scope(|scope| {
         let (sender, outcomes) = mpsc::sync_channel(jobs);
         for _ in 0..jobs {
-            let (sender, taken) = (sender.clone(), &taken);
+            let (sender, taken, run, is_violation) = (sender.clone(), &taken, &run, &is_violation);
             scope.spawn(move || {
                 let places = std::iter::repeat_with(|| taken.fetch_add(1, Ordering::Relaxed));
-                for place in places.take_while(|place| *place < arguments.seeds) {
-                    let outcome = run(scenario(arguments.first.wrapping_add(place), arguments));
-                    if arguments.stop && outcome.violation.is_some() {
-                        taken.store(arguments.seeds, Ordering::Relaxed);
+                for place in places.take_while(|place| *place < seeds.seeds) {
+                    let outcome = run(seeds.first.wrapping_add(place));
+                    if seeds.stop && is_violation(&outcome) {
+                        taken.store(seeds.seeds, Ordering::Relaxed);
                     }
                     if sender.send(outcome).is_err() {
                         return;
@@ -179,16 +214,28 @@ fn many_seeds(arguments: &Arguments) -> io::Result<Report> {
             });
         }
         drop(sender);
-        for outcome in outcomes {
-            tell_violation(&mut io::stdout(), &outcome, arguments)?;
-            report.add(&outcome);
-            if report.seeds % PROGRESS_SEEDS == 0 && report.seeds < arguments.seeds {
-                let (ms, seed) = report.slowest;
-                writeln!(io::stderr(), "{report}; slowest to settle: seed {seed}, {ms} ms after healing")?;
-            }
-        }
-        Ok(report)
+        outcomes.into_iter().try_for_each(collect)
     })
+}
+
+/// Returns whether no seed broke an invariant.
+fn simulate_whole_loop(seeds: Seeds) -> io::Result<bool> {
+    let mut summary = whole_loop::Summary::default();
+    let mut collect = |outcome: whole_loop::Outcome| {
+        summary.add(&outcome);
+        let (Some(violation), seed) = (outcome.violation, outcome.seed) else { return Ok(()) };
+        writeln!(
+            io::stdout(),
+            "seed {seed}: {violation}\n  replay: quorate-sim whole-loop --seed {seed} --trace"
+        )
+    };
+    match seeds.seed {
+        Some(seed) if seeds.trace => collect(print_trace(|trace| whole_loop::run_traced(seed, trace))?)?,
+        Some(seed) => collect(whole_loop::run(seed))?,
+        None => in_parallel(seeds, whole_loop::run, |outcome| outcome.violation.is_some(), collect)?,
+    }
+    writeln!(io::stdout(), "{summary}")?;
+    Ok(summary.violations == 0)
 }
 
 fn tell_violation(out: &mut impl io::Write, outcome: &Outcome, arguments: &Arguments) -> io::Result<()> {

@@ -41,6 +41,8 @@ pub enum Cause {
     Protocol = 16,
     /// What adversaries do to batches.
     Batches = 17,
+    /// The scenario of a whole-loop run, and its engines' jobs.
+    WholeLoop = 18,
 }
 
 /// A stream of random numbers.

@@ -1,0 +1,108 @@
+//! The replicas and an ideal ordered log between them. The log loses nothing, and commits only while a quorum is up.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use super::{
+    fault::FaultKind,
+    policy,
+    replica::{Process, Replica},
+    root,
+    scenario::Scenario,
+    time::Seconds,
+};
+use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
+use quorate_cycle::Output;
+use quorate_documents::root::Roots;
+use quorate_knowledge::log::command::EncodedCommand;
+use quorate_types::{CommitteeSize, ReplicaIndex, View};
+
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub(super) replicas: Vec<Replica>,
+    pub(super) size: CommitteeSize,
+    /// The commands that are not committed yet, with their submission times.
+    pending: VecDeque<(Seconds, EncodedCommand)>,
+    blocks: Vec<Arc<Block>>,
+    tip: QuorumCertificate,
+}
+
+impl Cluster {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        let genesis = policy::genesis(scenario);
+        let root = root::first(&genesis, scenario.clocks.len());
+        let replica = |index| Replica::new(scenario, index, &genesis, Roots::new(root.clone()));
+        Self {
+            replicas: (0..scenario.clocks.len()).map(replica).collect(),
+            size: root.committee().size(),
+            pending: VecDeque::new(),
+            blocks: Vec::new(),
+            tip: QuorumCertificate::genesis(root.committee()),
+        }
+    }
+
+    /// Returns the replicas that are up.
+    pub(super) fn running(&self) -> impl Iterator<Item = (&Replica, &Process)> + Clone {
+        self.replicas.iter().filter_map(|replica| Some((replica, replica.process.as_ref()?)))
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.running().count() >= self.size.quorum()
+    }
+
+    pub(super) fn submit(&mut self, command: EncodedCommand, now: Seconds) {
+        self.pending.push_back((now, command));
+    }
+
+    /// Returns whether a command that was submitted up to this time still waits.
+    pub(super) fn has_pending(&self, submitted: Seconds) -> bool {
+        self.pending.front().is_some_and(|(oldest, _)| *oldest <= submitted)
+    }
+
+    /// Runs for one second. Returns what the replicas folded, decided and warned of, each with the replica's index.
+    pub(super) fn step(&mut self, scenario: &Scenario, now: Seconds) -> Vec<(usize, Output)> {
+        let (mut outputs, mut events) = (Vec::new(), Vec::new());
+        self.replicas.iter_mut().for_each(Replica::tick);
+        let may_commit = self.has_quorum() && !scenario.is_active(FaultKind::LogDelay, now);
+        loop {
+            for replica in self.replicas.iter_mut().filter(|replica| replica.process.is_some()) {
+                replica.poll(&mut outputs);
+                self.blocks[replica.height..].iter().for_each(|block| replica.commit(block, &mut outputs));
+            }
+            let is_idle = outputs.is_empty();
+            for (from, output) in outputs.drain(..) {
+                if let Output::Submit(command) = output {
+                    self.submit(command, now);
+                } else if let Output::Endorse(endorsement) = output {
+                    let sender = self.replicas[from].me();
+                    let peers = self.replicas.iter_mut().filter(|replica| replica.index != from);
+                    for peer in peers.filter_map(|replica| replica.process.as_mut()) {
+                        // A replica that catches up still signs for an epoch that has ended, and its peers refuse that.
+                        let _ = peer.cycle.receive(sender, endorsement.clone());
+                    }
+                } else {
+                    events.push((from, output));
+                }
+            }
+            if is_idle && !(may_commit && self.append_block(now.saturating_sub(scenario.log_latency))) {
+                return events;
+            }
+        }
+    }
+
+    /// Commits the commands that were submitted up to this time. Returns whether there were any.
+    fn append_block(&mut self, submitted: Seconds) -> bool {
+        let due = self.pending.partition_point(|(time, _)| *time <= submitted);
+        if due == 0 {
+            return false;
+        }
+        let commands =
+            self.pending.drain(..due).map(|(_, it)| Command::new(it.head, it.body).expect("it is small"));
+        let view = View::new(self.tip.view.number() + 1);
+        let block =
+            Block::new(view, ReplicaIndex::new(0), self.tip.clone(), Payload::new(commands.collect()));
+        self.tip =
+            QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
+        self.blocks.push(Arc::new(block));
+        true
+    }
+}

@@ -1,0 +1,140 @@
+//! A workflow engine with two workers, each with a real queue. It knows nothing of telemetry.
+
+use std::ops::Range;
+
+use super::time::Seconds;
+use crate::rng::{Cause, Stream};
+
+pub(super) const WORKERS: usize = 2;
+pub(super) const DAGS: usize = 3;
+/// The slots of all workers at the start. A job takes one slot for one second, and four jobs arrive per second.
+pub(super) const SLOTS: u32 = 8;
+pub(super) const MIN_SLOTS: u32 = 2;
+/// The most jobs that wait at one worker. It rejects further ones, so a backlog drains within a run.
+const MAX_QUEUE: u64 = 60;
+
+/// What really happens to an engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IncidentKind {
+    /// The process is dead, and its exporter with it.
+    Dead,
+    /// The scheduler hangs: its heartbeat counter is stuck and no job runs. The exporter continues.
+    Hung,
+    /// More jobs arrive than the slots can serve.
+    Surge,
+    /// No jobs arrive.
+    Lull,
+    /// Most pollers are gone.
+    PollersLost,
+    /// Many jobs of this DAG fail.
+    Failing(usize),
+    /// Jobs have high latencies.
+    Slow,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Incident {
+    pub(super) kind: IncidentKind,
+    pub(super) engine: usize,
+    pub(super) during: Range<Seconds>,
+}
+
+/// A worker's true gauges, and its true events since the last export.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Measurement {
+    pub(super) queue: u64,
+    pub(super) pollers: u64,
+    pub(super) beats: u64,
+    pub(super) arrived: u64,
+    pub(super) completed: u64,
+    pub(super) failed: [u64; DAGS],
+    /// The latency of each completed job, in milliseconds.
+    pub(super) latencies: Vec<u64>,
+}
+
+/// The true state of an engine in one second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Moment {
+    pub(super) is_dead: bool,
+    pub(super) is_hung: bool,
+    pub(super) queue: u64,
+    pub(super) pollers: u64,
+    /// The lowest latency of a job in this second, or zero if there was none.
+    pub(super) fastest: u64,
+    /// Jobs completed since the run began.
+    pub(super) completed: u64,
+    /// Jobs failed since the run began.
+    pub(super) failed: [u64; DAGS],
+}
+
+/// The parts of an engine that targets control.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Controls {
+    pub(super) slots: u32,
+    pub(super) paused: [bool; DAGS],
+}
+
+#[derive(Debug)]
+pub(super) struct Engine {
+    index: usize,
+    random: Stream,
+    queues: [u64; WORKERS],
+    pub(super) measurements: [Measurement; WORKERS],
+    /// One entry for each second so far.
+    pub(super) history: Vec<Moment>,
+}
+
+impl Engine {
+    pub(super) fn new(seed: u64, index: usize) -> Self {
+        let random = Stream::new(seed, Cause::WholeLoop, 1 + index as u64);
+        Self { index, random, queues: [0; WORKERS], measurements: Default::default(), history: Vec::new() }
+    }
+
+    /// Runs for one second, and returns its state.
+    pub(super) fn step(&mut self, incidents: &[Incident], controls: Controls, now: Seconds) -> Moment {
+        use IncidentKind as Kind;
+        let index = self.index;
+        let has = |kind| {
+            incidents.iter().any(|it| it.kind == kind && it.engine == index && it.during.contains(&now))
+        };
+        let Moment { completed, failed, .. } = self.history.last().copied().unwrap_or_default();
+        let (is_dead, is_hung) = (has(Kind::Dead), has(Kind::Hung));
+        let mut moment = Moment { is_dead, is_hung, completed, failed, ..Moment::default() };
+        if is_dead {
+            self.measurements = Default::default();
+            self.history.push(moment);
+            return moment;
+        }
+        let (fewest, most) = match (has(Kind::Lull), has(Kind::Surge)) {
+            (true, _) => (0, 0),
+            (false, true) => (5, 8),
+            (false, false) => (1, 3),
+        };
+        let (fastest, slowest) = if has(Kind::Slow) { (3_100, 4_500) } else { (20, 950) };
+        let failure_rates: [u64; DAGS] =
+            std::array::from_fn(|dag| if has(Kind::Failing(dag)) { 300 } else { 10 });
+        for (worker, (queue, measurement)) in (0..).zip(self.queues.iter_mut().zip(&mut self.measurements)) {
+            let arrived = self.random.between(fewest, most);
+            *queue = (*queue + arrived).min(MAX_QUEUE);
+            (measurement.queue, measurement.pollers) = (*queue, if has(Kind::PollersLost) { 1 } else { 4 });
+            let done = if is_hung { 0 } else { u64::from((controls.slots + worker) / 2).min(*queue) };
+            *queue -= done;
+            measurement.arrived += arrived;
+            measurement.completed += done;
+            measurement.beats += u64::from(!is_hung);
+            for _ in 0..done {
+                let (dag, latency) = (self.random.index(DAGS), self.random.between(fastest, slowest));
+                let fails = self.random.chance(failure_rates[dag]) && !controls.paused[dag];
+                measurement.failed[dag] += u64::from(fails);
+                moment.failed[dag] += u64::from(fails);
+                measurement.latencies.push(latency);
+                moment.fastest = if moment.fastest == 0 { latency } else { moment.fastest.min(latency) };
+            }
+            moment.queue += measurement.queue;
+            moment.pollers += measurement.pollers;
+            moment.completed += done;
+        }
+        self.history.push(moment);
+        moment
+    }
+}

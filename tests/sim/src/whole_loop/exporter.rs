@@ -1,0 +1,219 @@
+//! Turns a worker's measurements into batches of points, with the faults that damage their content.
+//!
+//! It builds decoded batches: the wire formats have their own tests and fuzz targets.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{
+    engine::Measurement,
+    fault::{Fault, FaultKind},
+    policy::SERIES_LIMIT,
+    replica::{MEMORY_QUOTA, SERIES_QUOTA},
+    scenario::Scenario,
+    time::{Seconds, wall},
+};
+use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey, buckets::Buckets};
+use quorate_monitor::{
+    Amount, Batch, Measure, MetricKind, Reason, SAMPLES_PER_STREAM, Sample, Temporality, UnixNanos,
+};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
+
+/// The upper bounds of the latency histogram's buckets, in milliseconds.
+const BOUNDS: [u32; 4] = [100, 500, 1_000, 5_000];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Metric {
+    Queue,
+    Pollers,
+    Heartbeat,
+    Arrived,
+    Completed,
+    Work,
+    /// The failures of one DAG.
+    Failed(usize),
+    Latency,
+    /// The series with which an engine exceeds a limit. Its name sorts first, so it displaces the others from a report.
+    Surplus,
+}
+
+impl Metric {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Queue => "queue",
+            Self::Pollers => "pollers",
+            Self::Heartbeat => "scheduler.heartbeat",
+            Self::Arrived => "jobs.arrived",
+            Self::Completed => "jobs.completed",
+            Self::Work => "jobs.seconds",
+            Self::Failed(_) => "jobs.failed",
+            Self::Latency => "latency",
+            Self::Surplus => "a.partition",
+        }
+    }
+
+    pub(super) const fn is_gauge(self) -> bool {
+        matches!(self, Self::Queue | Self::Pollers | Self::Surplus)
+    }
+
+    const fn value(self, measurement: &Measurement) -> u64 {
+        match self {
+            Self::Queue => measurement.queue,
+            Self::Pollers => measurement.pollers,
+            Self::Heartbeat => measurement.beats,
+            Self::Arrived => measurement.arrived,
+            Self::Completed | Self::Work | Self::Latency => measurement.completed,
+            Self::Failed(dag) => measurement.failed[dag],
+            Self::Surplus => 0,
+        }
+    }
+}
+
+/// Returns an engine's source name.
+pub(super) fn source(engine: usize) -> SourceId {
+    SourceId::new(format!("engine-{engine}")).expect("a valid name")
+}
+
+/// Returns the key of a series with one attribute.
+pub(super) fn series(source: &SourceId, name: &str, (label, value): (&str, String)) -> SeriesKey {
+    let attributes = [(label.to_owned(), AttributeValue::Text(value))].into();
+    SeriesKey { source: source.clone(), name: name.to_owned(), attributes, resource: Attributes::new() }
+}
+
+/// Returns a gauge's sample.
+pub(super) const fn gauge(value: u64, time: UnixMillis) -> Sample {
+    let measure = Measure::Level(Quantity::from_u64(value));
+    Sample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time: UnixNanos::from_millis(time), measure }
+}
+
+/// One series of a worker.
+#[derive(Debug)]
+struct Instrument {
+    metric: Metric,
+    key: SeriesKey,
+    /// The counter's value, the histogram's sum and its buckets, since the stream's start.
+    totals: (u64, u64, [u64; BOUNDS.len() + 1]),
+}
+
+/// The exporter of one worker.
+#[derive(Debug)]
+pub(super) struct Exporter {
+    source: SourceId,
+    temporality: Temporality,
+    start: UnixMillis,
+    instruments: Vec<Instrument>,
+    has_filled_quota: bool,
+}
+
+impl Exporter {
+    /// Starts an exporter with all metrics that the run's policies read from this engine.
+    pub(super) fn start(scenario: &Scenario, engine: usize, worker: usize, start: UnixMillis) -> Self {
+        let watches = scenario.watches.iter().filter(|watch| watch.engine == engine);
+        let metrics: BTreeSet<Metric> = watches.flat_map(|watch| watch.kind.metrics()).copied().collect();
+        let source = source(engine);
+        let instrument = |metric: Metric| {
+            let mut key = series(&source, metric.name(), ("worker", worker.to_string()));
+            if let Metric::Failed(dag) = metric {
+                key.resource = [("dag".to_owned(), AttributeValue::Text(format!("d{dag}")))].into();
+            }
+            Instrument { metric, key, totals: Default::default() }
+        };
+        let instruments = metrics.into_iter().map(instrument).collect();
+        let temporality = scenario.engines[engine].temporality;
+        Self { source, temporality, start, instruments, has_filled_quota: false }
+    }
+
+    /// Returns the batch for a measurement, under the faults that affect this worker now.
+    pub(super) fn export(&mut self, measurement: &Measurement, faults: &[&Fault], now: Seconds) -> Batch {
+        let find = |kind| faults.iter().find(|fault| fault.kind == kind);
+        let offset = |kind| find(kind).map(|fault| fault.amount.cast_signed());
+        let ahead = offset(FaultKind::FastClock).or_else(|| Some(-offset(FaultKind::SlowClock)?));
+        let (time, mut batch) = (wall(now, ahead.unwrap_or(0)), Batch::default());
+        faults.iter().for_each(|fault| self.flood(fault.kind, &mut batch, time));
+        for instrument in &mut self.instruments {
+            let Some(sample) = instrument.sample(measurement, self.temporality, self.start, time) else {
+                continue;
+            };
+            let (metric, key) = (instrument.metric, &instrument.key);
+            if find(FaultKind::InvalidPoints).is_some() {
+                batch.refuse_metric(
+                    Some(&self.source),
+                    Some(metric.name()),
+                    Reason::NotFinite,
+                    1,
+                    String::new,
+                );
+            } else if find(FaultKind::SeriesQuota).is_some() && metric.is_gauge() {
+                let resource = [("pod".to_owned(), AttributeValue::Integer(2))].into();
+                batch.push(&SeriesKey { resource, ..key.clone() }, sample);
+            } else {
+                batch.push(key, sample);
+                if metric == Metric::Latency {
+                    batch.push_bounds(BOUNDS.map(f64::from).to_vec());
+                }
+            }
+        }
+        if self.temporality == Temporality::Delta {
+            self.start = wall(now, 0);
+        }
+        batch
+    }
+
+    /// Adds the points of a flood, ahead of the real ones.
+    fn flood(&mut self, kind: FaultKind, batch: &mut Batch, time: UnixMillis) {
+        let overfull = SERIES_LIMIT as usize + 2;
+        let (name, count, samples) = if kind == FaultKind::ReportFull {
+            (Metric::Surplus.name(), overfull, 1)
+        } else if kind == FaultKind::SeriesQuota && !std::mem::replace(&mut self.has_filled_quota, true) {
+            (Metric::Surplus.name(), SERIES_QUOTA, 1)
+        } else if kind == FaultKind::MemoryQuota {
+            (Metric::Surplus.name(), MEMORY_QUOTA.div_ceil(SAMPLES_PER_STREAM), SAMPLES_PER_STREAM as u64)
+        } else if kind == FaultKind::HeartbeatFlood {
+            ("a.task.heartbeat", overfull, 1)
+        } else {
+            return;
+        };
+        for index in 0..count {
+            let key = series(&self.source, name, ("index", index.to_string()));
+            let identity = borsh::to_vec(&key).expect("writing to memory does not fail");
+            for earlier in (0..samples).rev() {
+                batch.push_encoded(&identity, gauge(0, time.minus(Millis::new(earlier))), false);
+            }
+        }
+    }
+}
+
+impl Instrument {
+    fn sample(
+        &mut self,
+        measurement: &Measurement,
+        temporality: Temporality,
+        start: UnixMillis,
+        time: UnixMillis,
+    ) -> Option<Sample> {
+        let value = self.metric.value(measurement);
+        if self.metric.is_gauge() {
+            return Some(gauge(value, time));
+        }
+        if temporality == Temporality::Delta {
+            self.totals = Default::default();
+        }
+        let (count, sum, counts) = &mut self.totals;
+        *count += value;
+        // SDKs create a counter's series with its first event.
+        if *count == 0 && matches!(self.metric, Metric::Failed(_)) {
+            return None;
+        }
+        let (mut kind, mut buckets) = (MetricKind::RisingSum, None);
+        if self.metric == Metric::Latency {
+            for latency in &measurement.latencies {
+                *sum += latency;
+                counts[BOUNDS.partition_point(|bound| u64::from(*bound) < *latency)] += 1;
+            }
+            let exact = Buckets::of_explicit_bounds(&BOUNDS.map(f64::from), counts).expect("the bounds rise");
+            (kind, buckets) = (MetricKind::Histogram, Some(Arc::new(exact)));
+        }
+        let amount = Amount { value: Quantity::from_u64(*count), sum: Quantity::from_u64(*sum), buckets };
+        let [start, time] = [start, time].map(UnixNanos::from_millis);
+        Some(Sample { kind, start, time, measure: Measure::Growth(temporality, amount) })
+    }
+}

@@ -1,0 +1,74 @@
+//! The invariant **Honest**: the status is `full` only while the loop could see a symptom and act on it.
+//!
+//! The status may lag: by three exports and three windows for telemetry, and by a minute and two windows for the log and the agent.
+
+use super::{
+    fault::{Fault, FaultKind},
+    ledger::{Body, Export, Ledger},
+    network::IN_TIME,
+    scenario::Scenario,
+    status::{OVERDUE, Status},
+    time::{Seconds, WINDOW},
+};
+
+/// Checks one replica's status. `watched_since` gives the time since when policies under rules 3 have read each engine.
+pub(super) fn check(
+    scenario: &Scenario,
+    ledger: &Ledger,
+    watched_since: &[Seconds],
+    status: &Status,
+    now: Seconds,
+) -> Result<(), String> {
+    if !status.is_full() {
+        return Ok(());
+    }
+    let fail = |why: &str| Err(format!("the status of r{} is full, although {why}", status.replica));
+    let has_lasted = |kind, lag: Seconds| {
+        let is_old = |fault: &Fault| fault.during.start.max(status.started) + lag <= now;
+        scenario.active(now).find(|fault| fault.kind == kind && is_old(fault))
+    };
+    if has_lasted(FaultKind::LogDelay, OVERDUE + 2 * WINDOW).is_some() {
+        return fail("nothing is committed");
+    }
+    // A replica misses an agent only if that has asked it before.
+    let was_seen =
+        |fault: &Fault| (status.started..fault.during.start).any(|it| !scenario.is_active(fault.kind, it));
+    if has_lasted(FaultKind::AgentDown, OVERDUE + 2 * WINDOW).is_some_and(was_seen) {
+        return fail("the agent is down");
+    }
+    let replicas = scenario.clocks.len();
+    for (engine, settings) in scenario.engines.iter().enumerate() {
+        let lag = 3 * settings.longest_gap() + 3 * WINDOW;
+        if status.started.max(watched_since[engine]) + lag + WINDOW > now {
+            continue;
+        }
+        let (start, end) = (now - lag, now - IN_TIME);
+        let exports = ledger.between(engine, start, end);
+        // An engine that was dead for a part of this time has too few exports to show a loss.
+        if (exports.len() as u64) < (end - start) / settings.interval {
+            continue;
+        }
+        let is_lost = |body: &Body| !body.is_hidden && body.accepted_by + scenario.tolerated() < replicas;
+        let overflows = |export: &Export| {
+            let is_sent = export.bodies.iter().all(|body| !body.is_hidden);
+            is_sent
+                && scenario
+                    .active(export.at)
+                    .any(|it| it.kind == FaultKind::ReportFull && it.engine == engine)
+        };
+        if exports.iter().all(|export| export.bodies.iter().any(is_lost) || overflows(export)) {
+            return fail(&format!("every export of engine {engine} in the last {lag} s lost samples"));
+        }
+        let reaches_others =
+            exports.iter().flat_map(|export| &export.bodies).all(|body| body.accepted_by + 1 == replicas);
+        let is_flowing = (start..=now).all(|time| !scenario.is_active(FaultKind::LogDelay, time));
+        let reports = (start..=now).all(|time| !scenario.is_active(FaultKind::ReplicaClock, time));
+        if has_lasted(FaultKind::ReplicaUntold, lag).is_some() && reaches_others && is_flowing && reports {
+            return fail(&format!(
+                "r{} has received nothing from engine {engine} for {lag} s",
+                scenario.weak
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,38 @@
+//! The whole loop, from engines to agents, around a world that knows the truth.
+//!
+//! It runs the production monitor, control cycle, relay confirmation and agent rules. Consensus is an ideal log here, because the rest
+//! of this crate covers it. `docs/simulator.md` describes the invariants. Invariant: equal seeds have equal traces.
+
+mod agent;
+mod cluster;
+mod engine;
+mod exporter;
+mod fault;
+mod honest;
+mod ledger;
+mod network;
+mod operator;
+mod policy;
+mod relay;
+mod replica;
+mod responsive;
+mod root;
+mod scenario;
+mod sound;
+mod status;
+mod summary;
+mod time;
+mod world;
+
+pub use summary::{Outcome, Summary};
+
+/// Runs one seed.
+#[must_use]
+pub fn run(seed: u64) -> Outcome {
+    world::run(&scenario::Scenario::draw(seed), None)
+}
+
+/// Runs one seed and passes each line of its trace to `trace`.
+pub fn run_traced(seed: u64, trace: &mut dyn FnMut(&str)) -> Outcome {
+    world::run(&scenario::Scenario::draw(seed), Some(trace))
+}

@@ -1,0 +1,252 @@
+//! The policies and targets of a run, and the genesis that declares them.
+
+use std::{collections::BTreeSet, ops::Range};
+use strum::VariantArray;
+
+use super::{
+    engine::{IncidentKind, MIN_SLOTS, SLOTS},
+    exporter::{Metric, source},
+    root::{OWNER, agent_key},
+    scenario::Scenario,
+    time::{Seconds, WINDOW},
+};
+use quorate_documents::{
+    genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
+    observation::{AttributeValue, Attributes},
+    plan::OnStale,
+    policy::{
+        Action, Capacity, Change, Combine, Condition, Controls, Detection, ForEach, Indicator, Judged,
+        Labels, Mode, Policy, Risk, Selector, Side, Statistic, Target, TargetKind,
+    },
+    rules::Rules,
+};
+use quorate_types::{Millis, Quantity, TargetId};
+
+/// The number of waiting jobs from which a backlog is a symptom.
+pub(super) const BACKLOG: u64 = 30;
+/// The number of pollers up to which they are too few. One healthy worker alone has fewer.
+pub(super) const FEW_POLLERS: u64 = 5;
+/// The number of jobs in a span up to which they are too few. One healthy worker alone completes fewer.
+pub(super) const FEW_JOBS: u64 = 150;
+/// The number of failures in a span from which a DAG is paused.
+pub(super) const FAILURES: u64 = 5;
+/// The span of policies with `over`, and the capacity model's `keep`.
+pub(super) const SPAN: Seconds = 60;
+/// Every policy's cooldown.
+pub(super) const COOLDOWN: Seconds = 60;
+/// The most series in a report.
+pub(super) const SERIES_LIMIT: u32 = 40;
+
+/// What a policy watches for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+pub(super) enum PolicyKind {
+    /// `absent` on a gauge.
+    Absent,
+    /// `inactive` on a heartbeat counter.
+    Inactive,
+    /// `above` on the sum of the workers' queues.
+    Backlog,
+    /// `below` on the sum of the workers' pollers.
+    FewPollers,
+    /// `below` with `over` on completed jobs.
+    FewJobs,
+    /// `above` with `over` on failed jobs, as a template that pauses DAGs.
+    Failures,
+    /// `above` on the 90th percentile of a histogram.
+    Latency,
+    /// The capacity model.
+    Scale,
+    /// No completions while jobs wait.
+    Stall,
+}
+
+impl PolicyKind {
+    /// Returns the metrics that it reads, starting with its indicator's.
+    pub(super) const fn metrics(self) -> &'static [Metric] {
+        match self {
+            Self::Absent | Self::FewPollers => &[Metric::Pollers],
+            Self::Inactive => &[Metric::Heartbeat],
+            Self::Backlog => &[Metric::Queue],
+            Self::FewJobs => &[Metric::Completed],
+            Self::Failures => &[Metric::Failed(0), Metric::Failed(1), Metric::Failed(2)],
+            Self::Latency => &[Metric::Latency],
+            Self::Scale => &[Metric::Arrived, Metric::Work, Metric::Completed, Metric::Queue],
+            Self::Stall => &[Metric::Completed, Metric::Queue],
+        }
+    }
+
+    /// Returns the incidents that cause its symptom.
+    pub(super) const fn incidents(self) -> &'static [IncidentKind] {
+        use IncidentKind as Kind;
+        match self {
+            Self::Absent => &[Kind::Dead],
+            Self::Inactive | Self::Stall => &[Kind::Hung, Kind::Hung, Kind::Dead],
+            Self::Backlog => &[Kind::Surge, Kind::Hung],
+            Self::FewPollers => &[Kind::PollersLost],
+            Self::FewJobs | Self::Scale => &[Kind::Lull, Kind::Lull, Kind::Surge],
+            Self::Failures => &[Kind::Failing(0), Kind::Failing(1), Kind::Failing(2)],
+            Self::Latency => &[Kind::Slow],
+        }
+    }
+}
+
+/// A policy, or one instance of a template, with a target of its own.
+#[derive(Clone, Debug)]
+pub(super) struct Watch {
+    pub(super) kind: PolicyKind,
+    pub(super) engine: usize,
+    /// The DAG of a template's instance.
+    pub(super) dag: usize,
+    /// The hold time of a threshold on a gauge.
+    pub(super) hold: Seconds,
+    /// The silence that `absent` and `inactive` allow, in thousandths of an interval.
+    pub(super) milli_intervals: u32,
+    /// The threshold on the latency, in milliseconds.
+    pub(super) latency: u64,
+    /// When the operator wants it in force.
+    pub(super) wanted: Range<Seconds>,
+}
+
+impl Watch {
+    /// Returns the name of the declared policy.
+    pub(super) fn name(&self) -> String {
+        format!("{:?}-{}", self.kind, self.engine)
+    }
+
+    pub(super) fn target_id(&self) -> TargetId {
+        let name = self.name();
+        let id = if self.kind == PolicyKind::Failures { format!("{name}/dag/d{}", self.dag) } else { name };
+        TargetId::new(id).expect("a valid name")
+    }
+
+    pub(super) fn target(&self) -> Target {
+        let max = if self.kind == PolicyKind::Scale { 24 } else { 100 };
+        let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: 24 };
+        let switch = TargetKind::Switch { initially_paused: false };
+        Target {
+            id: self.target_id(),
+            kind: if self.kind == PolicyKind::Failures { switch } else { pool },
+            cooldown: Millis::ZERO,
+            plans_per_hour: MAX_PLANS_PER_HOUR,
+            owner: OWNER.to_owned(),
+            agent: agent_key().public(),
+            seen: Vec::new(),
+            labels: Labels::new(),
+            mode: Mode::Act,
+        }
+    }
+
+    fn condition(&self) -> Condition {
+        let read = |metric| indicator(self.engine, metric);
+        let after_milli_intervals = self.milli_intervals;
+        match self.kind {
+            PolicyKind::Absent => Condition::Absence { after_milli_intervals },
+            PolicyKind::Inactive => Condition::Inactivity { after_milli_intervals },
+            PolicyKind::Backlog => threshold(Side::Above, BACKLOG, self.hold),
+            PolicyKind::FewPollers => threshold(Side::Below, FEW_POLLERS, self.hold),
+            PolicyKind::FewJobs => threshold(Side::Below, FEW_JOBS, 0),
+            PolicyKind::Failures => threshold(Side::Above, FAILURES, 0),
+            PolicyKind::Latency => threshold(Side::Above, self.latency, 0),
+            PolicyKind::Scale => Condition::Capacity(Box::new(Capacity {
+                work: read(Metric::Work),
+                completions: read(Metric::Completed),
+                backlog: read(Metric::Queue),
+                utilization_milli: 800,
+                drain: Millis::from_secs(SPAN),
+                lead: Millis::ZERO,
+                smooth: Millis::from_secs(WINDOW),
+                keep: Millis::from_secs(SPAN),
+            })),
+            PolicyKind::Stall => Condition::Detection {
+                detection: Box::new(Detection::Stall { backlog: read(Metric::Queue) }),
+                hold: Millis::ZERO,
+            },
+        }
+    }
+
+    fn policy(&self) -> Policy {
+        let is_template = self.kind == PolicyKind::Failures;
+        let own_target = || TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
+        let change = if self.kind == PolicyKind::Scale { Change::Scale } else { Change::AddSlots(1) };
+        let action = Action {
+            target: if is_template { own_target() } else { self.target_id() },
+            change: if is_template { Change::Pause } else { change },
+            cooldown: Millis::from_secs(COOLDOWN),
+            expiry: Millis::from_secs(COOLDOWN),
+            risk: Risk::Low,
+            on_stale: OnStale::Hold,
+            verify_within: Millis::from_secs(WINDOW),
+            // Most actions do not end their symptom here, and would be rolled back.
+            controls: Controls { judged: Judged::ByNothing, ..Controls::ACTING },
+            witnesses: Vec::new(),
+        };
+        let for_each = || ForEach { target: format!("{}/dag/*", self.name()), except: BTreeSet::new() };
+        Policy {
+            name: self.name(),
+            indicator: indicator(self.engine, self.kind.metrics()[0]),
+            condition: self.condition(),
+            action: Some(action),
+            for_each: is_template.then(|| Box::new(for_each())),
+            over: (is_template || self.kind == PolicyKind::FewJobs).then_some(Millis::from_secs(SPAN)),
+        }
+    }
+}
+
+fn threshold(side: Side, bound: u64, hold: Seconds) -> Condition {
+    let bound = Quantity::from_u64(bound);
+    Condition::Threshold { side, enter: bound, leave: bound, hold: Millis::from_secs(hold) }
+}
+
+fn indicator(engine: usize, metric: Metric) -> Indicator {
+    let attributes = if matches!(metric, Metric::Failed(_)) {
+        [("dag".to_owned(), AttributeValue::Text("{target.dag}".to_owned()))].into()
+    } else {
+        Attributes::new()
+    };
+    let statistic = if metric.is_gauge() { Statistic::Last } else { Statistic::Increase };
+    Indicator {
+        selector: Selector { source: Some(source(engine)), name: metric.name().to_owned(), attributes },
+        statistic: if metric == Metric::Latency { Statistic::P90 } else { statistic },
+        combine: Combine::Sum,
+    }
+}
+
+/// Returns the policies that the operator wants at this time, as far as the rules allow them.
+pub(super) fn wanted_policies(scenario: &Scenario, rules: Rules, now: Seconds) -> Vec<Policy> {
+    let is_allowed = |watch: &&Watch| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
+    let wanted = scenario.watches.iter().filter(|watch| watch.wanted.contains(&now)).filter(is_allowed);
+    let mut policies: Vec<Policy> = wanted.map(Watch::policy).collect();
+    policies.dedup();
+    let surplus = scenario.faults.iter().find(|fault| fault.kind.needs_surplus_policy());
+    policies.extend(surplus.map(|fault| Policy {
+        name: "surplus".to_owned(),
+        indicator: indicator(fault.engine, Metric::Surplus),
+        condition: threshold(Side::Above, 1, 0),
+        action: None,
+        for_each: None,
+        over: None,
+    }));
+    policies
+}
+
+/// Returns the targets that the operator wants at this time, sorted by name.
+pub(super) fn wanted_targets(scenario: &Scenario, now: Seconds) -> Vec<Target> {
+    let is_wanted = |watch: &&Watch| watch.kind != PolicyKind::Failures || watch.wanted.contains(&now);
+    let mut targets: Vec<Target> = scenario.watches.iter().filter(is_wanted).map(Watch::target).collect();
+    targets.sort_by(|one, other| one.id.cmp(&other.id));
+    targets
+}
+
+pub(super) fn genesis(scenario: &Scenario) -> Genesis {
+    let window = Millis::from_secs(WINDOW);
+    let parameters = Parameters {
+        series_limit: SERIES_LIMIT,
+        // Signing heads would otherwise take much of a run's CPU time. A new plan gets its head at once anyway.
+        head_slot: window.times(3),
+        stale_after: window.times(9),
+        ..Parameters::default_times(scenario.first_rules, window)
+    };
+    Genesis::new(scenario.first_rules, parameters, wanted_targets(scenario, 0), Vec::new())
+        .with_policies(&wanted_policies(scenario, scenario.first_rules, 0))
+        .expect("the policies fit their targets")
+}

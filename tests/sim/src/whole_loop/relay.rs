@@ -1,0 +1,142 @@
+//! A relay: the production confirmation logic around a queue in memory, which stands for the one on disk.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    rc::Rc,
+};
+
+use super::{
+    fault::{Fault, FaultKind},
+    ledger::Ledger,
+    network::Request,
+    replica::Replica,
+    scenario::Scenario,
+    time::{Seconds, WINDOW, wall},
+};
+use quorate_monitor::{
+    Client, Origins,
+    delivery::{Carried, Delivery, Progress},
+};
+
+/// The most bodies that wait for one replica. The oldest one is dropped beyond that.
+const QUEUE_BODIES: usize = 12;
+
+/// How many seconds the relay's clock is ahead. Heartbeats contain only durations, so it must not matter.
+const CLOCK: i64 = 3_600;
+
+/// The client under whose name a body waits.
+type Sender = Option<Client>;
+
+/// The state that a restart loses.
+#[derive(Debug)]
+struct Process {
+    carried: Carried<Sender>,
+    origins: Origins,
+    /// For each replica: its confirmations, and how many bodies of each sender were dropped.
+    lanes: Vec<(Delivery<Sender>, BTreeMap<Sender, u64>)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Relay {
+    pub(super) index: usize,
+    pub(super) name: String,
+    process: Option<Process>,
+    saved_origins: Option<Vec<u8>>,
+    /// The number of the newest body.
+    durable: u64,
+    /// The numbered bodies that each replica still lacks.
+    queues: Vec<VecDeque<(u64, Rc<Request>)>>,
+}
+
+impl Relay {
+    pub(super) fn new(index: usize, replicas: usize) -> Self {
+        let (name, queues) = (format!("relay-{index}"), vec![VecDeque::new(); replicas]);
+        Self { index, name, process: None, saved_origins: None, durable: 0, queues }
+    }
+
+    /// Stops or starts the process.
+    pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
+        if scenario.relay_faults(self.index, now).any(|fault| fault.kind.stops_relay()) {
+            self.process = None;
+        } else if self.process.is_none() {
+            self.process = Some(Process {
+                carried: Carried::default(),
+                origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
+                lanes: self
+                    .queues
+                    .iter()
+                    .map(|_| (Delivery::new(wall(now, CLOCK)), BTreeMap::new()))
+                    .collect(),
+            });
+        }
+    }
+
+    /// Queues or refuses a request, as the relay's ingest endpoint does. Returns whether the relay was up.
+    pub(super) fn receive(&mut self, request: Rc<Request>, now: Seconds) -> bool {
+        let Some(Process { carried, origins, lanes }) = &mut self.process else { return false };
+        let now = wall(now, CLOCK);
+        let Some(batch) = &request.batch else {
+            carried.miss_sources(&origins.sources_of(&request.client), request.token.as_ref(), now);
+            return true;
+        };
+        let sender = Some(request.client.clone());
+        carried.note(batch, &sender, now);
+        batch.source_runs().for_each(|source| origins.record_client(&request.client, source, now));
+        if origins.is_unsaved() {
+            self.saved_origins = Some(origins.save());
+        }
+        self.durable += 1;
+        for (queue, (_, dropped)) in self.queues.iter_mut().zip(lanes) {
+            dropped.entry(sender.clone()).or_default();
+            queue.push_back((self.durable, Rc::clone(&request)));
+            for (_, oldest) in queue.drain(..queue.len().saturating_sub(QUEUE_BODIES)) {
+                *dropped.entry(Some(oldest.client.clone())).or_default() += 1;
+            }
+        }
+        true
+    }
+
+    /// Sends each replica that it reaches the waiting bodies, and a heartbeat twice per window.
+    pub(super) fn forward(
+        &mut self,
+        scenario: &Scenario,
+        replicas: &mut [Replica],
+        ledger: &mut Ledger,
+        now: Seconds,
+    ) {
+        let Some(Process { carried, lanes, .. }) = &mut self.process else { return };
+        for (index, ((queue, (delivery, dropped)), replica)) in
+            self.queues.iter_mut().zip(lanes).zip(replicas).enumerate()
+        {
+            let is_cut =
+                |fault: &Fault| fault.kind == FaultKind::RelayCut && scenario.is_among(index, fault.amount);
+            if !replica.is_addressed(scenario, now) || scenario.relay_faults(self.index, now).any(is_cut) {
+                continue;
+            }
+            // A real lane sends several bodies at a time, so a backlog takes a while.
+            for (_, request) in queue.drain(..queue.len().min(QUEUE_BODIES / 2)) {
+                replica.receive(&Client::Relay(self.name.clone()), None, &request, ledger);
+            }
+            if now.is_multiple_of(WINDOW / 2) {
+                let mut next: BTreeMap<Sender, u64> =
+                    dropped.keys().map(|it| (it.clone(), self.durable + 1)).collect();
+                next.extend(
+                    queue.iter().rev().map(|(number, request)| (Some(request.client.clone()), *number)),
+                );
+                let progress = next.into_iter().map(|(sender, next)| Progress {
+                    lost: dropped.get(&sender).copied().unwrap_or(0),
+                    sender,
+                    next,
+                });
+                let progress = progress.collect();
+                replica.receive_heartbeat(&delivery.heartbeat(
+                    &self.name,
+                    wall(now, CLOCK),
+                    self.durable,
+                    progress,
+                    carried,
+                ));
+            }
+        }
+    }
+}

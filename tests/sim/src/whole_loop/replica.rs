@@ -1,0 +1,293 @@
+//! A replica: the production monitor, origins and control cycle, connected as the replica's tasks connect them.
+//!
+//! A crash keeps what the journal and the data directory hold, and loses everything else.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::{
+    fault::{Fault, FaultKind},
+    ledger::Ledger,
+    network::Request,
+    root::replica_key,
+    scenario::Scenario,
+    status::StatusBuilder,
+    time::{Seconds, wall},
+};
+use quorate_consensus::Block;
+use quorate_cycle::{Cycle, CycleConfig, Output, Reporting, Seal};
+use quorate_documents::{
+    certified::Certified,
+    genesis::Genesis,
+    root::{Roots, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_execute::feed::Feed;
+use quorate_knowledge::log::change::Change;
+use quorate_monitor::{Client, Loss, Monitor, MonitorParameters, Origins, heartbeat::Heartbeat};
+use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
+
+/// A source's series quota. The production quotas are too large to fill in a short run.
+pub(super) const SERIES_QUOTA: usize = 96;
+
+/// A source's memory quota in runs that exceed it, in units of one sample.
+pub(super) const MEMORY_QUOTA: usize = 400;
+
+/// A running replica.
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) cycle: Cycle,
+    pub(super) monitor: Monitor,
+    pub(super) feed: Feed,
+    pub(super) status: StatusBuilder,
+    origins: Origins,
+    reporting: Reporting,
+    /// The sources that the policies in force name.
+    named: BTreeSet<SourceId>,
+}
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) index: usize,
+    pub(super) process: Option<Process>,
+    pub(super) roots: Roots,
+    /// Whether its clock is so wrong that it does not report.
+    pub(super) is_clock_off: bool,
+    /// The number of blocks that it has folded.
+    pub(super) height: usize,
+    genesis: Genesis,
+    has_small_memory: bool,
+    /// The true time, and the time by its own clock.
+    now: (Seconds, UnixMillis),
+    /// The state and the signing records at its last crash.
+    journal: Option<(Vec<u8>, Vec<Seal>)>,
+    saved_origins: Option<Vec<u8>>,
+}
+
+impl Replica {
+    pub(super) fn new(scenario: &Scenario, index: usize, genesis: &Genesis, roots: Roots) -> Self {
+        Self {
+            index,
+            process: None,
+            roots,
+            is_clock_off: false,
+            height: 0,
+            genesis: genesis.clone(),
+            has_small_memory: scenario.faults.iter().any(|fault| fault.kind == FaultKind::MemoryQuota),
+            now: (0, UnixMillis::ZERO),
+            journal: None,
+            saved_origins: None,
+        }
+    }
+
+    pub(super) fn me(&self) -> ReplicaIndex {
+        ReplicaIndex::new(u16::try_from(self.index).expect("there are few replicas"))
+    }
+
+    /// Sets the clock, and crashes or starts the process.
+    pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
+        let is_weak = self.index == scenario.weak;
+        let own = |kind| scenario.active(now).find(|fault| is_weak && fault.kind == kind);
+        let off = own(FaultKind::ReplicaClock)
+            .map(|it| it.amount.cast_signed() * if it.amount % 2 == 0 { 1 } else { -1 });
+        (self.now, self.is_clock_off) =
+            ((now, wall(now, off.unwrap_or(scenario.clocks[self.index]))), off.is_some());
+        let is_moving = own(FaultKind::ReplicaUntold).is_some_and(|fault| fault.during.start == now);
+        let stops = |fault: &Fault| {
+            fault.kind == FaultKind::ClusterDown && scenario.is_among(self.index, fault.amount)
+        };
+        if is_moving || own(FaultKind::ReplicaDown).is_some() || scenario.active(now).any(stops) {
+            if let Some(Process { cycle, .. }) = self.process.take() {
+                self.journal = Some((cycle.snapshot(), cycle.seals()));
+            }
+            self.saved_origins.take_if(|_| is_moving);
+        } else if self.process.is_none() {
+            self.start();
+        }
+    }
+
+    fn start(&mut self) {
+        let mut cycle = self.new_cycle();
+        if let Some((state, seals)) = self.journal.take() {
+            seals.into_iter().for_each(|seal| cycle.restore(seal));
+            cycle.install(&state).expect("the state is its own");
+        }
+        cycle.resubmit();
+        let genesis = cycle.state().genesis();
+        let mut process = Process {
+            monitor: self.new_monitor(genesis),
+            feed: self.new_feed(&cycle),
+            status: StatusBuilder::new(self.now.0, cycle.state()),
+            origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
+            reporting: Reporting::resume_after(cycle.newest_report(), genesis.parameters, self.now.1),
+            named: BTreeSet::new(),
+            cycle,
+        };
+        process.follow_policies();
+        self.process = Some(process);
+    }
+
+    fn new_cycle(&self) -> Cycle {
+        let root = self.roots.newest();
+        let genesis = match root.root().rules.and_then(Rules::numbered) {
+            Some(rules) => Genesis { rules, ..self.genesis.clone().without_policies() },
+            None => self.genesis.clone(),
+        };
+        let config = CycleConfig {
+            genesis,
+            committee: Arc::new(root.committee().clone()),
+            operators: root.operators().clone(),
+            former: self.roots.former().to_vec(),
+            me: self.me(),
+            key: replica_key(self.index).clone(),
+        };
+        Cycle::new(config).expect("the genesis is valid")
+    }
+
+    fn new_monitor(&self, genesis: &Genesis) -> Monitor {
+        let mut parameters = MonitorParameters::of(genesis.rules, &genesis.parameters);
+        if self.has_small_memory {
+            parameters.share.samples = MEMORY_QUOTA;
+        }
+        Monitor::new(parameters, self.now.1).with_series_quota(SERIES_QUOTA)
+    }
+
+    fn new_feed(&self, cycle: &Cycle) -> Feed {
+        let targets = cycle.state().genesis().targets.iter().map(|target| target.id.clone());
+        let mut feed = Feed::of(self.roots.clone(), targets);
+        feed.restart_plans(cycle.state().newest_plans().cloned());
+        feed
+    }
+
+    /// Returns whether it is up, and clients have its address.
+    pub(super) fn is_addressed(&self, scenario: &Scenario, now: Seconds) -> bool {
+        self.process.is_some()
+            && !(self.index == scenario.weak && scenario.is_active(FaultKind::ReplicaUntold, now))
+    }
+
+    /// Handles a request, as the ingest endpoint does.
+    pub(super) fn receive(
+        &mut self,
+        client: &Client,
+        token: Option<&BTreeSet<SourceId>>,
+        request: &Request,
+        ledger: &mut Ledger,
+    ) {
+        let (Some(Process { monitor, origins, named, .. }), now) = (&mut self.process, self.now.1) else {
+            return;
+        };
+        let Some(batch) = &request.batch else {
+            for source in origins.suspects(client, token) {
+                monitor.note_loss(&source, Loss::RefusedBody, now, now);
+            }
+            return;
+        };
+        let record = if token.is_some() { Origins::record_route } else { Origins::record_request };
+        batch.source_runs().for_each(|source| record(origins, client, source, named.contains(source), now));
+        let is_accepted = monitor.ingest(batch, now).rejected.is_empty();
+        if let Some(id) = request.id {
+            ledger.body(id).accepted_by += usize::from(is_accepted);
+        }
+    }
+
+    pub(super) fn receive_heartbeat(&mut self, heartbeat: &Heartbeat) {
+        if let Some(Process { origins, named, .. }) = &mut self.process {
+            origins.record_heartbeat(heartbeat, None, |source| named.contains(source), self.now.1);
+        }
+    }
+
+    pub(super) fn forget_relay(&mut self, relay: &str) {
+        if let Some(process) = &mut self.process {
+            process.origins.forget_relay(relay, None);
+        }
+    }
+
+    /// Reports the windows that are due, and runs the cycle's timers.
+    pub(super) fn tick(&mut self) {
+        let (Some(process), now) = (&mut self.process, self.now.1) else { return };
+        let Process { cycle, monitor, origins, reporting, .. } = process;
+        while let Some(window) = reporting.due(now) {
+            monitor.note_relays(window, origins);
+            if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
+                cycle.report(window, closed.summary, &closed.unseen, now);
+            }
+        }
+        if self.is_clock_off {
+            cycle.pass(now)
+        } else {
+            cycle.tick(now)
+        }
+        if origins.is_unsaved() {
+            self.saved_origins = Some(origins.save());
+        }
+    }
+
+    /// Folds the next block, and appends all outputs that follow from it.
+    pub(super) fn commit(&mut self, block: &Arc<Block>, outputs: &mut Vec<(usize, Output)>) {
+        let Some(process) = &mut self.process else { return };
+        process.cycle.commit(block);
+        self.height += 1;
+        self.poll(outputs);
+        self.follow_root(block);
+    }
+
+    /// Carries out the outputs that stay within the replica, and appends the others with its index.
+    pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, Output)>) {
+        let Some(process) = &mut self.process else { return };
+        while let Some(output) = process.cycle.poll_output() {
+            if let Output::HeadCertified(head) = output {
+                process.feed.publish_head(*head);
+                continue;
+            }
+            if let Output::Folded(folded) = &output {
+                folded.changes.iter().for_each(|change| process.apply(change));
+            } else if let Output::Decided(decided) = &output {
+                process.status.record_decisions(&decided.report);
+            }
+            outputs.push((self.index, output));
+        }
+    }
+
+    /// Starts the next epoch if this block has ended one.
+    fn follow_root(&mut self, last: &Block) {
+        let Some(mut process) = self.process.take_if(|it| it.cycle.state().next_root().is_some()) else {
+            return;
+        };
+        let state = process.cycle.snapshot_in_chunks().expect("the state is small");
+        let next = process.cycle.state().next_root().expect("the epoch has ended");
+        self.roots.push(VerifiedRoot::clone(next).beginning_at(state.id().ends_at(last.height())));
+        let mut cycle = self.new_cycle();
+        cycle.install(&state.to_bytes()).expect("the state is its own");
+        for seal in process.cycle.seals().iter().rev() {
+            cycle.report_again(seal, self.now.1);
+        }
+        if cycle.state().genesis().rules != process.monitor.rules() {
+            process.monitor = self.new_monitor(cycle.state().genesis());
+        }
+        (process.feed, process.status) =
+            (self.new_feed(&cycle), StatusBuilder::new(self.now.0, cycle.state()));
+        process.cycle = cycle;
+        process.follow_policies();
+        self.process = Some(process);
+    }
+}
+
+impl Process {
+    fn apply(&mut self, change: &Change) {
+        if let Change::PlanLogged(plan) = change {
+            self.feed.log_plan(Certified::clone(plan));
+        } else if let Change::PoliciesChanged(change) = change {
+            self.feed.know(change.targets.iter().cloned());
+            self.follow_policies();
+        } else if let Change::WindowClosed(closed) = change {
+            self.status.record_window(closed, self.cycle.state().genesis());
+        }
+    }
+
+    fn follow_policies(&mut self) {
+        let state = self.cycle.state();
+        self.named = state.genesis().named_sources().into_iter().cloned().collect();
+        self.named.iter().for_each(|source| self.origins.expect(source));
+        self.monitor.name_sources(self.named.clone());
+        self.monitor.select(Arc::clone(state.selection()));
+    }
+}

@@ -1,0 +1,195 @@
+//! Everything that a seed decides before its run: the cluster, engines, policies, incidents and faults.
+
+use strum::VariantArray as _;
+
+use super::{
+    engine::{DAGS, Incident},
+    fault::{Fault, FaultKind},
+    policy::{PolicyKind, Watch},
+    time::{RUN, Seconds, WINDOW},
+};
+use crate::rng::{Cause, Stream};
+use quorate_documents::rules::Rules;
+use quorate_monitor::Temporality;
+
+/// The number of relays. Engines may share one.
+pub(super) const RELAYS: usize = 2;
+
+/// How an engine exports its telemetry.
+#[derive(Clone, Debug)]
+pub(super) struct ExportSettings {
+    pub(super) interval: Seconds,
+    pub(super) phase: Seconds,
+    /// The usual time from a sample to its request's arrival. It is well within the grace period.
+    pub(super) latency: Seconds,
+    pub(super) temporality: Temporality,
+    pub(super) relay: Option<usize>,
+    /// Whether its requests have a token that names its source.
+    pub(super) has_token: bool,
+}
+
+impl ExportSettings {
+    fn draw(random: &mut Stream) -> Self {
+        let interval = [5, 10, 10, 15, 20, 30, 30][random.index(7)];
+        Self {
+            interval,
+            phase: random.below(interval),
+            latency: random.below(4),
+            temporality: if random.chance(600) { Temporality::Cumulative } else { Temporality::Delta },
+            relay: random.chance(400).then(|| random.index(RELAYS)),
+            has_token: random.chance(300),
+        }
+    }
+
+    /// Returns the shortest distance between two windows with samples.
+    pub(super) fn shortest_gap(&self) -> Seconds {
+        (self.interval / WINDOW).max(1) * WINDOW
+    }
+
+    /// Returns the longest distance between two windows with samples.
+    pub(super) const fn longest_gap(&self) -> Seconds {
+        self.interval.next_multiple_of(WINDOW)
+    }
+}
+
+/// One run.
+#[derive(Clone, Debug)]
+pub(super) struct Scenario {
+    pub(super) seed: u64,
+    pub(super) first_rules: Rules,
+    /// How many seconds each replica's clock is ahead, within the tolerance.
+    pub(super) clocks: Vec<i64>,
+    /// The replica that single faults affect, so that they stay within what the committee tolerates.
+    pub(super) weak: usize,
+    /// The time from a command's submission to its commit.
+    pub(super) log_latency: Seconds,
+    pub(super) engines: Vec<ExportSettings>,
+    pub(super) watches: Vec<Watch>,
+    pub(super) incidents: Vec<Incident>,
+    pub(super) faults: Vec<Fault>,
+}
+
+impl Scenario {
+    pub(super) fn draw(seed: u64) -> Self {
+        let random = &mut Stream::new(seed, Cause::WholeLoop, 0);
+        // A run's CPU time grows with its replicas.
+        let replicas = match random.below(32) {
+            0 => 7,
+            1..=12 => 1,
+            _ => 4,
+        };
+        let mut scenario = Self {
+            seed,
+            first_rules: Rules::Three,
+            clocks: (0..replicas).map(|_| [0, 0, 0, 0, 1, -1][random.index(6)]).collect(),
+            weak: random.index(replicas),
+            log_latency: random.below(2),
+            engines: (0..=random.below(4) / 3).map(|_| ExportSettings::draw(random)).collect(),
+            watches: Vec::new(),
+            incidents: Vec::new(),
+            faults: Vec::new(),
+        };
+        for engine in 0..scenario.engines.len() {
+            let mut kinds = PolicyKind::VARIANTS.to_vec();
+            for _ in 0..4 - scenario.engines.len() {
+                scenario.add_policy(kinds.swap_remove(random.index(kinds.len())), engine, random);
+            }
+        }
+        for _ in 0..random.between(1, 4) {
+            scenario.add_fault(FaultKind::VARIANTS[random.index(FaultKind::VARIANTS.len())], random);
+        }
+        scenario
+    }
+
+    fn add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) {
+        let watch = Watch {
+            kind,
+            engine,
+            dag: 0,
+            hold: [0, 0, 20, 30][random.index(4)],
+            milli_intervals: [1_500, 1_500, 2_000, 3_000][random.index(4)],
+            latency: if random.chance(750) { 1_000 } else { 3_000 },
+            wanted: 0..RUN,
+        };
+        let instances = if kind == PolicyKind::Failures { DAGS } else { 1 };
+        self.watches.extend((0..instances).map(|dag| Watch { dag, ..watch.clone() }));
+        if random.chance(600) {
+            // The stall detector learns from its first 20 windows with completions.
+            let start = random.between(if kind == PolicyKind::Stall { 250 } else { 100 }, 400);
+            let during = start..start + random.between(20, 280);
+            let kind = kind.incidents()[random.index(kind.incidents().len())];
+            self.incidents.push(Incident { kind, engine, during });
+        }
+    }
+
+    fn add_fault(&mut self, kind: FaultKind, random: &mut Stream) {
+        let (engine, replicas) = (random.index(self.engines.len()), self.clocks.len() as u64);
+        let is_root = |kind| matches!(kind, FaultKind::NewRoot | FaultKind::Upgrade);
+        let conflicts = |other: &Fault| {
+            kind.is_flood() && other.kind.is_flood()
+                || is_root(kind) && is_root(other.kind)
+                || kind == FaultKind::TargetChange && other.kind == kind
+        };
+        // A single replica has no peers to compare its clock or its telemetry with.
+        let needs_peers = matches!(kind, FaultKind::ReplicaClock | FaultKind::ReplicaUntold);
+        if self.faults.iter().any(conflicts) || needs_peers && replicas == 1 {
+            return;
+        }
+        let fault = Fault::draw(kind, engine, replicas, random);
+        let start = fault.during.start;
+        if kind.needs_relay() {
+            self.engines[engine].relay.get_or_insert(0);
+            // A restart must not make the replicas forget a relay that is down.
+            if random.chance(400) {
+                let start = start + random.between(5, 60);
+                let during = start..start + random.between(1, 15);
+                self.faults.push(Fault { kind: FaultKind::ClusterDown, amount: replicas, during, ..fault });
+            }
+        } else if kind == FaultKind::Upgrade {
+            self.first_rules = Rules::Two;
+        } else if kind == FaultKind::PolicyChange {
+            let watch = self.watches.iter_mut().find(|watch| watch.kind != PolicyKind::Failures);
+            watch.expect("at most one of an engine's policies is a template").wanted =
+                if random.chance(700) { start..RUN } else { 0..start };
+        } else if kind == FaultKind::TargetChange {
+            let is_fleet = |watch: &Watch| watch.kind == PolicyKind::Failures;
+            if !self.watches.iter().any(is_fleet) {
+                self.add_policy(PolicyKind::Failures, engine, random);
+            }
+            let fleet = self.watches.iter_mut().filter(|watch| is_fleet(watch));
+            fleet.zip([start..RUN, 0..start]).for_each(|(watch, wanted)| watch.wanted = wanted);
+        }
+        self.faults.push(fault);
+    }
+
+    /// Returns the faults that are active at this time.
+    pub(super) fn active(&self, now: Seconds) -> impl Iterator<Item = &Fault> {
+        self.faults.iter().filter(move |fault| fault.during.contains(&now))
+    }
+
+    pub(super) fn is_active(&self, kind: FaultKind, now: Seconds) -> bool {
+        self.active(now).any(|fault| fault.kind == kind)
+    }
+
+    /// Returns the active faults of a relay.
+    pub(super) fn relay_faults(&self, relay: usize, now: Seconds) -> impl Iterator<Item = &Fault> {
+        self.active(now)
+            .filter(move |it| it.kind.needs_relay() && self.engines[it.engine].relay == Some(relay))
+    }
+
+    /// Returns the relay to which an engine sends at this time.
+    pub(super) fn relay_of(&self, engine: usize, now: Seconds) -> Option<usize> {
+        let is_bypassed = |fault: &Fault| fault.kind == FaultKind::RelayBypassed && fault.is_handled(now);
+        self.engines[engine].relay.filter(|relay| !self.relay_faults(*relay, now).any(is_bypassed))
+    }
+
+    /// Returns whether a fault of `count` replicas includes this one. The weak replica is always among them.
+    pub(super) fn is_among(&self, replica: usize, count: u64) -> bool {
+        (((replica + self.clocks.len() - self.weak) % self.clocks.len()) as u64) < count
+    }
+
+    /// Returns how many replicas may fail.
+    pub(super) fn tolerated(&self) -> usize {
+        quorate_types::CommitteeSize::new(self.clocks.len()).expect("a possible size").faults()
+    }
+}

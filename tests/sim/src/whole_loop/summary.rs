@@ -1,0 +1,73 @@
+//! The result of a run, and the totals over many. The counts show that the runs exercised every policy and fault.
+
+use std::{collections::BTreeMap, fmt};
+use strum::VariantArray as _;
+
+use super::{fault::FaultKind, policy::PolicyKind, sound::Exception};
+
+/// Something that is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Count {
+    /// A plan whose reason was true.
+    Plan(PolicyKind),
+    /// Such a plan that removed slots.
+    ScaleDown,
+    /// A plan that the agent answered.
+    Answered,
+    /// A plan that needed an exception.
+    Excused(Exception),
+    Fault(FaultKind),
+    /// A status that was `full`.
+    Full,
+    /// A status that was not.
+    NotFull,
+}
+
+/// The result of one seed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The seed of the run.
+    pub seed: u64,
+    /// The first broken invariant, with its time.
+    pub violation: Option<String>,
+    pub(super) counts: BTreeMap<Count, u64>,
+}
+
+/// The totals over several seeds.
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    /// The number of runs.
+    pub seeds: u64,
+    /// The number of runs that broke an invariant.
+    pub violations: u64,
+    counts: BTreeMap<Count, u64>,
+}
+
+impl Summary {
+    /// Adds a run.
+    pub fn add(&mut self, outcome: &Outcome) {
+        self.seeds += 1;
+        self.violations += u64::from(outcome.violation.is_some());
+        for (what, count) in &outcome.counts {
+            *self.counts.entry(*what).or_default() += count;
+        }
+    }
+
+    /// Returns the kinds of plans, faults and statuses that no run had.
+    #[must_use]
+    pub fn unexercised(&self) -> Vec<String> {
+        let plans = PolicyKind::VARIANTS.iter().copied().map(Count::Plan);
+        let faults = FaultKind::VARIANTS.iter().copied().map(Count::Fault);
+        let all = plans.chain(faults).chain([Count::ScaleDown, Count::Answered, Count::Full, Count::NotFull]);
+        all.filter(|what| !self.counts.contains_key(what)).map(|what| format!("{what:?}")).collect()
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (what, count) in &self.counts {
+            writeln!(f, "{count:>9} {what:?}")?;
+        }
+        write!(f, "seeds={} violations={}", self.seeds, self.violations)
+    }
+}

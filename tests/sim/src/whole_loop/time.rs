@@ -1,0 +1,30 @@
+//! The world's time, which moves in whole seconds, and the wall clocks that follow from it.
+
+use quorate_types::{Millis, UnixMillis, WindowIndex};
+
+/// A true time, or a duration, in seconds.
+pub(super) type Seconds = u64;
+
+/// The length of a window.
+pub(super) const WINDOW: Seconds = 10;
+
+/// The length of a run.
+pub(super) const RUN: Seconds = 60 * WINDOW;
+
+/// The start of the first window.
+const BEGIN_MS: u64 = 1_800_000_000_000;
+
+/// Returns the time of a clock that is `ahead` seconds fast. It is the middle of the second, so that no event is on a window's edge.
+pub(super) const fn wall(now: Seconds, ahead: i64) -> UnixMillis {
+    UnixMillis::new((BEGIN_MS + now * 1_000 + 500).saturating_add_signed(ahead * 1_000))
+}
+
+/// Returns the first second after a window.
+pub(super) const fn end_of(window: WindowIndex) -> Seconds {
+    window.close(Millis::from_secs(WINDOW)).as_millis().saturating_sub(BEGIN_MS) / 1_000
+}
+
+/// Returns the first second after the window that contains `time`.
+pub(super) const fn window_end(time: Seconds) -> Seconds {
+    (time / WINDOW + 1) * WINDOW
+}

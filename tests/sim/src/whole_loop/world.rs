@@ -1,0 +1,261 @@
+//! Moves all parts of a run forward, second by second, and checks the invariants.
+
+use std::collections::BTreeMap;
+use strum::VariantArray as _;
+
+use super::{
+    agent::Agent,
+    cluster::Cluster,
+    engine::{Controls, DAGS, Engine, SLOTS},
+    fault::FaultKind,
+    honest,
+    network::Network,
+    operator::Operator,
+    policy::{PolicyKind, SPAN},
+    responsive::{Deadline, Situation},
+    scenario::Scenario,
+    sound::{Claim, Exception},
+    status::{self, Status},
+    summary::{Count, Outcome},
+    time::{RUN, Seconds, WINDOW, end_of},
+};
+use quorate_cycle::{Decided, Output};
+use quorate_documents::{plan::DesiredState, rules::Rules};
+use quorate_knowledge::log::change::Change;
+use quorate_types::CycleNumber;
+
+struct World<'a, 't> {
+    scenario: &'a Scenario,
+    now: Seconds,
+    engines: Vec<Engine>,
+    network: Network,
+    cluster: Cluster,
+    agent: Agent,
+    operator: Operator,
+    /// For each watch: its deadline, and whether it is in force under rules 3.
+    deadlines: Vec<(Deadline, bool)>,
+    /// For each engine: the last time at which no policy under rules 3 read it.
+    watched_since: Vec<Seconds>,
+    /// The end of the first window whose plans must be sound. Rules 2 do not promise that, and their counts last for a span.
+    sound_from: Seconds,
+    /// The newest control cycle that was checked, and the number of blocks that were.
+    checked: (CycleNumber, u64),
+    counts: BTreeMap<Count, u64>,
+    trace: Option<&'t mut dyn FnMut(&str)>,
+}
+
+pub(super) fn run(scenario: &Scenario, trace: Option<&mut dyn FnMut(&str)>) -> Outcome {
+    let cluster = Cluster::new(scenario);
+    let mut world = World {
+        scenario,
+        now: 0,
+        engines: (0..scenario.engines.len()).map(|index| Engine::new(scenario.seed, index)).collect(),
+        network: Network::new(scenario),
+        agent: Agent::new(scenario, &cluster),
+        cluster,
+        operator: Operator::default(),
+        deadlines: vec![Default::default(); scenario.watches.len()],
+        watched_since: vec![0; scenario.engines.len()],
+        sound_from: 0,
+        checked: (CycleNumber::ZERO, 0),
+        counts: BTreeMap::new(),
+        trace,
+    };
+    world.note_scenario();
+    let violation = world.run().err().map(|violation| format!("at {} s: {violation}", world.now));
+    Outcome { seed: scenario.seed, violation, counts: world.counts }
+}
+
+impl World<'_, '_> {
+    fn run(&mut self) -> Result<(), String> {
+        for now in 0..RUN {
+            self.now = now;
+            self.step()?;
+        }
+        if self.operator.has_work { Err("an operator's request had no effect".to_owned()) } else { Ok(()) }
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        let (scenario, now) = (self.scenario, self.now);
+        for fault in scenario.faults.iter().filter(|fault| fault.during.start == now) {
+            self.count(Count::Fault(fault.kind));
+            if fault.kind == FaultKind::HandChange {
+                let targets = &mut self.agent.targets;
+                let index = usize::try_from(fault.amount).expect("it is small") % targets.len();
+                targets[index].change_by_hand();
+            }
+        }
+        self.cluster.replicas.iter_mut().for_each(|replica| replica.follow_faults(scenario, now));
+        for index in 0..self.engines.len() {
+            let controls = self.controls(index);
+            self.engines[index].step(&scenario.incidents, controls, now);
+            self.network.export(scenario, index, &mut self.engines[index], now);
+        }
+        self.network.deliver(scenario, &mut self.cluster.replicas, now);
+        for (replica, output) in self.cluster.step(scenario, now) {
+            self.observe(replica, &output)?;
+        }
+        self.agent.step(scenario, &mut self.cluster, now);
+        self.operator.step(scenario, &mut self.cluster, now);
+        self.check_status_and_deadlines()
+    }
+
+    /// Returns the true state of the targets that control an engine.
+    fn controls(&self, engine: usize) -> Controls {
+        let mut controls = Controls { slots: SLOTS, paused: [false; DAGS] };
+        for (watch, target) in self.scenario.watches.iter().zip(&self.agent.targets) {
+            if watch.engine == engine && watch.kind == PolicyKind::Scale {
+                controls.slots = target.state.amount().unwrap_or(SLOTS);
+            } else if watch.engine == engine && watch.kind == PolicyKind::Failures {
+                controls.paused[watch.dag] = target.state == DesiredState::Paused {};
+            }
+        }
+        controls
+    }
+
+    /// Looks at each block and each control cycle once, at the first replica that gets there.
+    fn observe(&mut self, replica: usize, output: &Output) -> Result<(), String> {
+        if let Output::Alarm(alarm) = output {
+            return Err(format!("r{replica} raised an alarm: {alarm:?}"));
+        }
+        if let Output::Folded(folded) = output
+            && folded.block.height().number() > self.checked.1
+        {
+            self.checked.1 = folded.block.height().number();
+            folded.changes.iter().for_each(|change| self.note_change(change));
+        } else if let Output::Decided(decided) = output
+            && decided.cycle > self.checked.0
+        {
+            self.checked.0 = decided.cycle;
+            self.check_plans(decided)?;
+        }
+        Ok(())
+    }
+
+    fn check_plans(&mut self, decided: &Decided) -> Result<(), String> {
+        let (scenario, end) = (self.scenario, end_of(decided.window));
+        for (_, plan) in &decided.plans {
+            let (before, after) = (plan.preconditions.state, plan.desired);
+            self.note(|| format!("plan for {}: {before} -> {after}", plan.target));
+            if end < self.sound_from {
+                continue;
+            }
+            let watch =
+                scenario.watches.iter().find(|watch| watch.target_id() == plan.target).expect("it has one");
+            let slots = before.amount().zip(after.amount());
+            let claim = Claim { scenario, ledger: &self.network.ledger, watch, end, slots };
+            if claim.holds(None) {
+                self.count(Count::Plan(watch.kind));
+                if slots.is_some_and(|(before, after)| after < before) {
+                    self.count(Count::ScaleDown);
+                }
+            } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.holds(Some(**it))) {
+                self.note(|| format!("its reason was false, which nobody could know: {exception:?}"));
+                self.count(Count::Excused(*exception));
+            } else {
+                return Err(format!(
+                    "not sound: the reason to change {} from {before} to {after} was false",
+                    plan.target
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_status_and_deadlines(&mut self) -> Result<(), String> {
+        let (scenario, now) = (self.scenario, self.now);
+        let mut statuses: Vec<Status> = Vec::new();
+        if now % WINDOW == WINDOW - 1 {
+            self.follow_policies();
+            statuses.extend(self.cluster.running().map(|running| status::read(&self.cluster, running, now)));
+        }
+        for status in &statuses {
+            self.count(if status.is_full() { Count::Full } else { Count::NotFull });
+            if !status.obstacles.is_empty() {
+                self.note(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
+            }
+            honest::check(scenario, &self.network.ledger, &self.watched_since, status, now)
+                .map_err(|why| format!("not honest: {why}"))?;
+        }
+        // A cluster without any running replica has no status, which an operator notices.
+        if self.cluster.running().next().is_none() {
+            statuses.push(Status { replica: 0, started: now, obstacles: vec![status::Obstacle::Replica] });
+        }
+        let watches = scenario.watches.iter().zip(&self.agent.targets);
+        for ((watch, target), (deadline, is_in_force)) in watches.zip(&mut self.deadlines) {
+            let (ledger, history) = (&self.network.ledger, &self.engines[watch.engine].history[..]);
+            let situation =
+                Situation { scenario, ledger, watch, history, target, is_in_force: *is_in_force, now };
+            deadline.check(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
+            if target.answered == Some(now) {
+                *self.counts.entry(Count::Answered).or_default() += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads which policies are in force.
+    fn follow_policies(&mut self) {
+        let Some((_, process)) = self.cluster.running().next() else { return };
+        let genesis = process.cycle.state().genesis();
+        if genesis.rules != Rules::Three {
+            self.sound_from = self.now + SPAN + 3 * WINDOW;
+        }
+        let mut is_watched = vec![false; self.engines.len()];
+        for (watch, (_, is_in_force)) in self.scenario.watches.iter().zip(&mut self.deadlines) {
+            let target = watch.target_id();
+            let mut actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
+            *is_in_force = genesis.rules == Rules::Three && actions.any(|action| action.target == target);
+            is_watched[watch.engine] |= *is_in_force;
+        }
+        for (since, _) in self.watched_since.iter_mut().zip(is_watched).filter(|(_, is_watched)| !is_watched)
+        {
+            *since = self.now;
+        }
+    }
+
+    fn count(&mut self, what: Count) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    fn note(&mut self, line: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace(&format!("{:>3} s  {}", self.now, line()));
+        }
+    }
+
+    fn note_scenario(&mut self) {
+        let Scenario { first_rules, clocks, weak, engines, watches, incidents, faults, .. } = self.scenario;
+        self.note(|| format!("{first_rules}, replicas' clocks {clocks:?}, weak replica r{weak}"));
+        engines.iter().for_each(|it| self.note(|| format!("{it:?}")));
+        watches.iter().for_each(|it| self.note(|| format!("{it:?}")));
+        incidents.iter().for_each(|it| self.note(|| format!("{it:?}")));
+        faults.iter().for_each(|it| self.note(|| format!("{it:?}")));
+    }
+
+    fn note_change(&mut self, change: &Change) {
+        use quorate_documents::reading::Reading;
+        if let Change::WindowClosed(closed) = change {
+            let describe = |reading: &Reading| match reading {
+                Reading::Fresh(value) => value.to_string(),
+                Reading::Held { value, .. } => format!("held {value}"),
+                Reading::NoSamples { .. } => "silent".to_owned(),
+                Reading::Unknown => "unknown".to_owned(),
+            };
+            let readings = || closed.readings.iter().map(describe).collect::<Vec<_>>().join(", ");
+            let (end, reports) = (end_of(closed.window), closed.reporters.len());
+            self.note(|| format!("window up to {end} s, {reports} reports: {}", readings()));
+        } else if let Change::ReceiptLogged { receipt, .. } = change {
+            self.note(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
+        } else if let Change::PoliciesChanged(_) = change {
+            self.note(|| "new policies or targets".to_owned());
+        } else if let Change::EpochEnded(_) = change {
+            self.note(|| "new root".to_owned());
+        } else if matches!(
+            change,
+            Change::PlanRefused { .. } | Change::OperatorRequestRefused { .. } | Change::RootRefused(_)
+        ) {
+            self.note(|| format!("{change:?}"));
+        }
+    }
+}

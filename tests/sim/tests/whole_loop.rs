@@ -1,0 +1,24 @@
+//! The whole loop against the truth, over a few seeds. `just whole-loop` runs many more.
+
+use quorate_sim::whole_loop::{Summary, run, run_traced};
+
+#[test]
+fn the_loop_is_sound_responsive_and_honest_with_every_policy_and_fault() {
+    let mut summary = Summary::default();
+    for seed in 0..150 {
+        let outcome = run(seed);
+        assert_eq!(outcome.violation, None, "replay: quorate-sim whole-loop --seed {seed} --trace");
+        summary.add(&outcome);
+    }
+    assert_eq!(summary.unexercised(), [""; 0], "{summary}");
+}
+
+#[test]
+fn equal_seeds_have_equal_traces() {
+    let trace = |seed| {
+        let mut lines = Vec::new();
+        (run_traced(seed, &mut |line| lines.push(line.to_owned())), lines)
+    };
+    assert_eq!(trace(1), trace(1));
+    assert_ne!(trace(1).1, trace(2).1);
+}
