@@ -1,4 +1,4 @@
-//! The absence detector: a series that was there and has fallen silent (rules ANA-A1 to ANA-A4). The reading carries how long the
+//! The absence detector: a series that was there and has fallen silent (rules ANA-A1 to ANA-A5). The reading carries how long the
 //! silence lasts, and how long it may is known there.
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -27,7 +27,12 @@ impl Absence {
     pub(crate) fn look(&mut self, moment: Moment, reading: Reading) -> Option<Sighting> {
         match reading {
             Reading::NoSamples { .. } => {
-                self.found = self.found.or_else(|| self.look_at_silence(moment, reading));
+                let proven = self.look_at_silence(moment, reading);
+                self.found = self.found.or(proven);
+                // ANA-A5. The source may have recovered in a window of which nothing is known.
+                if proven.is_none() && moment.rules.absence_is_proven_again() {
+                    return None;
+                }
             }
             Reading::Fresh(_) | Reading::Held { .. } => self.found = None, // ANA-A4
             // What is unknown is not silent.

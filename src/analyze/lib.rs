@@ -58,6 +58,8 @@
 //!   window the last sample lay. Silence of at least the allowed number of learned intervals is an `Absence` finding, since that
 //!   earlier close.
 //! - **ANA-A4** A value, fresh or held, ends it at once, and nothing else does.
+//! - **ANA-A5** Under rules 3, an absence is not found after a window about which nothing is sure until the silence since that window is
+//!   long enough by itself. It then keeps its earlier `since`, so that people are not notified twice.
 //!
 //! For conservation, where one source says what flowed in, what flowed out, and what is there:
 //!

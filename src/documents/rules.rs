@@ -186,6 +186,8 @@ capabilities! {
     symptoms_follow_the_whole_interval since 3;
     /// Policies may use `inactive` (FOLD-R8).
     has_inactivity_condition since 3;
+    /// After a window of which nothing is known, an absence is found again only once the silence is long enough again (ANA-A5).
+    absence_is_proven_again since 3;
 
     // The fold
 

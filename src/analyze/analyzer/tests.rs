@@ -319,9 +319,10 @@ fn an_absence_lasts_since_the_same_time_until_a_value_comes() {
         ("two windows are long enough", Finality::Confirmed, silent(Some(98), 10_000), since),
         ("nobody knows", Finality::Confirmed, Reading::Unknown, None),
         ("some say so", Finality::Unconfirmed, silent(Some(99), 10_000), since),
-        ("it goes on, whatever was not seen", Finality::Confirmed, silent(Some(102), 10_000), since),
+        ("it may have recovered unseen", Finality::Confirmed, silent(Some(102), 10_000), None),
+        ("it is the same absence", Finality::Confirmed, silent(Some(102), 10_000), since),
         ("a value", Finality::Confirmed, exactly(1), None),
-        ("it was there just now", Finality::Confirmed, silent(Some(104), 10_000), None),
+        ("it was there just now", Finality::Confirmed, silent(Some(105), 10_000), None),
     ];
     for ((what, finality, reading, expected), index) in steps.into_iter().zip(100..) {
         let found = analyzer.advance(&closed(index, finality, vec![reading]), agreed(index));
