@@ -155,20 +155,20 @@ impl Capacity {
         if let (Some(work), Some(completions)) = (exact(side.work), exact(side.completions)) {
             self.learn_work(work, completions);
         }
+        let has_rate = self.memory.rate.is_some();
         self.learn_arrivals(moment, arrivals);
-        let backlog = ends_of(moment.rules, side.backlog.value()?);
-        let mut wanted = self.wanted(moment.rules, backlog)?;
-        if is_partial {
-            wanted[2] = MOST_SLOTS;
-        }
+        let wanted = side.backlog.value().and_then(|it| self.wanted(moment.rules, ends_of(moment.rules, it)));
+        // The rate has learned from a partial count even if this window recommends nothing.
+        let is_open = is_partial && (has_rate || wanted.is_some());
+        let upper = if is_open { MOST_SLOTS } else { wanted?[2] };
         let (recommended, now) = (&mut self.memory.recommended, moment.close());
-        recommended.push_back((now, wanted[2]));
+        recommended.push_back((now, upper));
         // ANA-C6.
         while recommended.front().is_some_and(|(at, _)| at.plus(self.keep) <= now) {
             recommended.pop_front();
         }
-        let highest = recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(wanted[2]);
-        Some([wanted[0], wanted[1], highest])
+        let highest = recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(upper);
+        wanted.map(|[low, median, _]| [low, median, highest])
     }
 
     /// ANA-C1.

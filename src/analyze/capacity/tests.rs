@@ -102,6 +102,16 @@ fn a_partial_count_can_ask_for_more_slots_but_never_for_fewer() {
 }
 
 #[test]
+fn a_partial_count_keeps_the_upper_end_open_even_if_its_window_recommends_nothing() {
+    let mut capacity = begun(&model());
+    let idle = Side { work: exactly(0), completions: exactly(0), backlog: exactly(0) };
+    let at_least_one = Reading::Fresh(Interval::point(Quantity::ONE).or_more());
+    assert_eq!(wanted(&mut capacity, 1, exactly(0), idle), None, "no job has finished");
+    assert_eq!(wanted(&mut capacity, 2, at_least_one, idle), None);
+    assert_eq!(wanted(&mut capacity, 3, exactly(10), side(exactly(0))), Some([6, 6, 1_000_000]));
+}
+
+#[test]
 fn the_highest_recommendation_holds_for_a_while_at_the_upper_end_only() {
     let mut capacity = begun(&model());
     assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(0))), Some([12, 12, 12]));
