@@ -70,9 +70,10 @@ struct Route {
 }
 
 impl Route {
-    /// Returns whether the source has moved from this route to the other one.
-    fn is_replaced_by(&self, name: &str, other: &Self) -> bool {
-        let is_new = self.others.get(name).is_some_and(|first| first.plus(OVERLAP) >= self.last);
+    /// Returns whether the source had moved from this route to the other one by the time `start`.
+    fn is_replaced_by(&self, name: &str, other: &Self, start: UnixMillis) -> bool {
+        let is_new =
+            self.others.get(name).is_some_and(|first| *first <= start && first.plus(OVERLAP) >= self.last);
         is_new && other.last > self.seen.plus(IN_FLIGHT)
     }
 }
@@ -251,7 +252,8 @@ impl Origins {
             let waiting: Vec<(String, Route)> =
                 waiting.map(|(name, route)| (name.clone(), route.clone())).collect();
             for (name, route) in waiting {
-                if route.seen < start && routes.iter().any(|(name, other)| route.is_replaced_by(name, other))
+                if route.seen < start
+                    && routes.iter().any(|(name, other)| route.is_replaced_by(name, other, start))
                 {
                     routes.remove(&name);
                     self.is_unsaved = true;

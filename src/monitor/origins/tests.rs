@@ -91,6 +91,11 @@ fn a_dead_relay_is_forgotten_when_its_source_moves_to_another_route() {
     carry(&mut by_relay, "new", 2_000..2_030);
     assert!(unconfirmed(&mut by_relay, 2_020).is_empty());
     directly.record_request(&direct(), "airflow", true, at(2_000));
+    assert_eq!(
+        unconfirmed(&mut directly, 2_000),
+        ["airflow"],
+        "this window's samples went to the dead relay"
+    );
     assert!(unconfirmed(&mut directly, 2_020).is_empty());
 }
 
@@ -116,7 +121,7 @@ fn after_a_damaged_copy_a_source_is_unconfirmed_until_it_arrives() {
     origins.expect(&source("airflow"));
     assert_eq!(unconfirmed(&mut origins, 100), ["airflow"]);
     origins.record_request(&direct(), "airflow", true, at(105));
-    assert!(unconfirmed(&mut origins, 110).is_empty());
+    assert!(unconfirmed(&mut origins, 120).is_empty());
 }
 
 #[test]
