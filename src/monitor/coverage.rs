@@ -46,6 +46,8 @@ struct Run {
     incomplete: Incomplete,
     first: WindowIndex,
     last: WindowIndex,
+    /// Whether the losses returned after a window without any.
+    has_returned: bool,
 }
 
 /// The losses in all open windows.
@@ -141,21 +143,32 @@ impl Coverage {
         let lossy: BTreeSet<&SourceId> = causes.keys().collect();
         self.runs.retain(|source, run| {
             let is_recent = window.index().saturating_sub(run.last.index()) <= REPEAT_WINDOWS;
-            lossy.contains(source) || is_recent && run.incomplete.cause.recurs_with_exports()
+            let cause = run.incomplete.cause;
+            lossy.contains(source)
+                || is_recent && (cause.recurs_with_exports() || cause == Loss::RelayUnconfirmed)
         });
         let mut relays = std::mem::take(&mut self.relays);
         for (source, cause) in causes {
-            let first = self.runs.get(&source).map_or(window, |run| run.first);
+            let before = self.runs.get(&source);
+            let first = before.map_or(window, |run| run.first);
+            let has_returned = before.is_some_and(|run| run.has_returned || run.last.next() < window);
             let incomplete =
                 Incomplete { cause, since: first.start(self.window), relay: relays.remove(&source) };
-            self.runs.insert(source, Run { incomplete, first, last: window });
+            self.runs.insert(source, Run { incomplete, first, last: window, has_returned });
         }
     }
 
     /// Returns why a source's silence is unknown, if it lost samples in this closed window, or repeatedly just before it.
     pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<Incomplete> {
-        // One late export can touch two windows.
-        let is_shown = |run: &&Run| run.last == window || run.last > run.first.next();
+        let is_shown = |run: &&Run| {
+            // One late export can touch two windows. A relay that is back has recovered, unless it refuses every export.
+            let is_repeated = if run.incomplete.cause.recurs_with_exports() {
+                run.last > run.first.next()
+            } else {
+                run.has_returned
+            };
+            run.last == window || is_repeated
+        };
         self.runs.get(source).filter(is_shown).map(|run| run.incomplete.clone())
     }
 }

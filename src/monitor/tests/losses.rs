@@ -111,6 +111,20 @@ fn a_source_that_is_late_with_every_export_stays_in_the_status_between_them() {
 }
 
 #[test]
+fn a_relay_stays_in_the_status_between_exports_only_if_it_fails_repeatedly() {
+    let mut monitor = monitor(Rules::Three, 10);
+    let shown = (1..=8).filter(|offset| {
+        if [1, 2, 3, 6].contains(offset) {
+            let start = window(*offset).start(WINDOW);
+            monitor.note_loss(&source("airflow"), Loss::RelayUnconfirmed, start, start);
+        }
+        post_and_close(&mut monitor, &Batch::default(), *offset);
+        cause(&monitor).is_some()
+    });
+    assert_eq!(Vec::from_iter(shown), [1, 2, 3, 6, 7, 8]);
+}
+
+#[test]
 fn heartbeats_displace_no_series_that_a_policy_reads() {
     for (sender, count) in [("shop", 12), ("airflow", MAX_SERIES_PER_SOURCE)] {
         let beats = (0..count)
