@@ -120,8 +120,12 @@ impl Fault {
         Self { kind, engine, worker, amount, during: start..end }
     }
 
-    /// Returns whether an operator has reacted to a relay that is gone.
+    /// Returns when an operator reacts to a relay that is gone.
+    pub(super) const fn handled_at(&self) -> Seconds {
+        self.during.start + self.amount
+    }
+
     pub(super) const fn is_handled(&self, now: Seconds) -> bool {
-        now >= self.during.start + self.amount
+        now >= self.handled_at()
     }
 }

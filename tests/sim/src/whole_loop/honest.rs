@@ -56,7 +56,14 @@ pub(super) fn check(
                     .active(export.at)
                     .any(|it| it.kind == FaultKind::ReportFull && it.engine == engine)
         };
-        if exports.iter().all(|export| export.bodies.iter().any(is_lost) || overflows(export)) {
+        // If a fault has ended since the newest export, the loop may be able to see the next one.
+        let since_newest = exports.last().map_or(start, |export| export.at)..=now;
+        let has_ended = |fault: &Fault| {
+            let is_handled = matches!(fault.kind, FaultKind::RelayForgotten | FaultKind::RelayBypassed);
+            since_newest.contains(&if is_handled { fault.handled_at() } else { fault.during.end })
+        };
+        let all_lost = exports.iter().all(|export| export.bodies.iter().any(is_lost) || overflows(export));
+        if all_lost && !scenario.faults.iter().any(has_ended) {
             return fail(&format!("every export of engine {engine} in the last {lag} s lost samples"));
         }
         let reaches_others =

@@ -162,7 +162,15 @@ impl Situation<'_> {
             Kind::RelayDown | Kind::RelayGone | Kind::RelayForgotten | Kind::RelayCut => {
                 shares_relay && is_active
             }
-            Kind::RelayBypassed => shares_relay && is_active && scenario.relay_of(engine, now).is_some(),
+            // The replicas wait for the relay until the source has arrived without it.
+            Kind::RelayBypassed => {
+                let direct = self.ledger.between(engine, fault.handled_at(), now.saturating_sub(WINDOW));
+                let has_moved = direct
+                    .iter()
+                    .flat_map(|export| &export.bodies)
+                    .any(|body| body.accepted_by == scenario.clocks.len());
+                shares_relay && is_active && !has_moved
+            }
             Kind::ClusterDown | Kind::LogDelay => is_active,
             // A plan that was issued meanwhile is not applied, and still starts a cooldown.
             Kind::AgentDown | Kind::Stop => is_recent(COOLDOWN),
