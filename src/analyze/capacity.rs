@@ -129,6 +129,14 @@ impl Capacity {
     }
 
     pub(crate) fn look(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Sighting> {
+        // ANA-C10. A counter may be silent because nothing arrives. A gauge is silent only while its exporter is down.
+        let is_down = matches!(
+            (arrivals, side.backlog),
+            (Reading::NoSamples { .. }, Reading::NoSamples { learned_interval_ms: 1.., .. })
+        );
+        if is_down && moment.rules.partial_values_are_bounds() {
+            self.lose_sight();
+        }
         let wanted = self.learn(moment, arrivals, side).or_else(|| first_slot(moment, arrivals, side))?;
         let [low, median, high] = wanted.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
         Some(Sighting {

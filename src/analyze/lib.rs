@@ -103,7 +103,7 @@
 //! - **ANA-C9** When no job has arrived for more than twice `smooth`, or twice as long as a job takes, the rate is nothing: what is left
 //!   of a smoothed rate would cost a whole slot for hours (rules 2).
 //! - **ANA-C10** Under rules 3, if a reading is only a lower bound, or the rate is from before a gap, the upper end is open. So the
-//!   model can add slots, but removes none until `keep` has passed.
+//!   model can add slots, but removes none until `keep` has passed. A time without samples of both arrivals and backlog is such a gap.
 //!
 //! For the detectors over a series, which learn what is usual:
 //!

@@ -112,6 +112,18 @@ fn a_partial_count_keeps_the_upper_end_open_even_if_its_window_recommends_nothin
 }
 
 #[test]
+fn the_first_jobs_after_an_exporter_was_down_are_not_spread_over_its_outage() {
+    let mut capacity = begun(&model());
+    assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(0))), Some([12, 12, 12]));
+    let silent = Reading::NoSamples { since: Some(moment(1).close()), learned_interval_ms: 10_000 };
+    assert_eq!(
+        wanted(&mut capacity, 20, silent, Side { work: silent, completions: silent, backlog: silent }),
+        None
+    );
+    assert_eq!(wanted(&mut capacity, 21, exactly(20), side(exactly(0))), Some([12, 12, 1_000_000]));
+}
+
+#[test]
 fn the_highest_recommendation_holds_for_a_while_at_the_upper_end_only() {
     let mut capacity = begun(&model());
     assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(0))), Some([12, 12, 12]));
