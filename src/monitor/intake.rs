@@ -326,7 +326,7 @@ impl Monitor {
                     self.catalog.add_refusal(source, name, *reason, is_read && self.own.contains_key(source));
                 }
                 if let Some(loss) = Loss::of(*reason).filter(|_| is_read) {
-                    self.note_loss(source, loss, now, now);
+                    self.note_undated_loss(source, loss, now, now);
                 }
             }
         }
@@ -341,9 +341,11 @@ impl Monitor {
             reason,
             is_read && self.own.contains_key(&key.source),
         );
-        let time = if matches!(reason, Reason::Late | Reason::Future) { now } else { time };
-        if let Some(loss) = Loss::of(reason).filter(|_| is_read) {
-            self.note_loss(&key.source, loss, time, time);
+
+        match Loss::of(reason).filter(|_| is_read) {
+            Some(loss @ (Loss::Late | Loss::Future)) => self.note_undated_loss(&key.source, loss, now, now),
+            Some(loss) => self.note_loss(&key.source, loss, time, time),
+            None => {}
         }
     }
 
@@ -413,6 +415,13 @@ impl Monitor {
     pub fn note_loss(&mut self, source: &SourceId, loss: Loss, from: UnixMillis, to: UnixMillis) {
         let scope = self.coverage.scope_of(source, self.own.contains_key(source));
         self.coverage.record(scope, loss, from, to);
+    }
+
+    /// Records a loss among the requests that arrived from `from` to `to`, whose samples have no usable time.
+    ///
+    /// A sample is older than its request, so this also marks the previous window if that is still open.
+    pub fn note_undated_loss(&mut self, source: &SourceId, loss: Loss, from: UnixMillis, to: UnixMillis) {
+        self.note_loss(source, loss, from.minus(self.parameters.window), to);
     }
 
     /// Records the sources whose relays have not confirmed a window. Call it just before that window is closed.

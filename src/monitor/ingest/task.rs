@@ -382,7 +382,7 @@ impl Owner {
 
     fn note_missed(&mut self) {
         for ((source, loss), (from, to)) in self.turned_away.take_unread() {
-            self.monitor.note_loss(&source, loss, from, to);
+            self.monitor.note_undated_loss(&source, loss, from, to);
         }
         let newest = self.monitor.newest_taken((self.clock)());
         for (whose, (from, to)) in self.turned_away.take() {

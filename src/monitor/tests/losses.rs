@@ -90,6 +90,17 @@ fn each_loss_marks_only_its_own_source_and_window_and_never_a_report_of_rules_1(
 }
 
 #[test]
+fn a_loss_without_a_usable_time_also_marks_the_window_that_is_in_its_grace_period() {
+    for lost in [batch(&[("queue", level(90_000, 1))]), refused(Some("queue"))] {
+        let mut monitor = monitor(Rules::Three, 10);
+        monitor.ingest(&lost, window(2).start(WINDOW).plus(Millis::new(500)));
+        let is_complete =
+            [1, 2, 3].map(|offset| monitor.close(window(offset)).expect("it is open").unseen.is_empty());
+        assert_eq!(is_complete, [false, false, true]);
+    }
+}
+
+#[test]
 fn lost_points_that_no_policy_reads_mark_nothing() {
     for batch in [batch(&[("other", level(0, 1)), ("other.heartbeat", level(0, 1))]), refused(Some("other"))]
     {

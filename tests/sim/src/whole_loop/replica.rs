@@ -177,7 +177,7 @@ impl Replica {
         };
         let Some(batch) = &request.batch else {
             for source in origins.suspects(client, token) {
-                monitor.note_loss(&source, Loss::RefusedBody, now, now);
+                monitor.note_undated_loss(&source, Loss::RefusedBody, now, now);
             }
             return;
         };
