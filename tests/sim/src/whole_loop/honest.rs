@@ -56,11 +56,10 @@ pub(super) fn check(
                     .active(export.at)
                     .any(|it| it.kind == FaultKind::ReportFull && it.engine == engine)
         };
-        // If a fault has ended since the newest export, the loop may be able to see the next one.
-        let since_newest = exports.last().map_or(start, |export| export.at)..=now;
+        // When a fault ends, the loop may see the next export. If another fault prevents that, the lag starts again.
         let has_ended = |fault: &Fault| {
             let is_handled = matches!(fault.kind, FaultKind::RelayForgotten | FaultKind::RelayBypassed);
-            since_newest.contains(&if is_handled { fault.handled_at() } else { fault.during.end })
+            (start..=now).contains(&if is_handled { fault.handled_at() } else { fault.during.end })
         };
         let all_lost = exports.iter().all(|export| export.bodies.iter().any(is_lost) || overflows(export));
         if all_lost && !scenario.faults.iter().any(has_ended) {

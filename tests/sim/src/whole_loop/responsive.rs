@@ -82,8 +82,7 @@ impl Situation<'_> {
     /// Returns whether the engine clearly has the symptom now, and the action would change the target.
     fn has_symptom(&self) -> bool {
         let newest = self.history[self.history.len() - 1];
-        let before = self.history.len().checked_sub(1 + usize::try_from(SPAN).expect("it is small"));
-        let before = before.map(|index| self.history[index]);
+        let ago = |seconds| self.history.get(usize::try_from(self.now.checked_sub(seconds)?).ok()?);
         let (dag, state) = (self.watch.dag, self.target.state);
         match self.watch.kind {
             PolicyKind::Absent => newest.is_dead,
@@ -91,12 +90,12 @@ impl Situation<'_> {
             PolicyKind::Backlog => newest.queue >= BACKLOG,
             PolicyKind::FewPollers => !newest.is_dead && newest.pollers <= FEW_POLLERS,
             PolicyKind::FewJobs => {
-                before.is_some_and(|before| newest.completed - before.completed <= FEW_JOBS * 2 / 3)
+                ago(SPAN).is_some_and(|before| newest.completed - before.completed <= FEW_JOBS * 2 / 3)
             }
             // The cluster does not observe targets, so it misses that a person has resumed a DAG.
             PolicyKind::Failures => {
-                let fails =
-                    before.is_some_and(|before| newest.failed[dag] - before.failed[dag] >= 2 * FAILURES);
+                let fails = ago(SPAN / 2)
+                    .is_some_and(|before| newest.failed[dag] - before.failed[dag] >= 2 * FAILURES);
                 fails && state == DesiredState::Running {} && !self.target.is_changed_by_hand
             }
             PolicyKind::Latency => newest.fastest >= self.watch.latency,

@@ -69,10 +69,7 @@ impl Claim<'_> {
             PolicyKind::Failures => view.count(SPAN, |it| it.failed[watch.dag]) >= FAILURES,
             PolicyKind::Latency => view.lasts(0, |window| view.is_slow(window)),
             PolicyKind::Scale => match self.slots {
-                // The remaining slots must serve the true load of the time for which recommendations are kept.
-                Some((before, after)) if after < before => {
-                    view.count(SPAN, |it| it.arrived) <= u64::from(after) * SPAN
-                }
+                Some((before, after)) if after < before => view.fits_into(after),
                 Some(_) | None => view.count(3 * SPAN, |it| it.arrived + it.queue) > 0,
             },
         }
@@ -109,6 +106,14 @@ impl View<'_> {
         let earlier =
             (0..WORKERS).flat_map(|worker| self.carried_over(worker, self.claim.end.saturating_sub(span)));
         bodies.map(|body| &body.truth).chain(earlier).map(events).sum()
+    }
+
+    /// Returns whether so many slots serve the true load, either of the span for which recommendations are kept or of the newest export.
+    fn fits_into(&self, slots: u32) -> bool {
+        let newest = self.exports(WINDOW).last().into_iter().flat_map(|export| &export.bodies);
+        let newest: u64 = newest.filter(|body| self.counts(body)).map(|body| body.truth.arrived).sum();
+        let slots = u64::from(slots);
+        self.count(SPAN, |it| it.arrived) <= slots * SPAN || newest <= slots * self.settings.interval
     }
 
     /// Returns whether the engine gave no sign of life in the span. A hidden request that arrives late is such a sign.

@@ -116,7 +116,8 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         let is_unseeing = builder.unseeing.contains(&declared.name);
         if is_unseeing && is_settled && matches!(catalog.explain(&policy.indicator), Arrival::Unusable(_)) {
             obstacles.push(Obstacle::Undecided(declared.name.clone()));
-        } else if is_unseeing || catalog.undecidable(policy, genesis.rules).is_some() {
+        }
+        if is_unseeing || catalog.undecidable(policy, genesis.rules).is_some() {
             obstacles.push(Obstacle::Unprepared(declared.name.clone()));
         }
     }
