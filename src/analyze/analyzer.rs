@@ -173,10 +173,10 @@ impl Analyzer {
     pub fn hindered(&self) -> impl Iterator<Item = (&str, Hindrance)> {
         self.watches.iter().filter_map(|watch| match &watch.detector {
             Detector::Detection(detection) => Some((watch.policy.as_str(), detection.hindrance()?)),
+            Detector::Capacity(capacity) => Some((watch.policy.as_str(), capacity.hindrance()?)),
             Detector::Threshold(_)
             | Detector::Absence(_)
             | Detector::Conservation(_)
-            | Detector::Capacity(_)
             | Detector::Expression(_) => None,
         })
     }

@@ -7,7 +7,10 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
-use crate::sight::{Moment, Sighting};
+use crate::{
+    series::Hindrance,
+    sight::{Moment, Sighting},
+};
 use quorate_documents::{
     finding::{Interval, Symptom},
     policy::Capacity as Model,
@@ -111,6 +114,12 @@ impl Capacity {
     pub(crate) fn new(model: &Model) -> Self {
         let Model { utilization_milli, drain, lead, smooth, keep, .. } = *model;
         Self { utilization_milli, drain, lead, smooth, keep, memory: Memory::default() }
+    }
+
+    /// Returns why it recommends nothing although it knows the load: it needs a finished job first (ANA-C1).
+    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
+        (self.memory.rate.is_some() && self.job(1).is_none())
+            .then_some(Hindrance::Learning { samples: 0, of: 1 })
     }
 
     pub(crate) fn begin_anew(&mut self) {

@@ -208,7 +208,9 @@ impl Detector {
             Self::Stall(detector) | Self::Frozen(detector) => (detector.completions(), stall::WARM_UP, false),
             Self::Holt(_) | Self::Range(_) | Self::BurnRate(_) => return None,
         };
-        if (1..of).contains(&samples) {
+        // Without any sample the series was never seen, which planning reports. But a queue can be stalled from the start.
+        let has_begun = samples > 0 || matches!(self, Self::Stall(stall) if stall.has_waiting_work());
+        if has_begun && samples < of {
             Some(Hindrance::Learning { samples, of })
         } else {
             (is_constant && samples > 0).then_some(Hindrance::Constant)

@@ -64,6 +64,10 @@ impl Stall {
         self.completions
     }
 
+    pub(super) const fn has_waiting_work(&self) -> bool {
+        self.waits_since.is_some()
+    }
+
     /// Looks at the next sample of the completions, and at whether work waits.
     pub fn look(&mut self, sample: Sample, backlog: Backlog) -> Verdict {
         // STALL-1.
