@@ -45,6 +45,9 @@ pub const SAMPLES_PER_STREAM: usize = 64;
 /// signed header.
 pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 
+/// How old a working relay's newest confirmation can be: the pause between heartbeats, their timeout, and bodies in flight.
+const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
+
 /// What a monitor is built with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonitorParameters {
@@ -425,9 +428,11 @@ impl Monitor {
     }
 
     /// Records the sources whose relays have not confirmed a window. Call it just before that window is closed.
-    pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins) {
+    pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
-        for (source, relay) in origins.unconfirmed(start, close) {
+        // A window's samples still reach a relay during the grace period, so the relay must not have failed then either.
+        let until = now.minus(HEARTBEAT_AGE).clamp(close, close.plus(self.parameters.window));
+        for (source, relay) in origins.unconfirmed(start, until) {
             self.note_loss(&source, Loss::RelayUnconfirmed, start, start);
             self.coverage.blame_relay(source, relay);
         }

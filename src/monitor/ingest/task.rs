@@ -348,7 +348,7 @@ impl Owner {
     }
 
     fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
-        self.origins.with(|origins| self.monitor.note_relays(window, origins));
+        self.origins.with(|origins| self.monitor.note_relays(window, origins, (self.clock)()));
         let is_partial = self.lineage.feed(&mut self.monitor, window, &self.origins);
         // Only if policies name it, because the mark also affects every policy that names no source.
         if is_partial && self.named.borrow().contains(&lineage::source()) {

@@ -6,7 +6,11 @@ use super::{
     Batch, Closed, Monitor, Reason, STARTED_AT, UnixNanos, WINDOW, batch, cumulative, level, parameters,
     series, window,
 };
-use crate::{Arrival, Loss, MAX_SERIES_PER_SOURCE, MonitorParameters, undecidable};
+use crate::{
+    Arrival, Loss, MAX_SERIES_PER_SOURCE, MonitorParameters, Origins,
+    heartbeat::{CarriedSource, Delivered, Heartbeat},
+    undecidable,
+};
 use quorate_documents::{
     observation::{AttributeValue, Attributes, SeriesKey},
     policy::{Combine, Condition, Indicator, Policy, Selector, Side, Statistic},
@@ -97,6 +101,20 @@ fn a_loss_without_a_usable_time_also_marks_the_window_that_is_in_its_grace_perio
         let is_complete =
             [1, 2, 3].map(|offset| monitor.close(window(offset)).expect("it is open").unseen.is_empty());
         assert_eq!(is_complete, [false, false, true]);
+    }
+}
+
+#[test]
+fn a_relay_that_fails_early_in_the_grace_period_has_not_confirmed_the_window() {
+    for (last_heartbeat, is_confirmed) in [(1, false), (5, true)] {
+        let (mut monitor, mut origins) = (monitor(Rules::Three, 10), Origins::default());
+        let after = |seconds| window(1).close(WINDOW).plus(Millis::from_secs(seconds));
+        let delivered = Delivered { since_ms: 60_000, until_ms: 0 };
+        let sources = [(source("airflow"), CarriedSource { carried_ms: 0, delivered })].into();
+        let heartbeat = Heartbeat { relay: "a".to_owned(), delivered, sources };
+        origins.record_heartbeat(&heartbeat, None, |_| true, after(last_heartbeat));
+        monitor.note_relays(window(1), &mut origins, after(6));
+        assert_eq!(monitor.close(window(1)).expect("it is open").unseen.is_empty(), is_confirmed);
     }
 }
 

@@ -206,7 +206,7 @@ impl Replica {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
         let Process { cycle, monitor, origins, reporting, .. } = process;
         while let Some(window) = reporting.due(now) {
-            monitor.note_relays(window, origins);
+            monitor.note_relays(window, origins, now);
             if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
                 cycle.report(window, closed.summary, &closed.unseen, now);
             }
