@@ -34,6 +34,10 @@ commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev
     cargo test --locked --profile sim --quiet --no-run -p quorate-sim
     {{simulator}} --first {{first}} --seeds 150
 
+# The whole loop against the truth, from engines to agents; minutes. The simulator's tests run the first 150 seeds
+whole-loop seeds="10000":
+    cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
+
 # Three hundred simulated hours and more on other seeds: most of an hour on two cores, not part of CI
 sim-hours:
     cargo run --locked --release --quiet -p quorate-sim -- --first 1000 --seeds 3000
@@ -166,7 +170,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet postgres-versions kafka packages upgrade peers; do
+    for step in docs sim-hours whole-loop models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet postgres-versions kafka packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted: a step is a recipe with its arguments.
         {{just_executable()}} $step || failed+=("$step")

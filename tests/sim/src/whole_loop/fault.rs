@@ -105,7 +105,7 @@ impl Fault {
     pub(super) fn draw(kind: FaultKind, engine: usize, replicas: u64, random: &mut Stream) -> Self {
         use FaultKind as Kind;
         let is_for_good = kind.stops_relay() && kind != Kind::RelayDown;
-        let start = random.between(50, if is_for_good || kind == Kind::Upgrade { 220 } else { 420 });
+        let start = random.between(50, if is_for_good || kind == Kind::Upgrade { 200 } else { 380 });
         let length = if random.chance(350) { random.between(1, 15) } else { random.between(30, 160) };
         let length = if kind == Kind::LogDelay { length.min(90) } else { length };
         let amount = if matches!(kind, Kind::RelayCut | Kind::ClusterDown) {

@@ -115,7 +115,7 @@ impl Scenario {
         self.watches.extend((0..instances).map(|dag| Watch { dag, ..watch.clone() }));
         if random.chance(600) {
             // The stall detector learns from its first 20 windows with completions.
-            let start = random.between(if kind == PolicyKind::Stall { 250 } else { 100 }, 400);
+            let start = random.between(if kind == PolicyKind::Stall { 250 } else { 100 }, 350);
             let during = start..start + random.between(20, 280);
             let kind = kind.incidents()[random.index(kind.incidents().len())];
             self.incidents.push(Incident { kind, engine, during });

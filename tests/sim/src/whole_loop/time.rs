@@ -9,7 +9,7 @@ pub(super) type Seconds = u64;
 pub(super) const WINDOW: Seconds = 10;
 
 /// The length of a run.
-pub(super) const RUN: Seconds = 60 * WINDOW;
+pub(super) const RUN: Seconds = 50 * WINDOW;
 
 /// The start of the first window.
 const BEGIN_MS: u64 = 1_800_000_000_000;
