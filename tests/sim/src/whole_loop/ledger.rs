@@ -19,6 +19,8 @@ pub(super) struct Body {
     pub(super) truth: Measurement,
     /// Whether no replica could know in time that it was sent: it was lost or held up before its first hop, or its relay was forgotten.
     pub(super) is_hidden: bool,
+    /// The time that its points claim, if its exporter's clock is ahead.
+    pub(super) false_time: Option<Seconds>,
     /// When it reached its first hop.
     pub(super) arrived: Option<Seconds>,
     /// How many replicas accepted all of its points.

@@ -90,7 +90,8 @@ impl Network {
                 self.in_flight.push((arrival, scenario.relay_of(index, now), request));
             }
             let is_hidden = is_lost || arrival >= window_end(now) + IN_TIME;
-            Body { truth, is_hidden, arrived: None, accepted_by: 0 }
+            let false_time = find(FaultKind::FastClock).map(|fault| now + fault.amount);
+            Body { truth, is_hidden, false_time, arrived: None, accepted_by: 0 }
         });
         self.ledger.0[index].push(Export { at: now, bodies });
     }

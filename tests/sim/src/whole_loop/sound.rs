@@ -29,6 +29,8 @@ pub(super) enum Exception {
     /// The reason is true of the data as it arrived. A cumulative counter does not say when it rose between two delivered samples, and
     /// the quantile of a lost request's values is unknown.
     PartialData,
+    /// The source lied: its clock was ahead, and its request was held up until that time had come. It looks like a new sample.
+    FalseTime,
 }
 
 /// A plan's reason, to be judged.
@@ -55,6 +57,9 @@ impl Claim<'_> {
     pub(super) fn holds(self, exception: Option<Exception>) -> bool {
         let watch = self.watch;
         let view = View { claim: self, settings: &self.scenario.engines[watch.engine], exception };
+        if exception == Some(Exception::FalseTime) {
+            return view.has_accepted_a_false_time();
+        }
         let gap = view.settings.shortest_gap();
         let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
         match watch.kind {
@@ -88,6 +93,16 @@ impl View<'_> {
 
     fn is_delivered(&self, body: &Body) -> bool {
         body.accepted_by + self.claim.scenario.tolerated() >= self.claim.scenario.clocks.len()
+    }
+
+    /// Returns whether replicas accepted a sample with a false time that the plan may rest on.
+    fn has_accepted_a_false_time(&self) -> bool {
+        let recent = self.claim.end.saturating_sub(LONGEST_HOLD)..self.claim.end;
+        let mut bodies = self.exports(self.claim.end).iter().flat_map(|export| &export.bodies);
+        bodies.any(|body| {
+            body.false_time.is_some_and(|time| recent.contains(&time))
+                && body.accepted_by > self.claim.scenario.tolerated()
+        })
     }
 
     /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next sample.
