@@ -67,9 +67,12 @@ pub(super) fn check(
         }
         let reaches_others =
             exports.iter().flat_map(|export| &export.bodies).all(|body| body.accepted_by + 1 == replicas);
-        let is_flowing = (start..=now).all(|time| !scenario.is_active(FaultKind::LogDelay, time));
-        let reports = (start..=now).all(|time| !scenario.is_active(FaultKind::ReplicaClock, time));
-        if has_lasted(FaultKind::ReplicaUntold, lag).is_some() && reaches_others && is_flowing && reports {
+        // The others notice only from its reports.
+        let stops_reports =
+            [FaultKind::LogDelay, FaultKind::ReplicaClock, FaultKind::ReplicaDown, FaultKind::ClusterDown];
+        let reports =
+            (start..=now).all(|time| scenario.active(time).all(|it| !stops_reports.contains(&it.kind)));
+        if has_lasted(FaultKind::ReplicaUntold, lag).is_some() && reaches_others && reports {
             return fail(&format!(
                 "r{} has received nothing from engine {engine} for {lag} s",
                 scenario.weak
