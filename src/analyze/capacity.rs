@@ -173,6 +173,9 @@ impl Capacity {
             self.learn_work(work, completions);
         }
         let has_rate = self.memory.rate.is_some();
+        // A rate from before a gap is no reason to add slots to an engine that shows no work.
+        let is_idle = arrivals[0] == 0 && side.backlog.value().is_some_and(|it| it.low <= Quantity::ZERO);
+        let is_outdated = is_partial && is_idle && self.memory.last == Last::Unknown;
         self.learn_arrivals(moment, arrivals);
         let wanted = side.backlog.value().and_then(|it| self.wanted(moment.rules, ends_of(moment.rules, it)));
         // The rate has learned from a partial count even if this window recommends nothing.
@@ -185,7 +188,7 @@ impl Capacity {
             recommended.pop_front();
         }
         let highest = recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(upper);
-        wanted.map(|[low, median, _]| [low, median, highest])
+        wanted.map(|[low, median, _]| [if is_outdated { 0 } else { low }, median, highest])
     }
 
     /// ANA-C1.
