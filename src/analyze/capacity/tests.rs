@@ -109,7 +109,7 @@ fn a_partial_count_keeps_the_upper_end_open_even_if_its_window_recommends_nothin
     assert_eq!(wanted(&mut capacity, 1, exactly(0), idle), None, "no job has finished");
     assert!(capacity.hindrance().is_some());
     assert_eq!(wanted(&mut capacity, 2, at_least_one, idle), None);
-    assert_eq!(wanted(&mut capacity, 3, exactly(10), side(exactly(0))), Some([6, 6, 1_000_000]));
+    assert_eq!(wanted(&mut capacity, 3, exactly(10), side(exactly(0))), Some([12, 12, 1_000_000]));
     assert_eq!(capacity.hindrance(), None);
 }
 
