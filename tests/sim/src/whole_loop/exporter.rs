@@ -168,12 +168,16 @@ impl Exporter {
         } else if kind == FaultKind::MemoryQuota {
             (Metric::Surplus.name(), MEMORY_QUOTA.div_ceil(SAMPLES_PER_STREAM), SAMPLES_PER_STREAM as u64)
         } else if kind == FaultKind::HeartbeatFlood {
-            ("a.task.heartbeat", overfull, 1)
+            ("heartbeat", overfull, 1)
         } else {
             return;
         };
         for index in 0..count {
-            let key = series(&self.source, name, ("index", index.to_string()));
+            let mut key = series(&self.source, name, ("index", index.to_string()));
+            // Reports carry a heartbeat that no policy reads only if it has no attributes.
+            if kind == FaultKind::HeartbeatFlood {
+                (key.name, key.attributes) = (format!("a{index}.{name}"), Attributes::new());
+            }
             let identity = borsh::to_vec(&key).expect("writing to memory does not fail");
             for earlier in (0..samples).rev() {
                 batch.push_encoded(&identity, gauge(0, time.minus(Millis::new(earlier))), false);
