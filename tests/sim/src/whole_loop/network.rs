@@ -1,6 +1,6 @@
 //! Carries requests from exporters to relays and replicas, with the faults that delay or lose them, and records their fate.
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::collections::BTreeSet;
 
 use super::{
     engine::{Engine, WORKERS},
@@ -109,7 +109,7 @@ impl Network {
             let id = request.id;
             let has_arrived =
                 if let Some(relay) = self.relays.iter_mut().find(|relay| Some(relay.index) == via) {
-                    relay.receive(Rc::new(request), now)
+                    relay.receive(request, now)
                 } else {
                     for replica in replicas.iter_mut().filter(|replica| replica.is_addressed(scenario, now)) {
                         replica.receive(&request.client, request.token.as_ref(), &request, &mut self.ledger);

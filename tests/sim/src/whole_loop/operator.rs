@@ -9,7 +9,7 @@ use super::{
     time::{RUN, Seconds, wall},
 };
 use quorate_knowledge::{
-    fold::State,
+    fold::{Permit, State},
     log::command::ControlCommand,
     operator_request::{
         All, OperatorAction, OperatorRequest, Selection, StopMode, policy_list::PolicyList,
@@ -61,7 +61,7 @@ impl Operator {
 
     fn next_action(&self, scenario: &Scenario, state: &State, now: Seconds) -> Option<OperatorAction> {
         let (genesis, targets) = (state.genesis(), Selection::All(All::All));
-        let is_stopped = |place| state.operations().target(place).is_some_and(|permit| permit.is_stopped());
+        let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
         match (
             scenario.is_active(FaultKind::Stop, now),
             genesis.present_targets().any(|(place, _)| is_stopped(place)),

@@ -72,7 +72,7 @@ impl Relay {
     }
 
     /// Queues or refuses a request, as the relay's ingest endpoint does. Returns whether the relay was up.
-    pub(super) fn receive(&mut self, request: Rc<Request>, now: Seconds) -> bool {
+    pub(super) fn receive(&mut self, request: Request, now: Seconds) -> bool {
         let Some(Process { carried, origins, lanes }) = &mut self.process else { return false };
         let now = wall(now, CLOCK);
         let Some(batch) = &request.batch else {
@@ -86,6 +86,7 @@ impl Relay {
             self.saved_origins = Some(origins.save());
         }
         self.durable += 1;
+        let request = Rc::new(request);
         for (queue, (_, dropped)) in self.queues.iter_mut().zip(lanes) {
             dropped.entry(sender.clone()).or_default();
             queue.push_back((self.durable, Rc::clone(&request)));

@@ -212,9 +212,9 @@ impl Replica {
             }
         }
         if self.is_clock_off {
-            cycle.pass(now)
+            cycle.pass(now);
         } else {
-            cycle.tick(now)
+            cycle.tick(now);
         }
         if origins.is_unsaved() {
             self.saved_origins = Some(origins.save());

@@ -90,7 +90,7 @@ impl Situation<'_> {
             PolicyKind::Backlog => newest.queue >= BACKLOG,
             PolicyKind::FewPollers => !newest.is_dead && newest.pollers <= FEW_POLLERS,
             PolicyKind::FewJobs => {
-                ago(SPAN).is_some_and(|before| newest.completed - before.completed <= FEW_JOBS * 2 / 3)
+                ago(SPAN).is_some_and(|before| newest.completed - before.completed <= FEW_JOBS - 50)
             }
             // The cluster does not observe targets, so it misses that a person has resumed a DAG.
             PolicyKind::Failures => {

@@ -12,7 +12,11 @@ use super::{
 };
 use quorate_cycle::Visibility;
 use quorate_documents::{genesis::Genesis, policy::split_instance_name};
-use quorate_knowledge::{fold::State, log::change::ClosedWindow, windows::uneven::Difference};
+use quorate_knowledge::{
+    fold::{Permit, State},
+    log::change::ClosedWindow,
+    windows::uneven::Difference,
+};
 use quorate_monitor::Arrival;
 use quorate_plan::PlanningReport;
 use quorate_types::{SourceId, TargetId};
@@ -122,7 +126,7 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         }
     }
     obstacles.extend(process.cycle.hindered().map(|(policy, ..)| Obstacle::Unprepared(policy.to_owned())));
-    let is_stopped = |place| state.operations().target(place).is_some_and(|permit| permit.is_stopped());
+    let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
     let stopped = genesis.present_targets().filter(|(place, _)| is_stopped(*place));
     obstacles.extend(stopped.map(|(_, target)| Obstacle::Stopped(target.id.clone())));
     Status { replica: replica.index, started: builder.started, obstacles }
