@@ -360,7 +360,7 @@ def until_told(run, policy: str) -> str:
     """Waits until the replicas agree on what a policy found, in `quorate status` and in the metrics; returns it."""
     run.until(f"{policy} finds something", lambda: run.found(policy))
     told = run.until("all replicas say the same", lambda: next(
-        (line for line in run.found(policy) if line.count(", r") == 3), None))
+        (line for line in run.found(policy) if " (only " not in line), None))
     alert = run.until("a metric says so", lambda: run.alerts(policy))[0]
     print(f"   {told}\n   {alert}", flush=True)
-    return told.partition(", say ")[0]
+    return told
