@@ -36,7 +36,7 @@ pub struct Incomplete {
     pub cause: Loss,
     /// The start of the first window with a loss.
     pub since: UnixMillis,
-    /// The relay that has not confirmed delivery, if that is the cause.
+    /// The relay that has not confirmed delivery, if that is the cause and nothing arrives from it.
     pub relay: Option<String>,
 }
 

@@ -12,7 +12,7 @@ use crate::{
     heartbeat::{CARRIED, CarriedSource, Delivered, Heartbeat, MAX_CARRIED},
     point::Batch,
 };
-use quorate_types::{SourceId, UnixMillis};
+use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// The most senders that are remembered for one source. A source with more waits for all senders.
 const MAX_SENDERS: usize = 64;
@@ -108,10 +108,16 @@ pub struct Progress<S> {
     pub lost: u64,
 }
 
+/// After a longer pause between heartbeats the relay may have been suspended, and exporters give up after ten seconds.
+const LONGEST_PAUSE: Millis = Millis::from_secs(10);
+
 /// What a relay has delivered to one replica.
 #[derive(Debug)]
 pub struct Delivery<S> {
     started_at: UnixMillis,
+    /// The time of the previous heartbeat, and the end of the last long pause between two.
+    beat_at: UnixMillis,
+    resumed_at: UnixMillis,
     /// Past times, each with the newest body that was durable then.
     marks: VecDeque<(UnixMillis, u64)>,
     senders: BTreeMap<S, Period>,
@@ -131,7 +137,14 @@ impl<S: Default + Ord> Delivery<S> {
     /// Creates the state of a relay that started at this time. It confirms nothing earlier.
     #[must_use]
     pub const fn new(started_at: UnixMillis) -> Self {
-        Self { started_at, marks: VecDeque::new(), senders: BTreeMap::new(), read_until: None }
+        Self {
+            started_at,
+            beat_at: started_at,
+            resumed_at: started_at,
+            marks: VecDeque::new(),
+            senders: BTreeMap::new(),
+            read_until: None,
+        }
     }
 
     /// Copies how far the topic was read. Call it before reading the queue's progress, so that all that was read is durable by then.
@@ -148,6 +161,9 @@ impl<S: Default + Ord> Delivery<S> {
         progress: Vec<Progress<S>>,
         carried: &mut Carried<S>,
     ) -> Heartbeat {
+        if at.since(std::mem::replace(&mut self.beat_at, at)) > LONGEST_PAUSE {
+            self.resumed_at = at;
+        }
         let complete = self.read_until.map_or(at, |until| until.min(at));
         self.marks.push_back((complete, durable));
         if self.marks.len() > MAX_MARKS {
@@ -159,7 +175,7 @@ impl<S: Default + Ord> Delivery<S> {
         }
 
         carried.sources.retain(|_, source| at.since(source.carried_at) < CARRIED);
-        let begun = self.started_at.max(carried.missed_at);
+        let begun = self.resumed_at.max(carried.missed_at);
         let delivered = |begun, periods: &mut dyn Iterator<Item = &Period>| {
             let (since, until) =
                 periods.fold((begun, complete), |(since, until): (UnixMillis, UnixMillis), period| {

@@ -48,6 +48,9 @@ pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 /// How old a working relay's newest confirmation can be: the pause between heartbeats, their timeout, and bodies in flight.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
+/// The shortest pause of the process that counts as not listening, if half a window is shorter. Requests outlast a shorter one.
+const SHORTEST_STALL: Millis = Millis::from_secs(2);
+
 /// What a monitor is built with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonitorParameters {
@@ -194,6 +197,8 @@ fn off(time: UnixMillis, reason: Reason, now: UnixMillis) -> String {
 pub struct Monitor {
     parameters: MonitorParameters,
     oldest_open: WindowIndex,
+    /// When the process last showed that it was running.
+    running_at: UnixMillis,
     /// Those of the sources that policies or tokens name.
     own: BTreeMap<SourceId, Share>,
     /// That of all others.
@@ -218,6 +223,7 @@ impl Monitor {
         Self {
             parameters,
             oldest_open: WindowIndex::containing(started_at, parameters.window),
+            running_at: started_at,
             own: BTreeMap::new(),
             others: Share::of_others(parameters.rules, parameters.share, started_at),
             first: BTreeSet::new(),
@@ -427,6 +433,19 @@ impl Monitor {
         self.note_loss(source, loss, from.minus(self.parameters.window), to);
     }
 
+    /// Records that the process is running. Call it at least once a second, and before closing a window.
+    ///
+    /// A process that was suspended has not listened, and senders may have given up meanwhile.
+    pub fn note_running(&mut self, now: UnixMillis) {
+        let MonitorParameters { rules, window, .. } = self.parameters;
+        let before = std::mem::replace(&mut self.running_at, now);
+        let is_stall = now.since(before) > SHORTEST_STALL.max(Millis::new(window.as_millis() / 2));
+        // Under rules 1 the mark would void whole reports.
+        if is_stall && rules.reports_name_missed_sources() {
+            self.coverage.record(Scope::All, Loss::NotListening, before.minus(window), now);
+        }
+    }
+
     /// Records the sources whose relays have not confirmed a window. Call it just before that window is closed.
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
@@ -434,7 +453,9 @@ impl Monitor {
         let until = now.minus(HEARTBEAT_AGE).clamp(close, close.plus(self.parameters.window));
         for (source, relay) in origins.unconfirmed(start, until) {
             self.note_loss(&source, Loss::RelayUnconfirmed, start, start);
-            self.coverage.blame_relay(source, relay);
+            if !origins.has_heard_from(&source, &relay, until) {
+                self.coverage.blame_relay(source, relay);
+            }
         }
     }
 

@@ -108,7 +108,7 @@ impl Loss {
     #[must_use]
     pub const fn advice(self) -> &'static str {
         match self {
-            Self::NotListening => "this replica has just started",
+            Self::NotListening => "this replica has just started, or was suspended",
             Self::NoBaseline => "a counter has had only one sample, so its rise is not known yet",
             Self::MissingEvents => "lineage events may be missing",
             Self::Late => {
@@ -124,7 +124,9 @@ impl Loss {
             Self::SeriesQuota => "it has more series than its quota; select fewer",
             Self::MemoryQuota => "it sends more samples than its quota; export less often",
             Self::Overloaded => "this replica cannot keep up with its requests",
-            Self::RelayUnconfirmed => "a relay that carries it is down, behind or refusing its requests",
+            Self::RelayUnconfirmed => {
+                "its relay is behind, or has refused or dropped requests; see the relay's log"
+            }
         }
     }
 }

@@ -243,6 +243,11 @@ impl Origins {
         relays.map(|(_, route)| route.confirmed).reduce(|all, one| (all.0.max(one.0), all.1.min(one.1)))
     }
 
+    /// Returns whether one of a source's relays has sent anything since this time.
+    pub(crate) fn has_heard_from(&self, source: &SourceId, relay: &str, since: UnixMillis) -> bool {
+        self.routes.get(source).and_then(|routes| routes.get(relay)).is_some_and(|route| route.seen >= since)
+    }
+
     /// Returns each source with a relay that has not confirmed the period from `start` to `close`, and that relay.
     pub fn unconfirmed(&mut self, start: UnixMillis, close: UnixMillis) -> BTreeMap<SourceId, String> {
         let mut unconfirmed = BTreeMap::new();

@@ -100,3 +100,12 @@ fn a_relay_confirms_only_as_far_as_it_has_read_its_topic() {
         );
     }
 }
+
+#[test]
+fn a_suspended_relay_confirms_nothing_from_before_it_resumed() {
+    let (mut delivery, mut carried) = (Delivery::new(at(100)), Carried::default());
+    give(&mut carried, "engine", 101);
+    let mut confirmed =
+        |second| confirmed(&mut delivery, &mut carried, (second, 5), [("engine", 6, 0)], ["engine"]);
+    assert_eq!([105, 130, 131].map(&mut confirmed), [[(5, 0)], [(0, 0)], [(1, 0)]]);
+}

@@ -282,6 +282,9 @@ pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHa
     (handle, owner)
 }
 
+/// How often an idle monitor is told that the process is running.
+const RUNNING_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// The monitor and what feeds it.
 #[derive(Debug)]
 pub(crate) struct Owner {
@@ -311,11 +314,12 @@ struct Told {
 
 /// When something was last told of in the log; 0 while it never was.
 #[derive(Debug, Default)]
-pub(crate) struct LastTold(AtomicU64);
+#[doc(hidden)]
+pub struct LastTold(AtomicU64);
 
 impl LastTold {
     /// Whether it is time to tell again; whoever is told so does it.
-    pub(crate) fn is_due(&self, now: UnixMillis) -> bool {
+    pub fn is_due(&self, now: UnixMillis) -> bool {
         let last = self.0.load(Relaxed);
         (last == 0 || now.since(UnixMillis::new(last)) >= TELL_AGAIN)
             && self.0.compare_exchange(last, now.as_millis(), Relaxed, Relaxed).is_ok()
@@ -325,7 +329,19 @@ impl LastTold {
 impl Owner {
     /// Counts and closes until all handles are gone.
     pub(crate) async fn run(mut self) {
-        while let Some(message) = self.messages.recv().await {
+        let mut ticks = tokio::time::interval(RUNNING_EVERY);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let message = tokio::select! {
+                message = self.messages.recv() => Some(message),
+                _ = ticks.tick() => None,
+            };
+            self.monitor.note_running((self.clock)());
+            let message = match message {
+                Some(Some(message)) => message,
+                Some(None) => return,
+                None => continue,
+            };
             self.follow_policies();
             self.note_missed();
             // A requester that went away does not need its reply.

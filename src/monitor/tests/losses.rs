@@ -46,6 +46,24 @@ fn cause(monitor: &Monitor) -> Option<Loss> {
     Some(monitor.sources().by_source.get("airflow")?.incomplete.as_ref()?.cause)
 }
 
+#[test]
+fn a_suspended_replica_has_not_listened_until_it_resumes() {
+    for (rules, is_marked) in [(Rules::One, false), (Rules::Two, true), (Rules::Three, true)] {
+        let mut monitor = monitor(rules, 100);
+        // It runs until 25 s, with pauses of 5 s, and again from 45 s on.
+        for second in [5, 10, 15, 20, 25, 45, 50, 55, 60] {
+            monitor.note_running(STARTED_AT.plus(Millis::from_secs(second)));
+        }
+        let missed = (1..6).map(|offset| monitor.close(window(offset)).expect("it is open").unseen.anything);
+        // Requests that were lost from 25 s on can hold samples of the window before.
+        assert_eq!(
+            missed.collect::<Vec<_>>(),
+            [is_marked, is_marked, is_marked, is_marked, false],
+            "{rules}"
+        );
+    }
+}
+
 fn many(keys: impl Iterator<Item = SeriesKey>) -> Batch {
     let mut batch = Batch::default();
     keys.for_each(|key| batch.push(&key, level(10_000, 1)));

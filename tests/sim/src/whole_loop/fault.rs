@@ -47,7 +47,7 @@ pub(super) enum FaultKind {
     ReplicaClock,
     /// The weak replica moves to a new machine, to which no relay or exporter sends.
     ReplicaUntold,
-    /// `amount` replicas are down, and restart.
+    /// `amount` replicas crash and restart, or are suspended and resume: see [`Fault::is_suspension`].
     ClusterDown,
     /// The log commits nothing.
     LogDelay,
@@ -118,6 +118,11 @@ impl Fault {
         let worker = random.chance(500).then(|| random.index(2));
         let end = if is_for_good { RUN } else { (start + length).min(RUN - 30) };
         Self { kind, engine, worker, amount, during: start..end }
+    }
+
+    /// Returns whether the replicas that it stops keep their memory.
+    pub(super) fn is_suspension(&self) -> bool {
+        self.kind == FaultKind::ClusterDown && self.during.start.is_multiple_of(2)
     }
 
     /// Returns when an operator reacts to a relay that is gone.

@@ -61,6 +61,8 @@ pub(super) struct Replica {
     /// The state and the signing records at its last crash.
     journal: Option<(Vec<u8>, Vec<Seal>)>,
     saved_origins: Option<Vec<u8>>,
+    /// The process while it is suspended. Requests to it time out.
+    suspended: Option<Process>,
 }
 
 impl Replica {
@@ -76,6 +78,7 @@ impl Replica {
             now: (0, UnixMillis::ZERO),
             journal: None,
             saved_origins: None,
+            suspended: None,
         }
     }
 
@@ -95,11 +98,15 @@ impl Replica {
         let stops = |fault: &Fault| {
             fault.kind == FaultKind::ClusterDown && scenario.is_among(self.index, fault.amount)
         };
-        if is_moving || own(FaultKind::ReplicaDown).is_some() || scenario.active(now).any(stops) {
+        let crashes = |fault: &Fault| stops(fault) && !fault.is_suspension();
+        self.process = self.process.take().or_else(|| self.suspended.take());
+        if is_moving || own(FaultKind::ReplicaDown).is_some() || scenario.active(now).any(crashes) {
             if let Some(Process { cycle, .. }) = self.process.take() {
                 self.journal = Some((cycle.snapshot(), cycle.seals()));
             }
             self.saved_origins.take_if(|_| is_moving);
+        } else if scenario.active(now).any(stops) {
+            self.suspended = self.process.take();
         } else if self.process.is_none() {
             self.start();
         }
@@ -205,6 +212,7 @@ impl Replica {
     pub(super) fn tick(&mut self) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
         let Process { cycle, monitor, origins, reporting, .. } = process;
+        monitor.note_running(now);
         while let Some(window) = reporting.due(now) {
             monitor.note_relays(window, origins, now);
             if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
