@@ -38,9 +38,12 @@ use quorate_ingest::{
     origins::{SharedOrigins, UnlessTaken, direct_client},
     otlp::DROPPED_PATHS,
     places::Places,
+    task::LastTold,
 };
 use quorate_monitor::{Batch, Client, Ingested};
 use quorate_runtime::clock::wall_clock;
+
+const LOG_TARGET: &str = "quorate::relay::door";
 
 /// How many bytes of one speaker's bodies are read, decoded or wait for the disk at once: sixteen of the largest.
 const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
@@ -52,6 +55,7 @@ struct Counters {
     refused: AtomicU64,
     overloaded: AtomicU64,
     unwritable: AtomicU64,
+    refusal_logged: LastTold,
 }
 
 /// The door in front of a keeper. Clones share their counters.
@@ -92,6 +96,11 @@ impl Door {
                     let client = direct_client(&by);
                     let lost = UnlessTaken::new(|| door.note_lost(&client, &by));
                     let answer = door.take(protocol, &headers, &by, &client, body).await;
+                    if let RelayAnswer::Refused(_, status, why) = &answer
+                        && door.counters.refusal_logged.is_due(wall_clock())
+                    {
+                        tracing::warn!(target: LOG_TARGET, ?client, %status, why, "refused a request");
+                    }
                     match answer {
                         // Lineage events hold no samples, and one bad event must not disable every race policy.
                         RelayAnswer::Refused(..) if protocol == Protocol::Lineage => lost.disarm(),
