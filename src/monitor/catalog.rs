@@ -209,7 +209,7 @@ pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<Stri
         "use a bound, or add one in the exporter".to_owned()
     } else {
         format!(
-            "{rules} read each value as just above its bucket's upper bound, and rules 3 decide a bound exactly"
+            "{rules} read every value in that bucket as just above its upper bound, so the result can be wrong; rules 3 decide a threshold on a bound exactly"
         )
     };
     Some(format!(

@@ -7,6 +7,8 @@ use std::{collections::BTreeMap, fmt};
 use quorate_monitor::{Incomplete, OverQuota, Reason, SourceCounts, Tally};
 use quorate_types::{SourceId, UnixMillis, Utc};
 
+const RELAY_IS_DOWN: &str = "a relay that carries it is down, or does not send to this replica";
+
 /// What became of a source's telemetry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -51,7 +53,7 @@ pub struct UnknownStatus {
     pub detail: String,
     /// The start of the first window with a loss.
     pub since_ms: UnixMillis,
-    /// The identifier of the relay that has not confirmed delivery, if that is the cause.
+    /// The identifier of the relay that sends nothing to this replica, if that is the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<String>,
 }
@@ -60,7 +62,7 @@ impl UnknownStatus {
     fn of(Incomplete { cause, since, relay }: &Incomplete) -> Self {
         Self {
             cause: cause.as_str().to_owned(),
-            detail: cause.advice().to_owned(),
+            detail: if relay.is_some() { RELAY_IS_DOWN } else { cause.advice() }.to_owned(),
             since_ms: *since,
             relay: relay.clone(),
         }
@@ -124,7 +126,11 @@ impl SourceStatus {
         (refused > 0 && refused >= all / 10).then(|| {
             let is_time =
                 |reason: &String| [Reason::Late, Reason::Future].iter().any(|time| time.as_str() == reason);
-            let advice = if self.refused.keys().all(is_time) { "; look at its clock" } else { "" };
+            let advice = if self.refused.keys().all(is_time) {
+                "; check its clock, unless a relay was catching up"
+            } else {
+                ""
+            };
             format!("{source}: {refused} of {all} points since the start do not count: {}{advice}", self.why)
         })
     }
@@ -181,8 +187,7 @@ mod tests {
             let source = SourceId::new("etl").expect("a valid name");
             SourceStatus::of(Some(&source), &counts).mostly_refused()
         };
-        let all =
-            "source etl: 6 of 6 points since the start do not count: 6 late (its clock); look at its clock";
+        let all = "source etl: 6 of 6 points since the start do not count: 6 late (its clock); check its clock, unless a relay was catching up";
         assert_eq!(told(0, 6).as_deref(), Some(all));
         assert!(told(9, 1).is_some());
         assert_eq!((told(100, 1), told(0, 0)), (None, None));

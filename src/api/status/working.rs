@@ -1,11 +1,12 @@
 //! What a status says in one word of how much works, and without what. Invariant: the word is `full` exactly when nothing is missing.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use strum::IntoStaticStr;
 
 use super::{NotReadyReason, StatusSnapshot, TargetStatus};
 use quorate_documents::genesis::{Parameters, some_names};
-use quorate_types::{Millis, Utc};
+use quorate_types::{Millis, SourceId, Utc};
 
 /// How long windows may stay behind before nothing new counts as certified, beside the length of three of them.
 const STANDS_STILL: Millis = Millis::from_secs(30);
@@ -117,15 +118,18 @@ impl StatusSnapshot {
 
     /// Lists what keeps the loop from seeing symptoms.
     fn missing_telemetry(&self) -> Vec<String> {
-        let sources = self.sources.iter().filter_map(|status| match (&status.source, &status.unknown) {
-            (Some(source), _) if status.unheard => {
-                Some(format!("a relay of source {source} (away or behind)"))
+        let mut by_cause: BTreeMap<&str, Vec<&SourceId>> = BTreeMap::new();
+        for status in &self.sources {
+            // A replica of an earlier release gives no cause.
+            let unheard = status.unheard.then_some("relay_unconfirmed");
+            let cause = status.unknown.as_ref().map(|unknown| unknown.cause.as_str()).or(unheard);
+            if let Some((cause, source)) = cause.zip(status.source.as_ref()) {
+                by_cause.entry(cause).or_default().push(source);
             }
-            (Some(source), Some(unknown)) => {
-                Some(format!("some samples of source {source} ({})", unknown.cause))
-            }
-            (_, _) => None,
-        });
+        }
+        let sources = by_cause
+            .into_iter()
+            .map(|(cause, sources)| format!("some samples of {} ({cause})", some_names(sources)));
         let replicas = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
         let replicas = replicas.map(|replica| format!("telemetry at replica {replica}"));
         let blind = self.hindered.iter().filter(|policy| policy.is_blind());

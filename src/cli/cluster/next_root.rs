@@ -400,7 +400,7 @@ impl fmt::Display for Begun {
         let Self { epoch, served_by, asked } = self;
         write!(
             f,
-            "epoch {epoch} has begun, as {served_by} of {asked} replicas say\n  next: start those that are new: `quorate join --help`"
+            "epoch {epoch} has begun, as {served_by} of {asked} replicas say\n  next: if the root adds replicas, start them: `quorate join --help`"
         )
     }
 }

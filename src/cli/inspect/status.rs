@@ -28,7 +28,7 @@ Examples:
   quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
   quorate status -o jsonl | jq 'select(.ready | not)'
 
-The first line says how much works: full, degraded (without what), blind (no series come), holding (nothing new is \
+The first line says how much works: full, degraded (without what), blind (no series come, or too few replicas receive them), holding (nothing new is \
 certified).
 
 Exit codes: 0 everything works, no replica raises an alarm and nothing is proven of any, 3 at least one answers but \

@@ -58,7 +58,7 @@ pub(super) fn undecided(
     let now = visibility.undecided().map(|(policy, why)| {
         let detail = match why {
             Undecided::Unknown => {
-                "its reading is unknown: too few replicas have its samples, or can show that there were none"
+                "its reading is unknown, because samples of its source may be missing or reach too few replicas"
                     .to_owned()
             }
             Undecided::Range(value) => format!("its reading is {value}, which is too wide to decide"),

@@ -282,8 +282,10 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 /// What policies do nothing, and why, as the replica says that has seen most.
 fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
-    for HinderedPolicyStatus { policy, detail, by: _ } in newest.hindered.iter().take(MAX_LISTED) {
-        writeln!(f, "policy {policy} is idle: {detail}")?;
+    for HinderedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
+        // Such a policy can still fire.
+        let state = if by == HinderedPolicyStatus::INSIDE_BUCKET { "imprecise" } else { "idle" };
+        writeln!(f, "policy {policy} is {state}: {detail}")?;
     }
     if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_LISTED) {
         writeln!(f, "{more} more policies are idle; `-o jsonl` lists them")?;
@@ -293,6 +295,7 @@ fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
 
 /// Which sources send more than their share, or what does not count, to each replica by itself.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
+    let mut unknown: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
         for (source, over) in
             said.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
@@ -306,8 +309,14 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
             writeln!(f, "{}: {refused}", said.replica)?;
         }
         for stopped in said.sources.iter().filter_map(SourceStatus::stopped) {
-            writeln!(f, "{}: {stopped}", said.replica)?;
+            unknown.entry(stopped).or_default().push(said.replica.as_str());
         }
+    }
+    for (stopped, replicas) in unknown.iter().take(MAX_LISTED) {
+        writeln!(f, "{stopped}{}", only(replicas, lines))?;
+    }
+    if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
+        writeln!(f, "{more} more lines on unknown silence; `-o jsonl` lists them")?;
     }
     Ok(())
 }

@@ -271,12 +271,15 @@ fn reason(selector: &Selector, known: &Known<'_>) -> String {
         } else {
             ""
         };
-        return format!("no series {} was reported{near}{refused}", selector.name);
+        return format!("no series {} was reported recently{near}{refused}", selector.name);
     };
     if let Some(source) =
         selector.source.as_ref().filter(|source| named.iter().all(|key| key.source != **source))
     {
-        return format!("{} is not posted by {source}, but by {}", selector.name, first.source);
+        return format!(
+            "{} was reported for {}, but not for {source}; if {source} posts it, see `quorate status` for points that do not count",
+            selector.name, first.source
+        );
     }
     let attributes: Vec<String> =
         first.attributes.iter().map(|(name, value)| format!("{name} = {}", attribute_text(value))).collect();
@@ -340,7 +343,7 @@ mod tests {
             (|selector| selector.name = "another".to_owned(), "see `quorate status`"),
             (
                 |selector| selector.source = SourceId::new("other").ok(),
-                "is not posted by other, but by engine",
+                "was reported for engine, but not for other",
             ),
             (
                 |selector| drop(selector.attributes.insert("pool".to_owned(), AttributeValue::Integer(1))),

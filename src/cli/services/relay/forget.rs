@@ -43,7 +43,7 @@ pub(super) async fn run(
     }
     if !was_known {
         let error =
-            anyhow::anyhow!("no replica waits for relay {relay:?} for the sources that this token permits");
+            anyhow::anyhow!("no replica waits for relay {relay:?} (with a token, only its sources count)");
         return Err(
             Failure::failed(error).next("`quorate status` shows the identifier of each relay that is down")
         );
@@ -77,11 +77,7 @@ impl fmt::Display for Done<'_> {
         if sources.is_empty() {
             write!(f, "{replica}: was not waiting for relay {relay}")
         } else {
-            write!(
-                f,
-                "{replica}: no longer waits for relay {relay}; the silence of {} counts again",
-                some_names(sources)
-            )
+            write!(f, "{replica}: no longer waits for relay {relay}, which carried {}", some_names(sources))
         }
     }
 }
