@@ -41,6 +41,14 @@ impl Absence {
         self.found
     }
 
+    /// Returns false while an earlier absence is being proved again (ANA-A5): having no finding then does not show a recovery.
+    pub(crate) fn is_decided(&self, moment: Moment, reading: Reading) -> bool {
+        let is_pending = self.found.is_some() && matches!(reading, Reading::NoSamples { .. });
+        !(is_pending
+            && moment.rules.absence_is_proven_again()
+            && self.look_at_silence(moment, reading).is_none())
+    }
+
     /// ANA-A1 to ANA-A3.
     fn look_at_silence(&self, moment: Moment, reading: Reading) -> Option<Sighting> {
         let close = moment.close();

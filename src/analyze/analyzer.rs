@@ -458,7 +458,8 @@ impl Detector {
             Self::Threshold(threshold) => !value.is_some_and(|value| threshold.straddles(value)),
             Self::Detection(_) => !value.is_some_and(Interval::is_open),
             Self::Expression(expression) => expression.is_decided(moment, sight),
-            Self::Absence(_) | Self::Conservation(_) | Self::Capacity(_) => true,
+            Self::Absence(absence) => absence.is_decided(moment, sight.own),
+            Self::Conservation(_) | Self::Capacity(_) => true,
         }
     }
 

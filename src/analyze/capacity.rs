@@ -118,8 +118,7 @@ impl Capacity {
 
     /// Returns why it recommends nothing although it knows the load: it needs a finished job first (ANA-C1).
     pub(crate) fn hindrance(&self) -> Option<Hindrance> {
-        (self.memory.rate.is_some() && self.job(1).is_none())
-            .then_some(Hindrance::Learning { samples: 0, of: 1 })
+        (self.memory.rate.is_some() && self.job(1).is_none()).then_some(Hindrance::NoFinishedJob)
     }
 
     pub(crate) fn begin_anew(&mut self) {
@@ -175,7 +174,9 @@ impl Capacity {
         let has_rate = self.memory.rate.is_some();
         // A rate from before a gap is no reason to add slots to an engine that shows no work.
         let is_idle = arrivals[0] == 0 && side.backlog.value().is_some_and(|it| it.low <= Quantity::ZERO);
-        let is_outdated = is_partial && is_idle && self.memory.last == Last::Unknown;
+        if is_partial && is_idle && self.memory.last == Last::Unknown {
+            self.memory.rate = self.memory.rate.map(|[_, median, high]| [0, median, high]);
+        }
         self.learn_arrivals(moment, arrivals);
         let wanted = side.backlog.value().and_then(|it| self.wanted(moment.rules, ends_of(moment.rules, it)));
         // The rate has learned from a partial count even if this window recommends nothing.
@@ -188,7 +189,7 @@ impl Capacity {
             recommended.pop_front();
         }
         let highest = recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(upper);
-        wanted.map(|[low, median, _]| [if is_outdated { 0 } else { low }, median, highest])
+        wanted.map(|[low, median, _]| [low, median, highest])
     }
 
     /// ANA-C1.

@@ -127,10 +127,11 @@ fn the_first_jobs_after_an_exporter_was_down_are_not_spread_over_its_outage() {
 
 #[test]
 fn a_rate_from_before_a_gap_asks_for_no_slots_while_the_engine_is_idle() {
-    let mut capacity = begun(&model());
+    let mut capacity = begun(&Model { smooth: Millis::from_secs(120), ..model() });
     assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(0))), Some([12, 12, 12]));
     capacity.lose_sight();
     assert_eq!(wanted(&mut capacity, 20, exactly(0), side(exactly(0))), Some([0, 12, 1_000_000]));
+    assert_eq!(wanted(&mut capacity, 21, exactly(0), side(exactly(0))).map(|[low, ..]| low), Some(0));
 }
 
 #[test]

@@ -91,6 +91,9 @@ pub enum Hindrance {
     },
     /// Its series never changed.
     Constant,
+    /// It needs a finished job to know how long jobs take.
+    #[strum(serialize = "learning")]
+    NoFinishedJob,
 }
 
 impl Hindrance {
@@ -105,6 +108,9 @@ impl fmt::Display for Hindrance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Learning { samples, of } => write!(f, "it has learned from {samples} of {of} samples"),
+            Self::NoFinishedJob => {
+                f.write_str("no job has finished yet, so it does not know how long jobs take")
+            }
             Self::Constant => f.write_str("its series never changed, so nothing tells what is usual"),
         }
     }

@@ -167,6 +167,18 @@ fn that_nothing_was_found_says_nothing_where_the_other_expression_is_unknown() {
 }
 
 #[test]
+fn an_absence_that_is_being_proved_again_does_not_count_as_a_recovery() {
+    let mut analyzer = Analyzer::new(&starved());
+    let again = (102..108).map(|index| silent(Some(index - 1), 100_000));
+    let silences = [silent(Some(90), 10_000), Reading::Unknown].into_iter().chain(again);
+    for (index, silence) in (100..).zip(silences) {
+        let readings = vec![exactly(21), silence, exactly(1), exactly(2)];
+        let found = analyzer.advance(&closed(index, Finality::Confirmed, readings), agreed(index));
+        assert!(found.iter().all(|finding| finding.symptom != Symptom::Expression), "window {index}");
+    }
+}
+
+#[test]
 fn an_expression_that_asks_for_its_own_finding_ends_at_another_bound() {
     let more_than =
         |number| [Step::Input(0), Step::Number(Quantity::from_i64(number)), Step::Compare(Comparison::More)];
