@@ -173,7 +173,7 @@ impl Door {
         let now = wall_clock();
         self.carried.with(|carried| carried.note(&batch, &speaker, now));
         self.origins.with(|origins| {
-            batch.source_runs().for_each(|source| origins.record_client(client, source, now))
+            batch.source_runs().for_each(|source| origins.record_client(client, source, now));
         });
         if batch.has_unattributed_loss() {
             self.note_lost(client, by);

@@ -59,6 +59,7 @@ enum Message {
 type Definition = (&'static str, u32, Option<Message>);
 
 impl Message {
+    #[expect(clippy::too_many_lines, reason = "one table for each message")]
     const fn fields(self) -> &'static [Definition] {
         match self {
             Self::Request => &[("resourceMetrics", 1, Some(Self::ResourceMetrics))],
