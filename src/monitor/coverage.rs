@@ -158,6 +158,13 @@ impl Coverage {
         }
     }
 
+    /// Returns whether a relay of the source has not confirmed this closed window.
+    pub(crate) fn waited_for_relay(&self, source: &SourceId, window: WindowIndex) -> bool {
+        self.runs
+            .get(source)
+            .is_some_and(|run| run.last == window && run.incomplete.cause == Loss::RelayUnconfirmed)
+    }
+
     /// Returns why a source's silence is unknown, if it lost samples in this closed window, or repeatedly just before it.
     pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<Incomplete> {
         let is_shown = |run: &&Run| {

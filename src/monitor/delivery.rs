@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{
     heartbeat::{CARRIED, CarriedSource, Delivered, Heartbeat, MAX_CARRIED},
+    intake::EXPORT_TIMEOUT,
     point::Batch,
 };
-use quorate_types::{Millis, SourceId, UnixMillis};
+use quorate_types::{SourceId, UnixMillis};
 
 /// The most senders that are remembered for one source. A source with more waits for all senders.
 const MAX_SENDERS: usize = 64;
@@ -108,9 +109,6 @@ pub struct Progress<S> {
     pub lost: u64,
 }
 
-/// After a longer pause between heartbeats the relay may have been suspended, and exporters give up after ten seconds.
-const LONGEST_PAUSE: Millis = Millis::from_secs(10);
-
 /// What a relay has delivered to one replica.
 #[derive(Debug)]
 pub struct Delivery<S> {
@@ -161,9 +159,9 @@ impl<S: Default + Ord> Delivery<S> {
         progress: Vec<Progress<S>>,
         carried: &mut Carried<S>,
     ) -> Heartbeat {
-        if at.since(std::mem::replace(&mut self.beat_at, at)) > LONGEST_PAUSE {
-            self.resumed_at = at;
-        }
+        // Exporters may have given up while the relay was suspended. A clock that was set back must not postpone confirmation.
+        let was_suspended = at.since(std::mem::replace(&mut self.beat_at, at)) > EXPORT_TIMEOUT;
+        self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
         let complete = self.read_until.map_or(at, |until| until.min(at));
         self.marks.push_back((complete, durable));
         if self.marks.len() > MAX_MARKS {

@@ -51,6 +51,9 @@ const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 /// The shortest pause of the process that counts as not listening, if half a window is shorter. Requests outlast a shorter one.
 const SHORTEST_STALL: Millis = Millis::from_secs(2);
 
+/// How long OpenTelemetry exporters wait for a response by default.
+pub(crate) const EXPORT_TIMEOUT: Millis = Millis::from_secs(10);
+
 /// What a monitor is built with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonitorParameters {
@@ -439,7 +442,8 @@ impl Monitor {
     pub fn note_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let before = std::mem::replace(&mut self.running_at, now);
-        let is_stall = now.since(before) > SHORTEST_STALL.max(Millis::new(window.as_millis() / 2));
+        let is_stall =
+            now.since(before) > Millis::new(window.as_millis() / 2).clamp(SHORTEST_STALL, EXPORT_TIMEOUT);
         // Under rules 1 the mark would void whole reports.
         if is_stall && rules.reports_name_missed_sources() {
             self.coverage.record(Scope::All, Loss::NotListening, before.minus(window), now);
@@ -450,7 +454,9 @@ impl Monitor {
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
         // A window's samples still reach a relay during the grace period, so the relay must not have failed then either.
-        let until = now.minus(HEARTBEAT_AGE).clamp(close, close.plus(self.parameters.window));
+        // The second half of a long grace period is left to relays that are slow.
+        let age = HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
+        let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
         for (source, relay) in origins.unconfirmed(start, until) {
             self.note_loss(&source, Loss::RelayUnconfirmed, start, start);
             if !origins.has_heard_from(&source, &relay, until) {
@@ -534,7 +540,7 @@ impl Monitor {
                 self.own.get(source).unwrap_or(&self.others).unselected.series_of(source.as_str());
             counts.over_quota = reached.get(source).copied();
             counts.incomplete = self.coverage.incomplete(source, window);
-            counts.unheard = counts.incomplete.as_ref().is_some_and(|it| it.cause == Loss::RelayUnconfirmed);
+            counts.unheard = self.coverage.waited_for_relay(source, window);
         }
     }
 
