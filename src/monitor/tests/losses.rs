@@ -245,5 +245,7 @@ fn a_threshold_inside_a_bucket_is_named_with_the_nearest_bounds() {
     );
     assert!(check(Rules::Three, 5_000, 700).contains("`until = 700`: the nearest bounds are 500 and 1000"));
     assert!(check(Rules::Three, 30_000, 1_000).contains("the last bound is 5000"));
-    assert!(check(Rules::Two, 5_000, 1_000).contains("rules 2 read each value as just above"));
+    assert!(
+        check(Rules::Two, 5_000, 1_000).contains("rules 2 read every value in that bucket as just above")
+    );
 }

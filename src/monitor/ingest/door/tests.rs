@@ -622,3 +622,15 @@ async fn a_forwarded_body_waits_for_its_relay_until_an_operator_forgets_that() {
         assert_eq!(unproven(&monitor).await, expected);
     }
 }
+
+#[tokio::test]
+async fn a_window_that_passed_while_the_process_was_suspended_is_not_silent() {
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+    static PASSED_MS: AtomicU64 = AtomicU64::new(0);
+    let clock = || NOW.plus(Millis::new(PASSED_MS.load(Relaxed)));
+    let monitor = task::spawn(Monitor::new(PARAMETERS, NOW), clock).0;
+    let first = WindowIndex::containing(NOW, WINDOW);
+    assert!(monitor.close(first).await.expect("it is open").unseen.is_empty());
+    PASSED_MS.store(24_000, Relaxed);
+    assert!(monitor.close(first.next()).await.expect("it is open").unseen.anything);
+}
