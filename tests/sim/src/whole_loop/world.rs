@@ -68,8 +68,8 @@ pub(super) fn run(scenario: &Scenario, trace: Option<&mut dyn FnMut(&str)>) -> O
 
 impl World<'_, '_> {
     fn run(&mut self) -> Result<(), String> {
-        for now in 0..RUN {
-            self.now = now;
+        for second in 0..RUN {
+            self.now = second;
             self.step()?;
         }
         if self.operator.has_work { Err("an operator's request had no effect".to_owned()) } else { Ok(()) }
