@@ -201,7 +201,7 @@ pub struct Monitor {
     parameters: MonitorParameters,
     oldest_open: WindowIndex,
     /// When the process last showed that it was running.
-    running_at: UnixMillis,
+    running_at: Option<UnixMillis>,
     /// Those of the sources that policies or tokens name.
     own: BTreeMap<SourceId, Share>,
     /// That of all others.
@@ -226,7 +226,7 @@ impl Monitor {
         Self {
             parameters,
             oldest_open: WindowIndex::containing(started_at, parameters.window),
-            running_at: started_at,
+            running_at: None,
             own: BTreeMap::new(),
             others: Share::of_others(parameters.rules, parameters.share, started_at),
             first: BTreeSet::new(),
@@ -441,7 +441,7 @@ impl Monitor {
     /// A process that was suspended has not listened, and senders may have given up meanwhile.
     pub fn note_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
-        let before = std::mem::replace(&mut self.running_at, now);
+        let before = self.running_at.replace(now).unwrap_or(now);
         let is_stall =
             now.since(before) > Millis::new(window.as_millis() / 2).clamp(SHORTEST_STALL, EXPORT_TIMEOUT);
         // Under rules 1 the mark would void whole reports.
