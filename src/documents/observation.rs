@@ -242,9 +242,30 @@ pub enum SeriesSummary {
         /// Where the values lie; empty when that is not known.
         buckets: Buckets,
     },
+    /// No sample in this window, although another series of the same metric has one (rules 3).
+    Awaited(Awaited),
+}
+
+/// A series that still exports, but did not in this window. A sum without it would be too small.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Awaited {
+    /// The last value of a gauge whose next sample is not due yet.
+    Level(Quantity),
+    /// The last value of a gauge whose next sample is due. It may be delayed, or the series may have ended.
+    OverdueLevel(Quantity),
+    /// The last increase of a counter or histogram.
+    Increase(Quantity),
+    /// Stands for any series of its metric, because the replica has not received one whole round of exports yet.
+    Unseen,
 }
 
 impl SeriesSummary {
+    /// Returns whether the series had no sample in the window.
+    #[must_use]
+    pub const fn is_awaited(&self) -> bool {
+        matches!(self, Self::Awaited(_))
+    }
+
     /// Returns whether a data point only set a cumulative stream's baseline, so that part of the rise is unknown (rules 3).
     #[must_use]
     pub const fn is_partial(&self) -> bool {
@@ -255,7 +276,7 @@ impl SeriesSummary {
 /// The shared body of a report: byte-identical at all replicas that saw the same samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct WindowSummary {
-    /// Every selected series with a sample in the window. Series without one are not listed.
+    /// Every selected series with a sample in the window, and those that are [`Awaited`].
     pub series: BTreeMap<SeriesKey, SeriesSummary>,
 }
 
@@ -264,7 +285,8 @@ impl WindowSummary {
     #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         let is_exact = |summary: &SeriesSummary| matches!(summary, SeriesSummary::Distribution { buckets, .. } if buckets.is_exact());
-        rules.quantiles_are_intervals() || !self.series.values().any(is_exact)
+        (rules.quantiles_are_intervals() || !self.series.values().any(is_exact))
+            && (rules.reports_await_series() || !self.series.values().any(SeriesSummary::is_awaited))
     }
 }
 

@@ -163,6 +163,8 @@ capabilities! {
     partial_values_are_bounds since 3;
     /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range (MERGE-15).
     quantiles_are_intervals since 3;
+    /// A report lists the series of a metric that export in other windows, so that they count in its sums (MERGE-17).
+    reports_await_series since 3;
 
     // Analysis
 

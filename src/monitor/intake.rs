@@ -11,6 +11,7 @@ use std::{
 
 use crate::{
     alive::Alive,
+    awaited::{Rounds, condensed},
     catalog::Catalog,
     coverage::{Coverage, Scope},
     loss::Loss,
@@ -27,7 +28,7 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Parameters,
-    observation::{SeriesKey, WindowSummary},
+    observation::{Awaited, SeriesKey, SeriesSummary, WindowSummary},
     rules::Rules,
 };
 use quorate_knowledge::{
@@ -213,6 +214,7 @@ pub struct Monitor {
     alive: Alive,
     quotas: Quotas,
     coverage: Coverage,
+    rounds: Rounds,
     catalog: Catalog,
 }
 
@@ -235,6 +237,7 @@ impl Monitor {
             alive: Alive::new(),
             quotas: Quotas::new(),
             coverage: Coverage::new(parameters.rules, parameters.window, started_at),
+            rounds: Rounds::new(started_at),
             catalog: Catalog::new(),
         }
     }
@@ -261,6 +264,9 @@ impl Monitor {
     /// Takes up the selection in force. Until there is one, and under rules 1, all series are reported.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.follow(selection) {
+            // Series of the new selection were passed over in the windows that have had samples so far.
+            self.rounds
+                .restart(self.alive.newest().unwrap_or(self.oldest_open).close(self.parameters.window));
             self.own.values_mut().chain([&mut self.others]).for_each(|share| share.unselected.unsettle());
         }
     }
@@ -487,30 +493,51 @@ impl Monitor {
     pub fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
         let mut kinds = self.close_shares(window)?;
         let selection = self.selecting.close(window);
-        let mut heartbeats = Kinds::new();
+        let (mut heartbeats, mut awaited) = (Kinds::new(), Kinds::new());
         if let Some(selection) = &selection {
             // What only another window wants has only some of its samples here, and others at each replica.
             kinds.retain(|(key, _), _| selection.has(key));
             heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
+            let entries = self.shares().flat_map(Share::entries);
+            awaited = self.rounds.awaited(
+                entries,
+                |source| self.own.contains_key(source),
+                window,
+                self.parameters.window,
+            );
+            awaited.retain(|(key, _), summary| {
+                let is_metric = *summary == SeriesSummary::Awaited(Awaited::Unseen);
+                if is_metric { selection.names_metric(&key.source, &key.name) } else { selection.names(key) }
+            });
         }
         if self.selecting.take_leftovers() {
             for share in self.own.values_mut().chain([&mut self.others]) {
                 share.drop_leftovers(&mut self.selecting);
             }
         }
-        let (summary, left_out) = self.summarize(window, kinds, heartbeats);
+        let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats);
         let unseen = self.coverage.close(window, |source| self.own.contains_key(source));
+        self.rounds.note_losses(&unseen, window, self.parameters.window);
         self.update_tally(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
         Ok(Closed { window, summary, unseen: Unseen { selection, ..unseen }, left_out })
     }
 
     /// Builds a report's body. Returns it with the number of series that were left out.
-    fn summarize(&mut self, window: WindowIndex, named: Kinds, heartbeats: Kinds) -> (WindowSummary, usize) {
+    fn summarize(
+        &mut self,
+        window: WindowIndex,
+        named: Kinds,
+        awaited: Kinds,
+        heartbeats: Kinds,
+    ) -> (WindowSummary, usize) {
         let (rules, start) = (self.parameters.rules, window.start(self.parameters.window));
         let second_kinds = second_kinds(&named);
         let room = Room { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
         let (mut summary, left_out) = room.share(named, &self.first, rules);
+        if !awaited.is_empty() {
+            self.add_awaited(&mut summary, awaited, room, start);
+        }
         // Heartbeats that no policy reads get only the space that is left, and lose nothing without it.
         if !heartbeats.is_empty() {
             let (mut heartbeats, _) = room.after(&summary).share(heartbeats, &self.first, rules);
@@ -525,6 +552,26 @@ impl Monitor {
             self.note_loss(source, loss, start, start);
         }
         (summary, left_out.values().sum())
+    }
+
+    /// Adds the awaited series in the space that the samples have left. A source for which that is too little gets one entry per metric.
+    fn add_awaited(
+        &mut self,
+        summary: &mut WindowSummary,
+        mut awaited: Kinds,
+        room: Room,
+        start: UnixMillis,
+    ) {
+        awaited.retain(|(key, _), _| !summary.series.contains_key(key));
+        let fit = |awaited| room.after(summary).share(awaited, &self.first, self.parameters.rules);
+        let (mut fitting, mut left_out) = fit(awaited.clone());
+        if !left_out.is_empty() {
+            let surplus = awaited.extract_if(.., |(key, _), _| left_out.contains_key(&key.source)).collect();
+            awaited.append(&mut condensed(&surplus));
+            (fitting, left_out) = fit(awaited);
+        }
+        summary.series.append(&mut fitting.series);
+        left_out.keys().for_each(|source| self.note_loss(source, Loss::ReportFull, start, start));
     }
 
     fn update_tally(&mut self, window: WindowIndex, unseen: &Unseen) {

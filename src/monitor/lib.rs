@@ -7,12 +7,14 @@
 //! nothing of what another gives. From rules 2 on a share keeps samples only of the series that policies and targets name
 //! (`selecting`), and lists the others (`unselected`).
 //!
-//! A lack of samples is silence only if nothing was lost: `coverage` decides that, from the kinds of `loss`.
+//! A lack of samples is silence only if nothing was lost: `coverage` decides that, from the kinds of `loss`. A series that exports in
+//! other windows is not missing either: `awaited` lists those.
 //!
 //! The counting rule is in `streams`, what is not part of a series' identity in `series`, and both in words
 //! in `docs/telemetry.md`. Nothing here decides anything about what it sees.
 
 mod alive;
+mod awaited;
 mod catalog;
 mod coverage;
 pub mod delivery;

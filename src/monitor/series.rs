@@ -7,10 +7,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
+    awaited::Cadence,
     point::{MetricKind, Point, UnixNanos},
     reason::Reason,
 };
-use quorate_documents::observation::SeriesKey;
+use quorate_documents::observation::{SeriesKey, SeriesSummary};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
@@ -71,6 +72,8 @@ pub(crate) struct Entry {
     pub(crate) last_sample: UnixMillis,
     /// Streams of the series that started no later than this may have been forgotten.
     pub(crate) forgotten: UnixNanos,
+    /// Boxed, because each point looks up its entry and only a closing window needs this.
+    pub(crate) cadence: Option<Box<Cadence>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -169,6 +172,7 @@ impl SeriesIndex {
             fingerprint: point.fingerprint,
             last_sample: point.sample.time.to_millis(),
             forgotten: UnixNanos::ZERO,
+            cadence: None,
         }))
     }
 
@@ -202,6 +206,25 @@ impl SeriesIndex {
     /// What is known of a series that a window or a stream holds.
     pub(crate) fn entry(&self, id: SeriesId) -> Option<&Entry> {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
+    }
+
+    /// Returns all entries.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().flatten()
+    }
+
+    /// Records a series' summary of a closed window, with the time of its newest sample there.
+    pub(crate) fn note_export(
+        &mut self,
+        id: SeriesId,
+        time: UnixMillis,
+        summary: &SeriesSummary,
+        window: Millis,
+    ) {
+        if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
+            let cadence = Cadence::after(entry.cadence.as_deref().copied(), time, summary, window);
+            **entry.cadence.get_or_insert_with(|| Box::new(cadence)) = cadence;
+        }
     }
 
     /// How many series a source has.

@@ -138,10 +138,10 @@ impl Share {
         without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
         while let Some(oldest) = self.windows.oldest().filter(|oldest| *oldest < window) {
-            let ClosedWindow { ended, .. } = self.windows.close(oldest, &mut self.streams, &self.index);
+            let ClosedWindow { ended, .. } = self.close_window(oldest, length);
             self.drop_ended(&ended);
         }
-        let closed = self.windows.close(window, &mut self.streams, &self.index);
+        let closed = self.close_window(window, length);
         let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
         without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
         let ClosedWindow { summaries, ended, .. } = closed;
@@ -151,6 +151,21 @@ impl Share {
         }));
         self.drop_ended(&ended);
         self.make_room(window.start(length).minus(SERIES_IDLE))
+    }
+
+    fn close_window(&mut self, window: WindowIndex, length: Millis) -> ClosedWindow {
+        let closed = self.windows.close(window, &mut self.streams, &self.index);
+        for (series, time) in &closed.newest {
+            if let Some(summary) = closed.summaries.get(series) {
+                self.index.note_export(*series, time.to_millis(), summary, length);
+            }
+        }
+        closed
+    }
+
+    /// Returns the series that it keeps samples of.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.index.entries()
     }
 
     /// Levels that ended and did not come back make room at once. What counts up keeps its place, because its

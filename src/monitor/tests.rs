@@ -1,5 +1,6 @@
 //! The monitor as a whole: examples, and the laws that hold for any samples.
 
+mod awaited;
 mod losses;
 mod selections;
 mod shares;
@@ -85,7 +86,10 @@ fn rise_of(closed: &Closed) -> Option<i64> {
     match closed.summary.series.get(&series("m")) {
         Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
-        Some(SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. }) | None => None,
+        Some(
+            SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_),
+        )
+        | None => None,
     }
 }
 
@@ -411,7 +415,7 @@ proptest! {
             .filter_map(|closed| closed.summary.series.get(&series("m")))
             .map(|summary| match summary {
                 SeriesSummary::Increase { increase, .. } => *increase,
-                SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } => Quantity::ZERO,
+                SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => Quantity::ZERO,
             })
             .fold(Quantity::ZERO, Quantity::plus);
         prop_assert_eq!(total, Quantity::from_i64(value));

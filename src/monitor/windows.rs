@@ -72,6 +72,8 @@ struct Taken {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClosedWindow {
     pub(crate) summaries: BTreeMap<SeriesId, SeriesSummary>,
+    /// The time of each series' newest sample. Empty before rules 3.
+    pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
     /// When each of these series said that it ended.
     pub(crate) ended: BTreeMap<SeriesId, UnixNanos>,
     /// The series that had samples but have no summary, because their rise is unknown. Empty under rules 3.
@@ -249,7 +251,13 @@ impl Windows {
             let samples = if partial.contains(&series) { 0 } else { samples };
             Some((series, growth_summary(index.entry(series)?.kind, amount, samples)))
         });
-        ClosedWindow { summaries: levels.chain(growth).collect(), ended: window.ended, without_baseline }
+        let newest = if self.rules.reports_await_series() { window.newest() } else { Vec::new() };
+        ClosedWindow {
+            summaries: levels.chain(growth).collect(),
+            newest,
+            ended: window.ended,
+            without_baseline,
+        }
     }
 }
 
@@ -266,6 +274,24 @@ impl Window {
         own.held = own.weight();
         self.held = self.held.saturating_sub(own.held);
         own
+    }
+
+    /// Returns the time of each series' newest sample.
+    fn newest(&self) -> Vec<(SeriesId, UnixNanos)> {
+        fn of<V: Clone + Ord + Weigh>(
+            series: SeriesId,
+            samples: &Samples<V>,
+        ) -> Option<(SeriesId, UnixNanos)> {
+            Some((series, samples.all().back()?.0))
+        }
+        let levels = self.levels.iter().filter_map(|(series, samples)| of(*series, samples));
+        let cumulative =
+            self.cumulative.iter().filter_map(|((series, _), stream)| of(*series, &stream.samples));
+        let deltas = self.deltas.iter().filter_map(|(series, samples)| of(*series, samples));
+        let mut newest: Vec<_> = levels.chain(cumulative).chain(deltas).collect();
+        newest.sort_by(|one, other| other.cmp(one));
+        newest.dedup_by_key(|(series, _)| *series);
+        newest
     }
 
     /// What it holds, counted anew.

@@ -244,7 +244,8 @@ impl Adds {
                 Self::Rise(_) | Self::Values(..) | Self::Last(_),
                 SeriesSummary::Level { .. }
                 | SeriesSummary::Increase { .. }
-                | SeriesSummary::Distribution { .. },
+                | SeriesSummary::Distribution { .. }
+                | SeriesSummary::Awaited(_),
             ) => false,
         }
     }

@@ -101,6 +101,7 @@ impl<'a> Line<'a> {
             SeriesSummary::Distribution { count, sum, buckets, .. } => {
                 (Some((*count).into()), Some(number(*sum)), buckets.quantile(990).map(number), None)
             }
+            SeriesSummary::Awaited(_) => (None, None, None, None),
         };
         Self {
             name: &key.name,

@@ -6,9 +6,15 @@ use std::collections::VecDeque;
 
 use crate::windows::{
     merge::Merged,
+    report::Rises,
     snapshot::{Finality, Seen},
 };
-use quorate_documents::{finding::Interval, genesis::Parameters, reading::Reading};
+use quorate_documents::{
+    finding::Interval,
+    genesis::Parameters,
+    policy::{Condition, Policy},
+    reading::Reading,
+};
 use quorate_types::{Millis, Quantity, WindowIndex};
 
 /// How many distances between windows with samples are remembered: enough that single late exports do not
@@ -25,6 +31,22 @@ pub(super) fn progress(increase: Merged) -> Merged {
         Merged::Value(value) if value.low <= Quantity::ZERO => Merged::Unknown,
         Merged::Value(_) | Merged::NoSamples | Merged::Unknown => increase,
     }
+}
+
+/// MERGE-17: returns how counters count for each indicator, in the order of `Genesis::indicators`.
+pub(super) fn rises(policies: &[Policy]) -> impl Iterator<Item = Rises> {
+    let of = |policy: &Policy| match policy.condition {
+        Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => Rises::Newest,
+        Condition::Threshold { .. }
+        | Condition::Expression { .. }
+        | Condition::Absence { .. }
+        | Condition::Inactivity { .. }
+        | Condition::Conservation { .. }
+        | Condition::Capacity(_)
+        | Condition::Detection { .. } => Rises::InWindow,
+    };
+    let further = move |policy| std::iter::repeat_n(of(policy), policy.condition.further_indicators().len());
+    policies.iter().map(of).chain(policies.iter().flat_map(further))
 }
 
 /// What is remembered of one indicator.

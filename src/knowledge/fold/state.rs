@@ -11,6 +11,7 @@ mod heads;
 mod succession;
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -23,11 +24,11 @@ use super::{
     operations::{Consequences, Operations, judge_form},
     parties::Parties,
     permit::Permit,
-    readings::{IndicatorMemory, progress},
+    readings::{IndicatorMemory, progress, rises},
     selections::Selections,
     spans::Spans,
     targets::Targets,
-    windows::{Closing, HeldReport, OpenWindows, Reports, counted, is_incomplete, is_too_new},
+    windows::{Closing, HeldReport, OpenWindows, Reports, awaited, counted, is_incomplete, is_too_new},
 };
 use crate::{
     conduct::Motion,
@@ -453,15 +454,15 @@ impl State {
             }
             let trusted = self.trusted(&closing.reports); // COND-R4
             let mut closed = self.merge(&closing, &trusted, now);
+            let awaited = LazyCell::new(|| awaited(&trusted, self.genesis.rules));
+            let is_incomplete =
+                |selector: &Selector| is_incomplete(selector, &trusted, &awaited, &self.genesis, size);
             let is_partial = |selector: &Selector| {
-                is_too_new(selector, &trusted, &self.selections, size)
-                    || is_incomplete(selector, &trusted, &self.genesis, size)
+                is_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
             };
             for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
                 if let Condition::Conservation { outflow, stock, .. } = &policy.condition
-                    && (is_partial(outflow)
-                        || is_partial(stock)
-                        || is_incomplete(&policy.indicator.selector, &trusted, &self.genesis, size))
+                    && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
                 {
                     *reading = Reading::Unknown; // MERGE-12
                 }
@@ -491,9 +492,10 @@ impl State {
         let uneven = uneven::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
         let parameters = &self.genesis.parameters;
-        let readings = self.genesis.indicators().zip(&mut self.memories).enumerate().map(
-            |(place, (indicator, memory))| {
-                let mut merged = counted.indicator(indicator);
+        let indicators = self.genesis.indicators().zip(rises(&self.genesis.policies));
+        let readings =
+            indicators.zip(&mut self.memories).enumerate().map(|(place, ((indicator, rises), memory))| {
+                let mut merged = counted.read(indicator, rises);
                 if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
                     self.genesis.policies.get(place)
                 {
@@ -501,8 +503,7 @@ impl State {
                 }
                 let merged = self.spans.count(&self.genesis, place, (closing.window, finality), merged);
                 memory.read(closing.window, finality, merged, parameters)
-            },
-        );
+            });
         ClosedWindow {
             window: closing.window,
             cycle: self.cycle,

@@ -10,12 +10,16 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::{agreed_time::AgreedTime, selections::Selections};
 use crate::{
     log::refusal::ReportRefusal,
-    windows::merge::{Weighted, says_something},
+    windows::{
+        merge::{Weighted, says_something},
+        report::AwaitedSeries,
+    },
 };
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::{Missed, MissedSources, ReportHeader, Unheard, WindowSummary},
     policy::Selector,
+    rules::Rules,
 };
 use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
@@ -268,15 +272,21 @@ pub(super) fn is_too_new(
     with_it < reports.len() && !says_something(size, with_it)
 }
 
-/// MERGE-14: returns whether too few reports have all of a selector's series to add them up (rules 3).
+/// Returns the series that each report awaits.
+pub(super) fn awaited(reports: &Reports, rules: Rules) -> Vec<AwaitedSeries<'_>> {
+    reports.values().map(|held| AwaitedSeries::new(rules, &held.summary)).collect()
+}
+
+/// MERGE-14 and MERGE-17: returns whether too few reports have all of a selector's series to add them up (rules 3).
 pub(super) fn is_incomplete(
     selector: &Selector,
     reports: &Reports,
+    awaited: &[AwaitedSeries<'_>],
     genesis: &Genesis,
     size: CommitteeSize,
 ) -> bool {
     let source = selector.source.as_ref();
-    let is_complete = |held: &&HeldReport| match &held.header.missed {
+    let is_complete = |held: &HeldReport| match &held.header.missed {
         Missed::Nothing => true,
         Missed::Anything => false,
         Missed::Of(MissedSources { unheard, .. }) => {
@@ -286,6 +296,9 @@ pub(super) fn is_incomplete(
                     && !unheard.resolved(&genesis.named_sources()).includes(source)
         }
     };
-    genesis.rules.partial_values_are_bounds()
-        && !says_something(size, reports.values().filter(is_complete).count())
+    let whole = reports
+        .values()
+        .zip(awaited)
+        .filter(|(held, awaited)| is_complete(held) && !awaited.includes(selector));
+    genesis.rules.partial_values_are_bounds() && !says_something(size, whole.count())
 }

@@ -44,6 +44,10 @@
 //! - **MERGE-15** Under rules 3, a quantile is the range of its bucket, narrowed by the minimum and maximum.
 //! - **MERGE-16** Under rules 3, a report is not outlying for an indicator if it has a series of it that at most half of the reports
 //!   have, or nothing at all of its source. Nobody can tell that from a source that posts to only some replicas.
+//! - **MERGE-17** Under rules 3, a report that has samples for an indicator also counts the series that it awaits. A gauge that is not
+//!   due counts with its last value. An overdue gauge may or may not count, so the value is a range. The same holds for a counter's last
+//!   increase, where one window's value is compared with a threshold. Until the replica has seen a whole round of exports, the value is
+//!   a bound as in MERGE-14.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -54,7 +58,7 @@ use std::{
 
 pub use super::selection::selects;
 use super::{
-    report::{IndexedReport, statistic_of},
+    report::{IndexedReport, Rises, statistic_of},
     selection::EarlierSelection,
 };
 use quorate_documents::{
@@ -155,12 +159,17 @@ impl<'a> CountedReports<'a> {
     /// An indicator's value over all reports that count for it.
     #[must_use]
     pub fn indicator(&self, indicator: &Indicator) -> Merged {
+        self.read(indicator, Rises::InWindow)
+    }
+
+    /// Like [`Self::indicator`], with a choice of how counters count.
+    pub(crate) fn read(&self, indicator: &Indicator, rises: Rises) -> Merged {
         let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
         let reports = self.distinct.iter().zip(&self.indexed);
         for (weighted, indexed) in
             reports.filter(|(weighted, _)| self.counts_for(weighted, &indicator.selector))
         {
-            match indexed.value(indicator) {
+            match indexed.value(indicator, rises) {
                 Some(value) => values.extend(std::iter::repeat_n(value, weighted.reports)),
                 None if indexed.proves_silence(&indicator.selector) => silent += weighted.reports,
                 None => {}
@@ -191,7 +200,7 @@ impl<'a> CountedReports<'a> {
             let (merged, selector) = (self.indicator(indicator), &indicator.selector);
             let reports = self.distinct.iter().zip(&self.indexed).enumerate();
             for (place, (weighted, indexed)) in reports.filter(|(_, (it, _))| self.counts_for(it, selector)) {
-                let is_outlying = match (merged, indexed.value(indicator)) {
+                let is_outlying = match (merged, indexed.value(indicator, Rises::InWindow)) {
                     (Merged::Value(interval), Some(value)) => is_far_from(interval, value),
                     (Merged::Value(_), None) => indexed.proves_silence(selector),
                     (Merged::NoSamples, value) => value.is_some(),
@@ -209,7 +218,9 @@ impl<'a> CountedReports<'a> {
     /// MERGE-16.
     fn is_excused(&self, weighted: &Weighted<'_>, indexed: &IndexedReport<'_>, selector: &Selector) -> bool {
         let is_rare = |key: &SeriesKey| {
-            let holders = self.distinct.iter().filter(|other| other.summary.series.contains_key(key));
+            let has_samples =
+                |other: &&Weighted<'_>| other.summary.series.get(key).is_some_and(|it| !it.is_awaited());
+            let holders = self.distinct.iter().filter(has_samples);
             2 * holders.map(|other| other.reports).sum::<usize>() <= self.counted
         };
         let has_source = || match &selector.source {
@@ -231,7 +242,9 @@ impl<'a> CountedReports<'a> {
         let reports = (self.distinct.iter().zip(&self.indexed))
             .filter(|(weighted, _)| selectors.iter().all(|selector| self.counts_for(weighted, selector)))
             .map(|(weighted, indexed)| {
-                let median = |indicator: &&Indicator| indexed.value(indicator).map(|value| value.median);
+                let median = |indicator: &&Indicator| {
+                    indexed.value(indicator, Rises::InWindow).map(|value| value.median)
+                };
                 (indicators.iter().map(median).collect(), weighted.reports)
             })
             .collect();
@@ -261,7 +274,7 @@ impl<'a> CountedReports<'a> {
             here.clear();
             let mut silent = 0;
             for cursor in &mut cursors {
-                let (summary, weighted) = (cursor.take(key), cursor.weighted);
+                let (summary, weighted) = (cursor.take(key).filter(|it| !it.is_awaited()), cursor.weighted);
                 match summary {
                     Some(_) | None if !self.counts(weighted.missed, source) => {}
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}

@@ -1,7 +1,7 @@
 //! Agreed telemetry: which series reports carry, how reports merge into a window, and the snapshot that decisions read.
 
 pub mod merge;
-mod report;
+pub(crate) mod report;
 pub mod selection;
 pub mod snapshot;
 pub mod uneven;

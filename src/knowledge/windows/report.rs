@@ -1,11 +1,11 @@
-//! The values of indicators within one report (rules MERGE-7, MERGE-14 and MERGE-15). It compares no reports.
+//! The values of indicators within one report (rules MERGE-7, MERGE-14, MERGE-15 and MERGE-17). It compares no reports.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
 use super::selection::SeriesLookup;
 use quorate_documents::{
     finding::Interval,
-    observation::{SeriesKey, SeriesSummary, Unheard, WindowSummary, buckets::Buckets},
+    observation::{Awaited, SeriesKey, SeriesSummary, Unheard, WindowSummary, buckets::Buckets},
     policy::{Combine, Indicator, Selector, Statistic},
     rules::Rules,
 };
@@ -14,18 +14,65 @@ use quorate_types::{Quantity, SourceId};
 /// From so many series on, an indicator's value is cached: all instances of a policy may read one sum over the whole fleet.
 const MANY_SERIES: usize = 16;
 
+/// The series that one report awaits.
+#[derive(Clone, Debug)]
+pub(crate) struct AwaitedSeries<'a> {
+    series: SeriesLookup<'a, SeriesSummary>,
+    /// The sources of each metric of which it may not have seen every series yet.
+    unseen: BTreeMap<&'a str, Vec<&'a SourceId>>,
+}
+
+impl<'a> AwaitedSeries<'a> {
+    pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
+        let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaited());
+        let mut unseen: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, _) in awaited().filter(|(_, summary)| **summary == SeriesSummary::Awaited(Awaited::Unseen))
+        {
+            unseen.entry(key.name.as_str()).or_default().push(&key.source);
+        }
+        Self { series: SeriesLookup::new(rules, awaited()), unseen }
+    }
+
+    fn may_have_unseen(&self, selector: &Selector) -> bool {
+        let sources = self.unseen.get(selector.name.as_str());
+        sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(&source)))
+    }
+
+    /// Returns whether the window's samples may be only a part of the series that a selector names.
+    pub(crate) fn includes(&self, selector: &Selector) -> bool {
+        self.may_have_unseen(selector) || self.series.selected(selector).next().is_some()
+    }
+}
+
+/// Which rises of counters a value is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rises {
+    /// Those exported in the window, so that adding windows up counts each once.
+    InWindow,
+    /// Those of each counter's newest export, so that one value covers all workers.
+    Newest,
+}
+
 /// One distinct report, indexed for indicators.
 #[derive(Clone, Debug)]
 pub(super) struct IndexedReport<'a> {
     rules: Rules,
     series: SeriesLookup<'a, SeriesSummary>,
+    awaited: AwaitedSeries<'a>,
     unheard: Unheard,
-    cache: RefCell<BTreeMap<Indicator, Option<Interval>>>,
+    cache: RefCell<BTreeMap<(Indicator, Rises), Option<Interval>>>,
 }
 
 impl<'a> IndexedReport<'a> {
     pub(super) fn new(rules: Rules, summary: &'a WindowSummary, unheard: Unheard) -> Self {
-        Self { rules, series: SeriesLookup::new(rules, &summary.series), unheard, cache: RefCell::default() }
+        let series = SeriesLookup::new(rules, summary.series.iter().filter(|(_, it)| !it.is_awaited()));
+        Self {
+            rules,
+            series,
+            awaited: AwaitedSeries::new(rules, summary),
+            unheard,
+            cache: RefCell::default(),
+        }
     }
 
     /// Returns whether the replica lost nothing of this source, or of any source if none is given.
@@ -49,19 +96,45 @@ impl<'a> IndexedReport<'a> {
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.
-    pub(super) fn value(&self, indicator: &Indicator) -> Option<Interval> {
-        let selected = self.series.selected(&indicator.selector);
+    pub(super) fn value(&self, indicator: &Indicator, rises: Rises) -> Option<Interval> {
+        let Indicator { selector, statistic, .. } = indicator;
+        let selected = self.series.selected(selector);
+        let awaited = self.awaited.series.selected(selector);
         let compute = || {
-            let value = combined(self.rules, indicator, &selected)?;
-            let is_exact =
-                !self.rules.partial_values_are_bounds() || self.proves_silence(&indicator.selector);
+            let mut value = combined(self.rules, indicator, &selected)?;
+            let mut is_exact = !self.rules.partial_values_are_bounds() || self.proves_silence(selector);
+            let awaits = match statistic {
+                Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => true,
+                Statistic::Increase => rises == Rises::Newest,
+                Statistic::P50 | Statistic::P90 | Statistic::P99 => false,
+            };
+            if awaits && self.awaited.includes(selector) {
+                value = with_awaited(self.rules, indicator, &selected, &awaited)?;
+                is_exact &= !self.awaited.may_have_unseen(selector);
+            }
             Some(if is_exact { value } else { as_bound(value, indicator) })
         };
-        if selected.size_hint().1.is_some_and(|candidates| candidates < MANY_SERIES) {
+        let candidates = selected.clone().chain(awaited.clone()).size_hint().1;
+        if candidates.is_some_and(|candidates| candidates < MANY_SERIES) {
             return compute();
         }
-        *self.cache.borrow_mut().entry(indicator.clone()).or_insert_with(compute)
+        *self.cache.borrow_mut().entry((indicator.clone(), rises)).or_insert_with(compute)
     }
+}
+
+/// MERGE-17: returns the range from the value without the doubtful series to the value with them.
+fn with_awaited<'a>(
+    rules: Rules,
+    indicator: &Indicator,
+    sampled: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
+    awaited: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
+) -> Option<Interval> {
+    let certain = awaited.clone().filter(|it| matches!(it, SeriesSummary::Awaited(Awaited::Level(_))));
+    let without = combined(rules, indicator, &sampled.clone().chain(certain))?;
+    let with = combined(rules, indicator, &sampled.clone().chain(awaited.clone()))?;
+    // A gauge usually keeps its value, but a counter's events have happened only once.
+    let median = if indicator.statistic == Statistic::Increase { without.median } else { with.median };
+    Some(Interval { low: without.low.min(with.low), median, high: without.high.max(with.high) })
 }
 
 /// MERGE-14: opens the end towards which missing samples can move a value.
@@ -120,6 +193,11 @@ pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesS
         (SeriesSummary::Level { max, .. }, Statistic::Max) => *max,
         (SeriesSummary::Increase { increase, .. }, Statistic::Increase) => *increase,
         (SeriesSummary::Distribution { count, .. }, Statistic::Increase) => Quantity::from_u64(*count),
+        (
+            SeriesSummary::Awaited(Awaited::Level(value) | Awaited::OverdueLevel(value)),
+            Statistic::Last | Statistic::Min | Statistic::Max,
+        )
+        | (SeriesSummary::Awaited(Awaited::Increase(value)), Statistic::Increase) => *value,
         (_, Statistic::Mean) => mean_parts(summary).and_then(|(sum, count)| sum.divided_by(count))?,
         (
             SeriesSummary::Distribution { buckets, count, .. },
@@ -128,6 +206,7 @@ pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesS
             return quantile(rules, statistic, buckets, *count);
         }
         (SeriesSummary::Level { .. }, Statistic::Increase)
+        | (SeriesSummary::Awaited(_), _)
         | (
             SeriesSummary::Increase { .. } | SeriesSummary::Distribution { .. },
             Statistic::Last | Statistic::Min | Statistic::Max,
@@ -155,7 +234,10 @@ const fn mean_parts(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
     match summary {
         SeriesSummary::Level { sum, samples, .. } => Some((*sum, *samples)),
         SeriesSummary::Distribution { count, sum, .. } => Some((*sum, *count)),
-        SeriesSummary::Increase { .. } => None,
+        SeriesSummary::Awaited(Awaited::Level(value) | Awaited::OverdueLevel(value)) => Some((*value, 1)),
+        SeriesSummary::Increase { .. } | SeriesSummary::Awaited(Awaited::Increase(_) | Awaited::Unseen) => {
+            None
+        }
     }
 }
 
@@ -163,6 +245,6 @@ const fn mean_parts(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
 const fn buckets_of(summary: &SeriesSummary) -> Option<(&Buckets, u64)> {
     match summary {
         SeriesSummary::Distribution { buckets, count, .. } => Some((buckets, *count)),
-        SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } => None,
+        SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } | SeriesSummary::Awaited(_) => None,
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn compare(
         return Vec::new();
     }
     let mut series: BTreeMap<&SeriesKey, usize> = BTreeMap::new();
-    for key in reports.iter().flat_map(|(_, summary)| summary.series.keys()).filter(|key| is_read(key)) {
+    for key in reports.iter().flat_map(|(_, summary)| sampled(summary)).filter(|key| is_read(key)) {
         *series.entry(key).or_default() += 1;
     }
     let is_common = |key: &SeriesKey| series.get(key).is_none_or(|reports| *reports > size.faults());
@@ -47,13 +47,17 @@ pub(crate) fn compare(
         series.keys().filter(|key| is_common(key)).map(|key| &key.source).collect();
     let mut uneven = Vec::new();
     for (replica, summary) in reports {
-        let own: BTreeSet<&SourceId> = summary.series.keys().map(|key| &key.source).collect();
+        let own: BTreeSet<&SourceId> = sampled(summary).map(|key| &key.source).collect();
         let extra: BTreeSet<&SourceId> =
-            summary.series.keys().filter(|key| !is_common(key)).map(|key| &key.source).collect();
+            sampled(summary).filter(|key| !is_common(key)).map(|key| &key.source).collect();
         for (difference, sources) in [(Difference::Missing, &common - &own), (Difference::Extra, extra)] {
             let of = |source: &SourceId| Uneven { replica: *replica, difference, source: source.clone() };
             uneven.extend(sources.into_iter().take(MAX_SOURCES).map(of));
         }
     }
     uneven
+}
+
+fn sampled(summary: &WindowSummary) -> impl Iterator<Item = &SeriesKey> {
+    summary.series.iter().filter(|(_, series)| !series.is_awaited()).map(|(key, _)| key)
 }

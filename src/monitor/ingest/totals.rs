@@ -61,7 +61,7 @@ pub fn totals(requests: &[RecordedRequest]) -> Totals {
     }
     let rises = sum_up(&mut rising).into_iter().filter_map(|((key, _), summary)| match summary {
         SeriesSummary::Increase { increase, .. } => Some((key, increase)),
-        SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } => None,
+        SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => None,
     });
     let rises = rises.collect();
     Totals { series: sum_up(&mut monitor), rises, accepted, rejected, refused_requests }

@@ -177,7 +177,10 @@ fn heartbeats_displace_no_series_that_a_policy_reads() {
         let beats = (0..count)
             .map(|nth| SeriesKey { source: source(sender), ..series(&format!("a{nth}.heartbeat")) });
         let closed = post_and_close(&mut monitor(Rules::Three, 16), &many(beats.chain(queues(12))), 1);
-        assert_eq!(closed.summary.series.keys().filter(|key| key.name == "queue").count(), 12);
+        assert_eq!(
+            closed.summary.series.iter().filter(|(key, it)| key.name == "queue" && !it.is_awaited()).count(),
+            12
+        );
         assert_eq!(closed.summary.series.len(), 16);
         assert!(closed.unseen.is_empty());
     }

@@ -30,7 +30,13 @@ fn selecting(parameters: MonitorParameters, name: &str) -> Monitor {
 }
 
 fn names(closed: &Closed) -> Vec<&str> {
-    closed.summary.series.keys().map(|key| key.name.as_str()).collect()
+    closed
+        .summary
+        .series
+        .iter()
+        .filter(|(_, it)| !it.is_awaited())
+        .map(|(key, _)| key.name.as_str())
+        .collect()
 }
 
 /// So many series of one metric.

@@ -31,7 +31,10 @@ fn naming(parameters: MonitorParameters, named: &[&str]) -> Monitor {
 fn rise(closed: &Closed, key: &SeriesKey) -> Option<i64> {
     match closed.summary.series.get(key) {
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
-        Some(SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. }) | None => None,
+        Some(
+            SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_),
+        )
+        | None => None,
     }
 }
 

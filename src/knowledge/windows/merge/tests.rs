@@ -5,6 +5,7 @@ mod partial;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::super::report::Rises;
 use super::{CountedReports, IndexedReport, Merged, Unheard, Weighted};
 use quorate_documents::{
     finding::Interval,
@@ -189,7 +190,8 @@ fn an_indicator_is_computed_within_each_report() {
     ];
     for (name, summary, statistic, combine, expected) in cases {
         assert_eq!(
-            IndexedReport::new(Rules::Two, summary, Unheard::Nobody).value(&indicator(statistic, combine)),
+            IndexedReport::new(Rules::Two, summary, Unheard::Nobody)
+                .value(&indicator(statistic, combine), Rises::InWindow),
             expected.map(number).map(Interval::point),
             "{name}"
         );

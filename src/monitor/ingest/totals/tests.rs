@@ -68,6 +68,7 @@ fn assert_adds_up(
         SeriesSummary::Level { .. } if kind == MetricKind::Sum => {
             close(*rise.expect("sums that may fall have a rise"), "increase");
         }
+        SeriesSummary::Awaited(_) => panic!("totals await nothing"),
         SeriesSummary::Level { last, .. } => close(*last, "last"),
         SeriesSummary::Increase { increase, .. } => {
             assert_eq!(increase.to_i64(), line["increase"].as_i64(), "{line}");

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{CountedReports, Merged, Weighted, indicator, key, level, number, one, size};
-use crate::windows::uneven::{self, Difference};
+use crate::windows::{
+    report::Rises,
+    uneven::{self, Difference},
+};
 use quorate_documents::{
-    observation::{Missed, MissedSources, SeriesSummary, Unheard, WindowSummary, buckets::Buckets},
+    observation::{Awaited, Missed, MissedSources, SeriesSummary, Unheard, WindowSummary, buckets::Buckets},
     policy::{Combine, Indicator, Statistic},
     rules::Rules,
 };
@@ -126,5 +129,33 @@ fn uneven_telemetry_is_named_but_only_a_contradiction_costs_standing() {
         let named = uneven::compare(&summaries, |_| true, size(4));
         let named: Vec<_> = named.iter().map(|uneven| (uneven.replica, uneven.difference)).collect();
         assert_eq!(named, Vec::from_iter(difference.map(|difference| (places[3], difference))), "{case}");
+    }
+}
+
+#[test]
+fn series_that_export_in_other_windows_count_in_a_value_but_are_no_samples() {
+    let (five, gauge) = (number(5), level(&[3]));
+    let counter = SeriesSummary::Increase { increase: number(3), samples: 1 };
+    let rows = [
+        (&gauge, Awaited::Level(five), Statistic::Last, Combine::Sum, Rises::InWindow, "8"),
+        (&gauge, Awaited::Level(five), Statistic::Mean, Combine::Sum, Rises::InWindow, "4"),
+        (&gauge, Awaited::Level(five), Statistic::Max, Combine::Max, Rises::InWindow, "5"),
+        (&gauge, Awaited::OverdueLevel(five), Statistic::Last, Combine::Sum, Rises::InWindow, "3..8"),
+        (&gauge, Awaited::OverdueLevel(number(1)), Statistic::Last, Combine::Min, Rises::InWindow, "1..3"),
+        (&gauge, Awaited::Unseen, Statistic::Last, Combine::Sum, Rises::InWindow, "at least 3"),
+        (&counter, Awaited::Increase(five), Statistic::Increase, Combine::Sum, Rises::Newest, "3..8"),
+        (&counter, Awaited::Increase(five), Statistic::Increase, Combine::Sum, Rises::InWindow, "3"),
+        (&counter, Awaited::Unseen, Statistic::Increase, Combine::Sum, Rises::InWindow, "3"),
+    ];
+    for (sampled, awaited, statistic, combine, rises, expected) in rows {
+        let mut summary = only(SeriesSummary::Awaited(awaited));
+        let indicator = of_airflow(statistic, combine);
+        let alone = counted(Rules::Three, &[(&summary, &Missed::Nothing, 4)]).read(&indicator, rises);
+        assert_eq!(alone, Merged::NoSamples, "{awaited:?}");
+        summary.series.insert(key("airflow", "queue", "b"), sampled.clone());
+        assert!(summary.is_of(Rules::Three) && !summary.is_of(Rules::Two));
+        let reports = counted(Rules::Three, &[(&summary, &Missed::Nothing, 4)]);
+        assert_eq!(shown(reports.read(&indicator, rises)), expected, "{awaited:?} {statistic:?}");
+        assert_eq!(reports.all_series().len(), 1, "{awaited:?}");
     }
 }

@@ -1,0 +1,166 @@
+//! Finds the series that are missing from a window only because they export at other times.
+//!
+//! Workers that export less often than once a window rarely do so together. A sum of the window's samples would then cover only some of
+//! them. So the monitor measures each series' export interval, and reports the others as [`Awaited`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{intake::Unseen, point::MetricKind, series::Entry, share::Kinds};
+use quorate_documents::observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+
+/// The resource attribute that keeps the key of [`Awaited::Unseen`] apart from those of real series.
+const UNSEEN: &str = "quorate.unseen";
+
+/// Returns the longest export interval that is followed: the default `longest_hold`, and at least 90 s.
+fn longest_interval(window: Millis) -> Millis {
+    window.times(9).max(Millis::from_secs(90))
+}
+
+/// When a series exports, as of the newest closed window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cadence {
+    time: UnixMillis,
+    /// Its last value, or its increase in the last window with samples.
+    value: Quantity,
+    /// The last two distances between its windows' newest samples, newest first.
+    gaps: [Option<Millis>; 2],
+}
+
+impl Cadence {
+    /// Returns the cadence after a window whose newest sample has this time.
+    pub(crate) fn after(
+        before: Option<Self>,
+        time: UnixMillis,
+        summary: &SeriesSummary,
+        window: Millis,
+    ) -> Self {
+        let (value, samples) = match *summary {
+            SeriesSummary::Level { last, samples, .. } => (last, samples),
+            SeriesSummary::Increase { increase, samples } => (increase, samples),
+            SeriesSummary::Distribution { count, samples, .. } => (Quantity::from_u64(count), samples),
+            SeriesSummary::Awaited(_) => (Quantity::ZERO, 0),
+        };
+        let gap = before.map(|before| time.since(before.time)).filter(|gap| *gap <= longest_interval(window));
+        // Several samples in one window show that the interval is no longer than that.
+        let gap = gap.or((samples > 1).then_some(window));
+        Self { time, value, gaps: [gap, before.and_then(|before| before.gaps[0])] }
+    }
+
+    fn shortest(&self) -> Option<Millis> {
+        self.gaps.into_iter().flatten().min()
+    }
+
+    /// Returns what it counts as in a later window that ends at `end`. Until it has an interval of its own, it has its metric's.
+    fn awaited(&self, kind: MetricKind, of_metric: Option<Millis>, end: UnixMillis) -> Option<Awaited> {
+        let age = end.since(self.time);
+        let longest = self.gaps.into_iter().flatten().max().or(of_metric)?;
+        if age.times(2) >= longest.times(3) {
+            return None;
+        }
+        Some(match kind {
+            MetricKind::Gauge | MetricKind::Sum if self.shortest().or(of_metric) >= Some(age) => {
+                Awaited::Level(self.value)
+            }
+            MetricKind::Gauge | MetricKind::Sum => Awaited::OverdueLevel(self.value),
+            MetricKind::RisingSum
+            | MetricKind::Histogram
+            | MetricKind::ExponentialHistogram
+            | MetricKind::Summary => Awaited::Increase(self.value),
+        })
+    }
+}
+
+/// Since when the monitor has received everything. A series whose export was lost is unknown until its next one.
+#[derive(Clone, Debug)]
+pub(crate) struct Rounds {
+    all: UnixMillis,
+    /// For the sources without a quota of their own.
+    others: UnixMillis,
+    /// Only the sources with a recent loss of their own.
+    sources: BTreeMap<SourceId, UnixMillis>,
+}
+
+/// The series of one metric that had a sample in a window, and the others.
+#[derive(Debug, Default)]
+struct Metric<'a> {
+    /// The longest export interval among the series with a sample.
+    interval: Option<Millis>,
+    has_samples: bool,
+    others: Vec<(&'a Entry, &'a Cadence)>,
+}
+
+impl Rounds {
+    pub(crate) const fn new(started_at: UnixMillis) -> Self {
+        Self { all: started_at, others: started_at, sources: BTreeMap::new() }
+    }
+
+    /// Records that series may have been passed over until this time.
+    pub(crate) fn restart(&mut self, time: UnixMillis) {
+        self.all = self.all.max(time);
+    }
+
+    /// Records the losses of a closed window.
+    pub(crate) fn note_losses(&mut self, unseen: &Unseen, window: WindowIndex, length: Millis) {
+        let end = window.close(length);
+        if unseen.anything {
+            self.restart(end);
+        }
+        if unseen.others || unseen.unheard_others {
+            self.others = end;
+        }
+        self.sources.retain(|_, lost| end.since(*lost) < longest_interval(length));
+        self.sources.extend(unseen.sources.union(&unseen.unheard).map(|source| (source.clone(), end)));
+    }
+
+    /// Returns the awaited series of the window that has just closed.
+    pub(crate) fn awaited<'a>(
+        &self,
+        entries: impl Iterator<Item = &'a Entry>,
+        has_quota: impl Fn(&SourceId) -> bool,
+        window: WindowIndex,
+        length: Millis,
+    ) -> Kinds {
+        let (start, end) = (window.start(length), window.close(length));
+        let mut metrics: BTreeMap<(&SourceId, &str), Metric<'_>> = BTreeMap::new();
+        for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
+            let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
+            if cadence.time >= start {
+                (metric.has_samples, metric.interval) = (true, metric.interval.max(cadence.shortest()));
+            } else {
+                metric.others.push((entry, cadence));
+            }
+        }
+        let mut awaited = Kinds::new();
+        for ((source, name), metric) in metrics.into_iter().filter(|(_, metric)| metric.has_samples) {
+            let mut interval = metric.interval;
+            for (entry, cadence) in metric.others {
+                if let Some(state) = cadence.awaited(entry.kind, metric.interval, end) {
+                    interval = interval.max(cadence.shortest());
+                    awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
+                }
+            }
+            let losses =
+                self.sources.get(source).into_iter().chain((!has_quota(source)).then_some(&self.others));
+            let whole = end.since(losses.fold(self.all, |newest, lost| newest.max(*lost)));
+            // A sixteenth is left for the jitter of the exporter's timer.
+            if whole.times(16) < interval.unwrap_or(longest_interval(length)).times(15) {
+                awaited.extend([unseen(source, name)]);
+            }
+        }
+        awaited
+    }
+}
+
+/// Returns one entry for each metric among these series, which stands for all of them where a report has no space.
+pub(crate) fn condensed(awaited: &Kinds) -> Kinds {
+    let metrics: BTreeSet<_> = awaited.keys().map(|(key, _)| (&key.source, key.name.as_str())).collect();
+    metrics.into_iter().map(|(source, name)| unseen(source, name)).collect()
+}
+
+fn unseen(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
+    let resource = [(UNSEEN.to_owned(), AttributeValue::Integer(1))].into();
+    let key =
+        SeriesKey { source: source.clone(), name: name.to_owned(), attributes: Attributes::new(), resource };
+    ((key, MetricKind::Gauge), SeriesSummary::Awaited(Awaited::Unseen))
+}

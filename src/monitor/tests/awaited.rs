@@ -1,0 +1,95 @@
+//! Tests that a report lists the series that export in other windows.
+
+use std::sync::Arc;
+
+use super::{Batch, Monitor, STARTED_AT, WINDOW, at, cumulative, level, parameters, series, window};
+use crate::{Loss, MonitorParameters, Sample};
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary},
+    policy::Selector,
+    rules::Rules,
+};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::Millis;
+
+fn monitor(rules: Rules, series_limit: usize) -> Monitor {
+    let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
+    let SeriesKey { source, name, .. } = series("pollers");
+    monitor.name_sources([source.clone()].into());
+    let selector = Selector { source: Some(source), name, attributes: Attributes::new() };
+    monitor.select(Arc::new(SeriesSelection::new(&[selector])));
+    monitor
+}
+
+/// Posts each worker's samples at the given seconds, and describes what each window's report awaits.
+fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) -> Sample) -> Vec<String> {
+    let close = |offset| {
+        for (worker, seconds) in (0..).zip(workers) {
+            let attributes = [("worker".to_owned(), AttributeValue::Integer(worker))].into();
+            let key = SeriesKey { attributes, ..series("pollers") };
+            for second in seconds.iter().filter(|second| *second / 10 == offset) {
+                let mut batch = Batch::default();
+                batch.push(&key, sample(*second));
+                monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(*second)));
+            }
+        }
+        let closed = monitor.close(window(offset)).expect("it is open");
+        let awaited = closed.summary.series.values().filter_map(|summary| match summary {
+            SeriesSummary::Awaited(Awaited::Level(value)) => Some(format!("{value}")),
+            SeriesSummary::Awaited(Awaited::OverdueLevel(value)) => Some(format!("{value}?")),
+            SeriesSummary::Awaited(Awaited::Increase(value)) => Some(format!("+{value}")),
+            SeriesSummary::Awaited(Awaited::Unseen) => Some("unseen".to_owned()),
+            SeriesSummary::Level { .. }
+            | SeriesSummary::Increase { .. }
+            | SeriesSummary::Distribution { .. } => None,
+        });
+        awaited
+            .chain((!closed.unseen.unheard.is_empty()).then(|| "loss".to_owned()))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    (0..windows).map(close).collect()
+}
+
+/// A gauge whose value is the second of its sample.
+fn gauge(second: u64) -> Sample {
+    level(second * 1_000, second.cast_signed())
+}
+
+#[test]
+fn a_gauge_is_awaited_until_half_an_interval_after_it_was_due() {
+    let workers: [&[u64]; 2] = [&[2, 32, 62, 92, 122], &[17, 47]];
+    let expected = ["unseen", "unseen", "", "17", "32", "", "47", "", "", "", "", "", ""];
+    assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 13, gauge), expected);
+    assert!(run(&mut monitor(Rules::Two, 100), &workers, 13, gauge).iter().all(String::is_empty));
+}
+
+#[test]
+fn an_export_that_slips_into_the_next_window_is_overdue() {
+    let workers: [&[u64]; 2] = [&[5, 15, 25, 35, 45, 55], &[9, 19, 30, 40]];
+    assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 6, gauge), ["unseen", "", "19?", "", "", ""]);
+}
+
+#[test]
+fn a_counter_is_awaited_with_its_last_increase() {
+    let counter = |second: u64| cumulative(at(0), second * 1_000, second.cast_signed());
+    let workers: [&[u64]; 2] = [&[2, 22, 42], &[12, 32]];
+    assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 5, counter)[2..], ["+12", "+20", "+20"]);
+}
+
+#[test]
+fn after_a_loss_series_may_be_unseen_for_one_interval() {
+    let mut monitor = monitor(Rules::Three, 100);
+    let lost = STARTED_AT.plus(WINDOW.times(7));
+    monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    let seen = run(&mut monitor, &[&[2, 32, 62, 92, 122]], 13, gauge);
+    assert_eq!(seen[6..], ["", "loss", "", "unseen", "", "", ""]);
+}
+
+#[test]
+fn awaited_series_never_displace_samples() {
+    let (even, odd): (&[u64], &[u64]) = (&[2, 22, 42], &[12, 32]);
+    let last = |limit| run(&mut monitor(Rules::Three, limit), &[even, odd, odd], 5, gauge).remove(4);
+    assert_eq!([last(3), last(2)], ["32 32", "unseen"]);
+    assert_eq!(run(&mut monitor(Rules::Three, 1), &[even, odd], 5, gauge)[4], "loss");
+}
