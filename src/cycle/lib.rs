@@ -10,6 +10,8 @@
 
 mod conduct;
 mod ending;
+pub mod health;
+pub mod hindered;
 mod reporting;
 mod reports;
 mod seals;

@@ -39,6 +39,8 @@ pub struct Visibility {
     uneven: BTreeMap<Uneven, (u32, UnixMillis)>,
     /// By declared policy: a template stands for its instances.
     undecided: BTreeMap<String, (u32, Undecided)>,
+    /// The readings of the newest closed window.
+    readings: Vec<Reading>,
 }
 
 impl Visibility {
@@ -66,6 +68,11 @@ impl Visibility {
             Some((declared.name.clone(), (before.saturating_add(1), why)))
         });
         self.undecided = undecided.collect();
+        self.readings.clone_from(&closed.readings);
+    }
+
+    pub(crate) fn readings(&self) -> &[Reading] {
+        &self.readings
     }
 
     /// Returns the replicas whose telemetry keeps differing in this way, each with the sources concerned.

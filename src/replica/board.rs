@@ -3,7 +3,6 @@
 //! It only observes: the control loop passes in its [`Blockers`] and never reads the status back.
 //! Invariant: a reason against being ready stands on the board exactly while it holds.
 
-mod hindered;
 mod lines;
 
 use std::{collections::BTreeMap, mem::take, sync::Arc};
@@ -26,12 +25,11 @@ use quorate_consensus::{
     certify::{EndorsementError, SubjectKind},
 };
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
-use quorate_cycle::{Alarm, Cycle, Folded, Visibility};
+use quorate_cycle::{Alarm, Cycle, Folded, Visibility, health::Progress, hindered};
 use quorate_documents::{
     finding::Finding,
     genesis::{Genesis, Parameters},
     head::Head,
-    reading::Reading,
 };
 use quorate_knowledge::{
     fold::State,
@@ -55,13 +53,8 @@ pub(crate) struct Board {
     key: KeyId,
     /// How often processes of each peer had come back when last looked.
     returned: BTreeMap<ReplicaIndex, u64>,
-    /// Agreed time when this was first looked at; zero until there is one.
-    began: UnixMillis,
-    /// How far the newest closed window's end lay behind agreed time when it closed.
-    closing_lag: Millis,
+    progress: Progress,
     visibility: Visibility,
-    /// The readings of the newest closed window.
-    readings: Vec<Reading>,
     catalog: Arc<Catalog>,
 }
 
@@ -74,10 +67,8 @@ impl Board {
             parameters,
             key,
             returned: BTreeMap::new(),
-            began: UnixMillis::ZERO,
-            closing_lag: Millis::ZERO,
+            progress: Progress::default(),
             visibility: Visibility::default(),
-            readings: Vec::new(),
             catalog: Arc::default(),
         }
     }
@@ -141,9 +132,7 @@ impl Board {
             from: transfer.from.map(|peer| peer.to_string()),
         });
         snapshot.agreed_time_ms = state.now().unwrap_or_default();
-        if self.began == UnixMillis::ZERO {
-            self.began = snapshot.agreed_time_ms;
-        }
+        self.progress.record_time(snapshot.agreed_time_ms);
         snapshot.cycle = state.cycle();
         snapshot.peers = links
             .peers
@@ -161,7 +150,7 @@ impl Board {
                 state: store.state,
                 applied_height: store.applied,
                 lag_heights,
-                lag_ms: lag(snapshot.agreed_time_ms, store.agreed_time, self.began),
+                lag_ms: lag(snapshot.agreed_time_ms, store.agreed_time, self.progress.began()),
                 lag_max_heights,
                 holds_plans: blockers.holds_plans,
                 failure: store.failure,
@@ -171,24 +160,15 @@ impl Board {
                 sweeps_failed: store.sweeps_failed,
             };
         }
-        self.snapshot.windows.lag_ms = self.window_lag(now);
+        self.snapshot.windows.lag_ms = self.progress.lag(self.snapshot.windows.closed, now, &self.parameters);
         self.snapshot.not_ready = self.reasons(consensus, blockers);
-    }
-
-    /// Without a quorum no window closes, so what the newest one had says nothing of how far they are behind.
-    fn window_lag(&self, now: UnixMillis) -> Millis {
-        let Some(closed) = self.snapshot.windows.closed else { return self.closing_lag };
-        let window = self.parameters.window;
-        let overdue = now.since(closed.next().close(window));
-        if overdue > self.closing_lag.plus(window) { overdue } else { self.closing_lag }
     }
 
     /// Looks at what is outside of the cluster, and says in a word how much works.
     pub(crate) fn weigh(&mut self, outside: &Outside, state: &State, now: UnixMillis) {
         (self.snapshot.edges, self.snapshot.expires) = (outside.edges(), outside.expiries());
         self.lines.look(&mut self.snapshot.targets, outside, state, now);
-        let settled_at = self.began.plus(self.parameters.window.times(4));
-        let is_settled = self.began > UnixMillis::ZERO && self.snapshot.agreed_time_ms >= settled_at;
+        let is_settled = self.progress.is_settled(self.snapshot.agreed_time_ms, &self.parameters);
         self.snapshot.weigh(&self.parameters, is_settled);
     }
 
@@ -362,27 +342,15 @@ impl Board {
         self.has_judged = true;
         self.snapshot.findings.retain(|finding| finding.window == closed.window);
         self.snapshot.windows.closed = Some(closed.window);
-        self.readings.clone_from(&closed.readings);
-        self.closing_lag = closed.closed_at.since(closed.window.close(self.parameters.window));
-        self.snapshot.windows.lag_ms = self.closing_lag;
-        let since = self.snapshot.windows.without_series_since_ms.unwrap_or(closed.closed_at);
-        self.snapshot.windows.without_series_since_ms = closed.series.is_empty().then_some(since);
+        self.snapshot.windows.lag_ms = self.progress.record_window(closed, &self.parameters);
+        self.snapshot.windows.without_series_since_ms = self.progress.without_series_since();
     }
 
     /// Shows the policies that do nothing as things are.
     pub(crate) fn decided(&mut self, report: &PlanningReport, cycle: &Cycle) {
-        let genesis = cycle.state().genesis();
-        let hindered = HinderedPolicyStatus::unseeing(report)
-            .map(|status| hindered::explain_unseen(status, genesis, &self.readings, &self.catalog))
-            .chain(hindered::undecided(genesis, &self.visibility, &self.catalog))
-            .chain(HinderedPolicyStatus::failing(cycle.state()));
-        let unprepared = cycle.hindered().map(|(policy, by, detail)| HinderedPolicyStatus {
-            policy: policy.to_owned(),
-            by: by.to_owned(),
-            detail,
-        });
+        let blocked = hindered::all(report, cycle, &self.visibility, &self.catalog);
         self.has_judged = true;
-        self.snapshot.hindered = hindered.chain(unprepared).collect();
+        self.snapshot.hindered = blocked.into_iter().map(HinderedPolicyStatus::from).collect();
     }
 
     pub(crate) const fn head(&mut self, head: &Head) {

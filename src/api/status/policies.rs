@@ -2,16 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use quorate_cycle::hindered::{self, BlockedPolicy};
 use quorate_documents::{
     genesis::{Genesis, policies_digest},
-    policy::split_instance_name,
     root::Operators,
 };
 use quorate_knowledge::{
     fold::{Operations, State, owners_needed},
     windows::snapshot::TrackRecord,
 };
-use quorate_plan::{Hold, MOST_FAILURES, PlanningReport, PolicyReport};
+use quorate_plan::PlanningReport;
 use quorate_types::{Digest, UnixMillis};
 
 /// The policies in force, and who wants others.
@@ -61,42 +61,33 @@ pub struct HinderedPolicyStatus {
 
 impl HinderedPolicyStatus {
     /// The value of `by` for a policy whose metric arrives in a form that it can never read.
-    pub const UNUSABLE: &str = "unusable_series";
+    pub const UNUSABLE: &str = hindered::UNUSABLE;
     /// The value of `by` for a policy whose reading is unknown, or a range that is too wide.
-    pub const UNDECIDED: &str = "undecided";
+    pub const UNDECIDED: &str = hindered::UNDECIDED;
     /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
-    pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
+    pub const INSIDE_BUCKET: &str = hindered::INSIDE_BUCKET;
 
     /// Returns whether the policy could not see its symptom now.
     #[must_use]
     pub fn is_blind(&self) -> bool {
-        [Self::UNUSABLE, Self::UNDECIDED].contains(&self.by.as_str())
+        hindered::is_blind(&self.by)
     }
 
     /// Those that saw nothing in a control cycle. A template stands for its instances, and only when none of them sees anything: most
     /// DAGs have never failed, and that is no reason for an alert.
     pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
-        fn declared(line: &PolicyReport) -> &str {
-            split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
-        }
-        report.policies.chunk_by(|one, next| declared(one) == declared(next)).filter_map(|lines| {
-            let (by, detail) = lines[0].decision.hindrance()?;
-            let none_sees = lines
-                .iter()
-                .all(|line| line.decision == lines[0].decision || line.decision.hindrance().is_some());
-            none_sees.then(|| Self { policy: declared(&lines[0]).to_owned(), by: by.to_owned(), detail })
-        })
+        hindered::unseeing(report).map(Self::from)
     }
 
     /// Those whose plans failed so often that they are not tried again.
     pub fn failing(state: &State) -> impl Iterator<Item = Self> {
-        let targets = (0..state.genesis().targets.len()).filter_map(|place| state.target(place));
-        let records = targets.flat_map(|target| &target.records);
-        records.filter(|(_, record)| record.failures_in_a_row >= MOST_FAILURES).map(|(policy, record)| Self {
-            policy: policy.clone(),
-            by: "keeps_failing".to_owned(),
-            detail: Hold::KeepsFailing { times: record.failures_in_a_row }.to_string(),
-        })
+        hindered::failing(state).map(Self::from)
+    }
+}
+
+impl From<BlockedPolicy> for HinderedPolicyStatus {
+    fn from(BlockedPolicy { policy, by, detail }: BlockedPolicy) -> Self {
+        Self { policy, by: by.to_owned(), detail }
     }
 }
 

@@ -1,18 +1,12 @@
 //! What a status says in one word of how much works, and without what. Invariant: the word is `full` exactly when nothing is missing.
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use strum::IntoStaticStr;
 
-use super::{NotReadyReason, StatusSnapshot, TargetStatus};
+use super::{NotReadyReason, SourceStatus, StatusSnapshot, TargetStatus};
+use quorate_cycle::health::{Facts, Level, Problem, UnservedTarget};
 use quorate_documents::genesis::{Parameters, some_names};
-use quorate_types::{Millis, SourceId, Utc};
-
-/// How long windows may stay behind before nothing new counts as certified, beside the length of three of them.
-const STANDS_STILL: Millis = Millis::from_secs(30);
-
-/// How many targets are named for what they lack. One agent may serve thousands, and each has its line.
-const MAX_NAMED_TARGETS: usize = 16;
+use quorate_types::{SourceId, Utc};
 
 /// How much works.
 #[derive(
@@ -47,99 +41,87 @@ impl Working {
 impl StatusSnapshot {
     /// Says how much works as things are. What relays carry is only known some windows after the start.
     pub fn weigh(&mut self, parameters: &Parameters, is_settled: bool) {
-        let stands_still = self.windows.lag_ms > parameters.window.times(3).plus(STANDS_STILL);
-        let holds = |reason: &NotReadyReason| match reason {
-            NotReadyReason::Starting
-            | NotReadyReason::NoQuorum
-            | NotReadyReason::JournalRefused
-            | NotReadyReason::EpochClosed
-            | NotReadyReason::KeyInUse
-            | NotReadyReason::Diverged => true,
-            NotReadyReason::CatchingUp
-            | NotReadyReason::StoreFailing
-            | NotReadyReason::StoreBehind
-            | NotReadyReason::ClockOff => false,
-        };
-        // Exporters may post as rarely as values are held.
-        let is_blind = self
-            .windows
-            .without_series_since_ms
-            .is_some_and(|since| self.agreed_time_ms.since(since) >= parameters.longest_hold);
-        self.without = self.missing(stands_still, is_blind, is_settled);
-        self.works = if stands_still || self.not_ready.iter().any(|reason| holds(&reason.reason)) {
-            Working::Holding
-        } else if is_blind || self.margin.as_ref().is_some_and(|margin| !margin.unseen_sources.is_empty()) {
-            Working::Blind
-        } else if self.without.is_empty() {
-            Working::Full
-        } else {
-            Working::Degraded
+        let (level, problems) = self.facts(is_settled).assess(parameters);
+        self.without = problems.into_iter().map(describe).collect();
+        self.works = match level {
+            Level::Full => Working::Full,
+            Level::Degraded => Working::Degraded,
+            Level::Blind => Working::Blind,
+            Level::Holding => Working::Holding,
         };
     }
 
-    /// Without times by this replica's own clock, so that all replicas say the same of the same.
-    fn missing(&self, stands_still: bool, is_blind: bool, is_settled: bool) -> Vec<String> {
-        let mut missing: Vec<String> =
-            self.not_ready.iter().map(|reason| reason.reason.missing().to_owned()).collect();
-        if stands_still {
-            missing.push(format!(
-                "new windows (the newest is {} s old)",
-                self.windows.lag_ms.as_millis() / 1000
-            ));
-        }
-        if let Some(since) = self.windows.without_series_since_ms.filter(|_| is_blind) {
-            missing.push(format!("series (none came since {})", Utc(since)));
-        }
-        let away = self.peers.iter().filter(|peer| !peer.connected);
-        missing.extend(away.map(|peer| format!("replica {}", peer.replica)));
-        let lacks = |line: &&TargetStatus| line.agent_silent_since_ms.or(line.unapplied_since_ms).is_some();
-        let mut lacking = self.targets.iter().filter(lacks);
-        for TargetStatus { target, seq, agent_silent_since_ms, unapplied_since_ms, .. } in
-            lacking.by_ref().take(MAX_NAMED_TARGETS)
-        {
-            if agent_silent_since_ms.is_some() {
-                missing.push(format!("the agent of {target} (silent)"));
-            }
-            if let Some(since) = unapplied_since_ms {
-                missing.push(format!("a receipt for plan {seq} of {target} (issued {})", Utc(*since)));
-            }
-        }
-        if let more @ 1.. = lacking.count() {
-            missing.push(format!("the agents or receipts of {more} more targets"));
-        }
-        if is_settled {
-            missing.extend(self.missing_telemetry());
-        }
+    fn facts(&self, is_settled: bool) -> Facts<'_> {
+        let unreachable = self.peers.iter().filter(|peer| !peer.connected);
+        let lacking = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
         // The database has a reason of its own.
-        let edges = self.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
-        missing.extend(edges.map(|edge| format!("the collector of {}", edge.name)));
-        missing
-    }
-
-    /// Lists what keeps the loop from seeing symptoms.
-    fn missing_telemetry(&self) -> Vec<String> {
-        let mut by_cause: BTreeMap<&str, Vec<&SourceId>> = BTreeMap::new();
-        for status in &self.sources {
-            // A replica of an earlier release gives no cause.
-            let unheard = status.unheard.then_some("relay_unconfirmed");
-            let cause = status.unknown.as_ref().map(|unknown| unknown.cause.as_str()).or(unheard);
-            if let Some((cause, source)) = cause.zip(status.source.as_ref()) {
-                by_cause.entry(cause).or_default().push(source);
-            }
+        let failing = self.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
+        Facts {
+            not_ready: self.not_ready.iter().map(|it| (it.reason.missing(), it.reason.holds())).collect(),
+            now: self.agreed_time_ms,
+            window_lag: self.windows.lag_ms,
+            without_series_since: self.windows.without_series_since_ms,
+            is_settled,
+            unreachable_peers: unreachable.map(|peer| peer.replica.as_str()).collect(),
+            unserved_targets: self.targets.iter().filter_map(unserved).collect(),
+            unknown_sources: self.sources.iter().filter_map(unknown).collect(),
+            replicas_without_telemetry: lacking.map(String::as_str).collect(),
+            has_unreadable_source: self.margin.as_ref().is_some_and(|it| !it.unseen_sources.is_empty()),
+            blocked_policies: self.hindered.iter().map(|it| (it.policy.as_str(), it.by.as_str())).collect(),
+            failing_collectors: failing.map(|edge| edge.name.as_str()).collect(),
         }
-        let sources = by_cause
-            .into_iter()
-            .map(|(cause, sources)| format!("some samples of {} ({cause})", some_names(sources)));
-        let replicas = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
-        let replicas = replicas.map(|replica| format!("telemetry at replica {replica}"));
-        let blind = self.hindered.iter().filter(|policy| policy.is_blind());
-        let blind: Vec<&String> = blind.map(|hindered| &hindered.policy).collect();
-        let policies = (!blind.is_empty()).then(|| format!("a usable reading for {}", some_names(blind)));
-        sources.chain(replicas).chain(policies).collect()
+    }
+}
+
+fn unserved(line: &TargetStatus) -> Option<UnservedTarget<'_>> {
+    line.agent_silent_since_ms.or(line.unapplied_since_ms).map(|_| UnservedTarget {
+        target: &line.target,
+        is_agent_silent: line.agent_silent_since_ms.is_some(),
+        unapplied: line.unapplied_since_ms.map(|since| (line.seq, since)),
+    })
+}
+
+fn unknown(status: &SourceStatus) -> Option<(&SourceId, &str)> {
+    // A replica of an earlier release gives no cause.
+    let unheard = status.unheard.then_some("relay_unconfirmed");
+    status.source.as_ref().zip(status.unknown.as_ref().map(|unknown| unknown.cause.as_str()).or(unheard))
+}
+
+/// Names what is missing. It uses no times by this replica's own clock, so that all replicas describe a problem alike.
+fn describe(problem: Problem<'_>) -> String {
+    match problem {
+        Problem::NotReady(lacks) => lacks.to_owned(),
+        Problem::StaleWindows(lag) => format!("new windows (the newest is {} s old)", lag.as_millis() / 1000),
+        Problem::NoSeries(since) => format!("series (none came since {})", Utc(since)),
+        Problem::UnreachablePeer(replica) => format!("replica {replica}"),
+        Problem::SilentAgent(target) => format!("the agent of {target} (silent)"),
+        Problem::MissingReceipt(target, seq, issued) => {
+            format!("a receipt for plan {seq} of {target} (issued {})", Utc(issued))
+        }
+        Problem::MoreTargets(more) => format!("the agents or receipts of {more} more targets"),
+        Problem::UnknownSources(cause, sources) => {
+            format!("some samples of {} ({cause})", some_names(sources))
+        }
+        Problem::ReplicaWithoutTelemetry(replica) => format!("telemetry at replica {replica}"),
+        Problem::BlindPolicies(policies) => format!("a usable reading for {}", some_names(policies)),
+        Problem::FailingCollector(name) => format!("the collector of {name}"),
     }
 }
 
 impl NotReadyReason {
+    /// Returns whether it keeps a replica from certifying.
+    const fn holds(self) -> bool {
+        match self {
+            Self::Starting
+            | Self::NoQuorum
+            | Self::JournalRefused
+            | Self::EpochClosed
+            | Self::KeyInUse
+            | Self::Diverged => true,
+            Self::CatchingUp | Self::StoreFailing | Self::StoreBehind | Self::ClockOff => false,
+        }
+    }
+
     /// What a replica lacks for this reason.
     const fn missing(self) -> &'static str {
         match self {

@@ -19,7 +19,7 @@ pub(super) fn check(
     status: &Status,
     now: Seconds,
 ) -> Result<(), String> {
-    if !status.is_full() {
+    if !status.is_full {
         return Ok(());
     }
     let fail = |why: &str| Err(format!("the status of r{} is full, although {why}", status.replica));

@@ -14,7 +14,7 @@ use super::{
     time::{Seconds, wall},
 };
 use quorate_consensus::Block;
-use quorate_cycle::{Cycle, CycleConfig, Output, Reporting, Seal};
+use quorate_cycle::{Cycle, CycleConfig, Output, Reporting, Seal, hindered};
 use quorate_documents::{
     certified::Certified,
     genesis::Genesis,
@@ -86,6 +86,11 @@ impl Replica {
         ReplicaIndex::new(u16::try_from(self.index).expect("there are few replicas"))
     }
 
+    /// Returns the time by its own clock.
+    pub(super) const fn clock(&self) -> UnixMillis {
+        self.now.1
+    }
+
     /// Sets the clock, and crashes or starts the process.
     pub(super) fn follow_faults(&mut self, scenario: &Scenario, now: Seconds) {
         let is_weak = self.index == scenario.weak;
@@ -123,7 +128,7 @@ impl Replica {
         let mut process = Process {
             monitor: self.new_monitor(genesis),
             feed: self.new_feed(&cycle),
-            status: StatusBuilder::new(self.now.0, cycle.state()),
+            status: StatusBuilder::new(self.now.0),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
             reporting: Reporting::resume_after(cycle.newest_report(), genesis.parameters, self.now.1),
             named: BTreeSet::new(),
@@ -211,7 +216,8 @@ impl Replica {
     /// Reports the windows that are due, and runs the cycle's timers.
     pub(super) fn tick(&mut self) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
-        let Process { cycle, monitor, origins, reporting, .. } = process;
+        let Process { cycle, monitor, origins, reporting, status, .. } = process;
+        status.progress.record_time(cycle.state().now().unwrap_or_default());
         monitor.note_running(now);
         while let Some(window) = reporting.due(now) {
             monitor.note_relays(window, origins, now);
@@ -249,7 +255,8 @@ impl Replica {
             if let Output::Folded(folded) = &output {
                 folded.changes.iter().for_each(|change| process.apply(change));
             } else if let Output::Decided(decided) = &output {
-                process.status.record_decisions(&decided.report);
+                let Process { cycle, monitor, status, .. } = process;
+                status.blocked = hindered::all(&decided.report, cycle, &status.visibility, monitor.catalog());
             }
             outputs.push((self.index, output));
         }
@@ -271,8 +278,7 @@ impl Replica {
         if cycle.state().genesis().rules != process.monitor.rules() {
             process.monitor = self.new_monitor(cycle.state().genesis());
         }
-        (process.feed, process.status) =
-            (self.new_feed(&cycle), StatusBuilder::new(self.now.0, cycle.state()));
+        (process.feed, process.status) = (self.new_feed(&cycle), StatusBuilder::new(self.now.0));
         process.cycle = cycle;
         process.follow_policies();
         self.process = Some(process);

@@ -181,7 +181,11 @@ impl Situation<'_> {
 
     fn concerns(&self, obstacle: &Obstacle) -> bool {
         match obstacle {
-            Obstacle::Replica | Obstacle::Windows | Obstacle::Agent | Obstacle::UnevenTelemetry => true,
+            Obstacle::Replica
+            | Obstacle::Windows
+            | Obstacle::Agent
+            | Obstacle::UnevenTelemetry
+            | Obstacle::Series => true,
             Obstacle::Source(named) => *named == source(self.watch.engine),
             Obstacle::Undecided(policy) | Obstacle::Unprepared(policy) => *policy == self.watch.name(),
             Obstacle::Stopped(target) => *target == self.watch.target_id(),

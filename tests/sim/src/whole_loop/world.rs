@@ -170,7 +170,7 @@ impl World<'_, '_> {
             statuses.extend(self.cluster.running().map(|running| status::read(&self.cluster, running, now)));
         }
         for status in &statuses {
-            self.count(if status.is_full() { Count::Full } else { Count::NotFull });
+            self.count(if status.is_full { Count::Full } else { Count::NotFull });
             if !status.obstacles.is_empty() {
                 self.note(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
             }
@@ -179,7 +179,12 @@ impl World<'_, '_> {
         }
         // A cluster without any running replica has no status, which an operator notices.
         if self.cluster.running().next().is_none() {
-            statuses.push(Status { replica: 0, started: now, obstacles: vec![status::Obstacle::Replica] });
+            statuses.push(Status {
+                replica: 0,
+                started: now,
+                is_full: false,
+                obstacles: vec![status::Obstacle::Replica],
+            });
         }
         let watches = scenario.watches.iter().zip(&self.agent.targets);
         for ((watch, target), (deadline, is_in_force)) in watches.zip(&mut self.deadlines) {

@@ -1,0 +1,142 @@
+//! Lists the policies that do nothing as things are, from the agreed readings and from what arrived at this replica.
+//!
+//! It serves the status. Nothing in the loop depends on it.
+
+use crate::{Cycle, Undecided, Visibility};
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Condition, split_instance_name},
+    reading::Reading,
+};
+use quorate_knowledge::fold::State;
+use quorate_monitor::{Arrival, Catalog};
+use quorate_plan::{Hold, MOST_FAILURES, PlanningReport, PolicyReport};
+
+/// The value of `by` for a policy that has never read a value.
+pub const NEVER_SEEN: &str = "never_seen";
+/// The value of `by` for a policy whose metric arrives in a form that it can never read.
+pub const UNUSABLE: &str = "unusable_series";
+/// The value of `by` for a policy whose reading is unknown, or a range that is too wide.
+pub const UNDECIDED: &str = "undecided";
+/// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
+pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
+
+/// A policy that does nothing as things are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedPolicy {
+    /// The policy's name.
+    pub policy: String,
+    /// The reason, as a label.
+    pub by: &'static str,
+    /// The reason, for people.
+    pub detail: String,
+}
+
+/// Returns whether a policy that is blocked for this reason could not see its symptom now.
+#[must_use]
+pub fn is_blind(by: &str) -> bool {
+    [UNUSABLE, UNDECIDED].contains(&by)
+}
+
+/// Lists all blocked policies after a control cycle.
+#[must_use]
+pub fn all(
+    report: &PlanningReport,
+    cycle: &Cycle,
+    visibility: &Visibility,
+    catalog: &Catalog,
+) -> Vec<BlockedPolicy> {
+    let genesis = cycle.state().genesis();
+    let learning =
+        cycle.hindered().map(|(policy, by, detail)| BlockedPolicy { policy: policy.to_owned(), by, detail });
+    unseeing(report)
+        .map(|status| explain_unseen(status, genesis, visibility.readings(), catalog))
+        .chain(undecided(genesis, visibility, catalog))
+        .chain(failing(cycle.state()))
+        .chain(learning)
+        .collect()
+}
+
+/// Lists the policies that saw nothing in a control cycle. A template is listed only if none of its instances saw anything: most DAGs
+/// have never failed, and that is no reason for an alert.
+pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> {
+    fn declared(line: &PolicyReport) -> &str {
+        split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
+    }
+    report.policies.chunk_by(|one, next| declared(one) == declared(next)).filter_map(|lines| {
+        let (by, detail) = lines[0].decision.hindrance()?;
+        let none_sees = lines
+            .iter()
+            .all(|line| line.decision == lines[0].decision || line.decision.hindrance().is_some());
+        none_sees.then(|| BlockedPolicy { policy: declared(&lines[0]).to_owned(), by, detail })
+    })
+}
+
+/// Lists the policies whose plans failed so often that they are not tried again.
+pub fn failing(state: &State) -> impl Iterator<Item = BlockedPolicy> {
+    let targets = (0..state.genesis().targets.len()).filter_map(|place| state.target(place));
+    let records = targets.flat_map(|target| &target.records);
+    records.filter(|(_, record)| record.failures_in_a_row >= MOST_FAILURES).map(|(policy, record)| {
+        BlockedPolicy {
+            policy: policy.clone(),
+            by: "keeps_failing",
+            detail: Hold::KeepsFailing { times: record.failures_in_a_row }.to_string(),
+        }
+    })
+}
+
+/// Replaces "never seen" with what did arrive. `readings` are those of the newest closed window.
+fn explain_unseen(
+    mut status: BlockedPolicy,
+    genesis: &Genesis,
+    readings: &[Reading],
+    catalog: &Catalog,
+) -> BlockedPolicy {
+    let declaration = genesis
+        .declarations()
+        .find(|(declared, _)| status.by == NEVER_SEEN && declared.name == status.policy);
+    let Some((place, policy)) =
+        declaration.and_then(|(_, places)| Some((places.start, genesis.policies[places].first()?)))
+    else {
+        return status;
+    };
+    let indicators = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
+    let mut unseen = indicators.zip(genesis.readings_of(place, readings));
+    let Some((indicator, _)) =
+        unseen.find(|(_, reading)| matches!(reading, Reading::NoSamples { since: None, .. }))
+    else {
+        return status;
+    };
+    let name = indicator.selector.name.escape_debug();
+    match catalog.explain(indicator) {
+        Arrival::Nothing => status.detail = format!("its series {name} was never seen"),
+        Arrival::Pending(_) if matches!(policy.condition, Condition::Inactivity { .. }) => {
+            status.detail = format!("{name} arrives, but has not risen yet");
+        }
+        Arrival::Pending(detail) => status.detail = detail,
+        Arrival::Unusable(detail) => {
+            (status.by, status.detail) = (UNUSABLE, detail);
+        }
+    }
+    status
+}
+
+/// Lists the policies that cannot decide now, and those whose thresholds a histogram's buckets cannot decide.
+fn undecided(genesis: &Genesis, visibility: &Visibility, catalog: &Catalog) -> Vec<BlockedPolicy> {
+    let status = |policy: &str, by, detail| BlockedPolicy { policy: policy.to_owned(), by, detail };
+    let now = visibility.undecided().map(|(policy, why)| {
+        let detail = match why {
+            Undecided::Unknown => {
+                "its reading is unknown, because samples of its source may be missing or reach too few replicas"
+                    .to_owned()
+            }
+            Undecided::Range(value) => format!("its reading is {value}, which is too wide to decide"),
+        };
+        status(policy, UNDECIDED, detail)
+    });
+    let always = genesis.declarations().filter_map(|(declared, places)| {
+        let detail = catalog.undecidable(genesis.policies[places].first()?, genesis.rules)?;
+        Some(status(&declared.name, INSIDE_BUCKET, detail))
+    });
+    now.chain(always).collect()
+}
