@@ -23,6 +23,8 @@ pub(crate) struct Cadence {
     time: UnixMillis,
     /// Its last value, or its increase in the last window with samples.
     value: Quantity,
+    /// Whether its last sample only set a cumulative baseline, so that its increase is unknown.
+    is_partial: bool,
     /// The last two distances between its windows' newest samples, newest first.
     gaps: [Option<Millis>; 2],
 }
@@ -44,7 +46,12 @@ impl Cadence {
         let gap = before.map(|before| time.since(before.time)).filter(|gap| *gap <= longest_interval(window));
         // Several samples in one window show that the interval is no longer than that.
         let gap = gap.or((samples > 1).then_some(window));
-        Self { time, value, gaps: [gap, before.and_then(|before| before.gaps[0])] }
+        Self {
+            time,
+            value,
+            is_partial: summary.is_partial(),
+            gaps: [gap, before.and_then(|before| before.gaps[0])],
+        }
     }
 
     fn shortest(&self) -> Option<Millis> {
@@ -52,11 +59,21 @@ impl Cadence {
     }
 
     /// Returns what it counts as in a later window that ends at `end`. Until it has an interval of its own, it has its metric's.
-    fn awaited(&self, kind: MetricKind, of_metric: Option<Millis>, end: UnixMillis) -> Option<Awaited> {
+    /// If that has none either, its next sample may come at any time up to `limit`.
+    fn awaited(
+        &self,
+        kind: MetricKind,
+        of_metric: Option<Millis>,
+        limit: Millis,
+        end: UnixMillis,
+    ) -> Option<Awaited> {
         let age = end.since(self.time);
-        let longest = self.gaps.into_iter().flatten().max().or(of_metric)?;
-        if age.times(2) >= longest.times(3) {
+        let longest = self.gaps.into_iter().flatten().max().or(of_metric);
+        if longest.map_or(age > limit, |longest| age.times(2) >= longest.times(3)) {
             return None;
+        }
+        if self.is_partial {
+            return Some(Awaited::Unseen);
         }
         Some(match kind {
             MetricKind::Gauge | MetricKind::Sum if self.shortest().or(of_metric) >= Some(age) => {
@@ -135,7 +152,9 @@ impl Rounds {
         for ((source, name), metric) in metrics.into_iter().filter(|(_, metric)| metric.has_samples) {
             let mut interval = metric.interval;
             for (entry, cadence) in metric.others {
-                if let Some(state) = cadence.awaited(entry.kind, metric.interval, end) {
+                if let Some(state) =
+                    cadence.awaited(entry.kind, metric.interval, longest_interval(length), end)
+                {
                     interval = interval.max(cadence.shortest());
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }

@@ -534,7 +534,7 @@ impl Monitor {
         let (rules, start) = (self.parameters.rules, window.start(self.parameters.window));
         let second_kinds = second_kinds(&named);
         let room = Room { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
-        let (mut summary, left_out) = room.share(named, &self.first, rules);
+        let (mut summary, left_out) = self.share_report(named, &awaited, room);
         if !awaited.is_empty() {
             self.add_awaited(&mut summary, awaited, room, start);
         }
@@ -552,6 +552,25 @@ impl Monitor {
             self.note_loss(source, loss, start, start);
         }
         (summary, left_out.values().sum())
+    }
+
+    /// Fills a report with samples. A source that overflows it cannot take the space for the series that other sources await.
+    fn share_report(
+        &self,
+        named: Kinds,
+        awaited: &Kinds,
+        room: Room,
+    ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
+        let share = |kinds| room.share(kinds, &self.first, self.parameters.rules);
+        let copy = (!awaited.is_empty()).then(|| named.clone());
+        let (summary, left_out) = share(named);
+        let Some(mut all) = copy.filter(|_| !left_out.is_empty()) else { return (summary, left_out) };
+        let fitting = awaited
+            .iter()
+            .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));
+        all.extend(fitting.map(|(key, series)| (key.clone(), series.clone())));
+        let shared = share(all);
+        if shared.1.keys().eq(left_out.keys()) { shared } else { (summary, left_out) }
     }
 
     /// Adds the awaited series in the space that the samples have left. A source for which that is too little gets one entry per metric.

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::{Batch, Monitor, STARTED_AT, WINDOW, at, cumulative, level, parameters, series, window};
-use crate::{Loss, MonitorParameters, Sample};
+use crate::{Loss, MonitorParameters, Sample, UnixNanos};
 use quorate_documents::{
     observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary},
     policy::Selector,
     rules::Rules,
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
-use quorate_types::Millis;
+use quorate_types::{Millis, SourceId};
 
 fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
@@ -59,9 +59,15 @@ fn gauge(second: u64) -> Sample {
 #[test]
 fn a_gauge_is_awaited_until_half_an_interval_after_it_was_due() {
     let workers: [&[u64]; 2] = [&[2, 32, 62, 92, 122], &[17, 47]];
-    let expected = ["unseen", "unseen", "", "17", "32", "", "47", "", "", "", "", "", ""];
+    let expected = ["unseen", "unseen 2?", "", "17", "32", "", "47", "", "", "", "", "", ""];
     assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 13, gauge), expected);
     assert!(run(&mut monitor(Rules::Two, 100), &workers, 13, gauge).iter().all(String::is_empty));
+}
+
+#[test]
+fn workers_that_start_after_the_replica_are_awaited_in_their_first_round() {
+    let workers: [&[u64]; 2] = [&[102, 132], &[117]];
+    assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 14, gauge)[10..], ["", "102?", "", "117"]);
 }
 
 #[test]
@@ -75,6 +81,20 @@ fn a_counter_is_awaited_with_its_last_increase() {
     let counter = |second: u64| cumulative(at(0), second * 1_000, second.cast_signed());
     let workers: [&[u64]; 2] = [&[2, 22, 42], &[12, 32]];
     assert_eq!(run(&mut monitor(Rules::Three, 100), &workers, 5, counter)[2..], ["+12", "+20", "+20"]);
+}
+
+#[test]
+fn a_counter_that_has_only_a_baseline_is_not_awaited_as_zero() {
+    let older = |second: u64| {
+        cumulative(
+            UnixNanos::from_millis(STARTED_AT.minus(WINDOW.times(90))),
+            second * 1_000,
+            second.cast_signed(),
+        )
+    };
+    let workers: [&[u64]; 2] = [&[2, 22, 42], &[12, 32]];
+    let seen = run(&mut monitor(Rules::Three, 100), &workers, 5, older);
+    assert_eq!(seen[2..], ["unseen", "+20", "+20"]);
 }
 
 #[test]
@@ -92,4 +112,25 @@ fn awaited_series_never_displace_samples() {
     let last = |limit| run(&mut monitor(Rules::Three, limit), &[even, odd, odd], 5, gauge).remove(4);
     assert_eq!([last(3), last(2)], ["32 32", "unseen"]);
     assert_eq!(run(&mut monitor(Rules::Three, 1), &[even, odd], 5, gauge)[4], "loss");
+}
+
+#[test]
+fn a_source_that_fills_the_report_leaves_space_for_what_another_awaits() {
+    let (own, flood) = (series("pollers").source, SourceId::new("flood").expect("a valid name"));
+    let mut monitor =
+        Monitor::new(MonitorParameters { rules: Rules::Three, series_limit: 8, ..parameters() }, STARTED_AT);
+    monitor.name_sources([own.clone(), flood.clone()].into());
+    let selector = Selector { source: None, name: "pollers".to_owned(), attributes: Attributes::new() };
+    monitor.select(Arc::new(SeriesSelection::new(&[selector])));
+    for offset in 0..5_u64 {
+        let (second, mut batch) = (offset * 10 + 2, Batch::default());
+        let flooding = (0..20).map(|worker| (&flood, worker));
+        for (source, worker) in flooding.chain([(&own, offset.cast_signed() % 2)]) {
+            let attributes = [("worker".to_owned(), AttributeValue::Integer(worker))].into();
+            batch.push(&SeriesKey { source: source.clone(), attributes, ..series("pollers") }, gauge(second));
+        }
+        monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(second)));
+        let unseen = monitor.close(window(offset)).expect("it is open").unseen;
+        assert_eq!(&unseen.sources | &unseen.unheard, [flood.clone()].into(), "window {offset}");
+    }
 }
