@@ -59,6 +59,9 @@
 //! - **FOLD-R3** The learned interval is the lower median of the newest 8 distances between successive windows
 //!   with samples. A distance longer than the longest hold teaches nothing: it is an outage, not a cadence.
 //!   Before the first distance the learned interval is 0, so that nothing is held and no absence is measured.
+//!   Under rules 3, a window that awaits some of the series (MERGE-17) teaches the longest of the newest 4 distances. It teaches
+//!   nothing while there are fewer, or one of them is an outage. Until then, and from the third value on, FOLD-R2 uses the
+//!   longest of them that is no outage.
 //! - **FOLD-R4** Only confirmed windows are remembered and teach. A gap, an unconfirmed or an `Unknown` window
 //!   between two windows with samples makes their distance teach nothing.
 //! - **FOLD-R5** Silence is counted from the last window with samples, or from the newest window since about which nothing is
@@ -186,7 +189,7 @@
 //! by an indicator goes on with its equal, at whatever place that stands; a policy that differs in anything is another one.
 //!
 //! - **FOLD-F1** What is remembered of an indicator (FOLD-R2, FOLD-R3) stays while some policy reads it, and begins
-//!   anew for a new one.
+//!   anew for a new one. Under rules 3, conditions that read one counter differently (MERGE-17, FOLD-R8) share nothing.
 //! - **FOLD-F2** The detector of a policy goes on when name, indicator and condition are as they were (ANA-W7).
 //! - **FOLD-F3** A plan whose policy is no longer in force is judged at once, as inconclusive. It stays logged, and agents may
 //!   apply it: whoever does not want that stops the target.

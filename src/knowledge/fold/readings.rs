@@ -11,8 +11,8 @@ use crate::windows::{
 };
 use quorate_documents::{
     finding::Interval,
-    genesis::Parameters,
-    policy::{Condition, Policy},
+    genesis::{Genesis, Parameters},
+    policy::{Condition, Policy, Statistic},
     reading::Reading,
 };
 use quorate_types::{Millis, Quantity, WindowIndex};
@@ -37,16 +37,29 @@ pub(super) fn progress(increase: Merged) -> Merged {
 pub(super) fn rises(policies: &[Policy]) -> impl Iterator<Item = Rises> {
     let of = |policy: &Policy| match policy.condition {
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => Rises::Newest,
+        Condition::Capacity(_) => Rises::Rate,
         Condition::Threshold { .. }
         | Condition::Expression { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
-        | Condition::Capacity(_)
         | Condition::Detection { .. } => Rises::InWindow,
     };
     let further = move |policy| std::iter::repeat_n(of(policy), policy.condition.further_indicators().len());
     policies.iter().map(of).chain(policies.iter().flat_map(further))
+}
+
+/// How a counter is read: which rises count, and whether only progress does. `None` where all policies read an indicator alike.
+pub(super) type Meaning = Option<(Rises, bool)>;
+
+/// FOLD-F1: returns what sets apart the readings of one counter for different policies (rules 3), in the order of `Genesis::indicators`.
+pub(super) fn meanings(genesis: &Genesis) -> impl Iterator<Item = Meaning> {
+    let is_progress = genesis.policies.iter().map(|it| matches!(it.condition, Condition::Inactivity { .. }));
+    let meanings = rises(&genesis.policies).zip(is_progress.chain(std::iter::repeat(false)));
+    genesis.indicators().zip(meanings).map(|(indicator, meaning)| {
+        (genesis.rules.reports_await_series() && indicator.statistic == Statistic::Increase)
+            .then_some(meaning)
+    })
 }
 
 /// What is remembered of one indicator.
@@ -82,21 +95,25 @@ impl IndicatorMemory {
         self.unsure = Some(window);
     }
 
-    /// The reading of a closed window, which is then remembered.
+    /// The reading of a closed window, which is then remembered. `is_staggered` says that some of its series export in other windows.
     pub(super) fn read(
         &mut self,
         window: WindowIndex,
         finality: Finality,
         merged: Merged,
-        parameters: &Parameters,
+        is_staggered: bool,
+        genesis: &Genesis,
     ) -> Reading {
+        let parameters = &genesis.parameters;
         let reading = match merged {
             Merged::Value(value) => Reading::Fresh(value), // FOLD-R1
             Merged::Unknown => Reading::Unknown,           // FOLD-R1
-            Merged::NoSamples => self.without_samples(window, parameters),
+            Merged::NoSamples => self.without_samples(window, genesis),
         };
         match (finality, merged) {
-            (Finality::Confirmed, Merged::Value(value)) => self.remember(window, value, parameters),
+            (Finality::Confirmed, Merged::Value(value)) => {
+                self.remember(window, value, is_staggered, parameters);
+            }
             (Finality::Confirmed, Merged::NoSamples) => {}
             (Finality::Confirmed, Merged::Unknown)
             | (Finality::Unconfirmed, Merged::Value(_) | Merged::NoSamples | Merged::Unknown) => {
@@ -107,15 +124,21 @@ impl IndicatorMemory {
     }
 
     /// FOLD-R2 and FOLD-R5.
-    fn without_samples(&self, window: WindowIndex, parameters: &Parameters) -> Reading {
-        let learned = self.learned();
+    fn without_samples(&self, window: WindowIndex, genesis: &Genesis) -> Reading {
+        let (learned, parameters) = (self.learned(), &genesis.parameters);
         let learned_interval_ms = learned.as_millis();
         let Some(Seen { window: last, value }) = self.values.back().copied() else {
             return Reading::NoSamples { since: None, learned_interval_ms };
         };
         let since = last.close(parameters.window);
         let age = window.close(parameters.window).since(since);
-        if age.times(2) <= learned.times(3) && age <= parameters.longest_hold {
+        // Staggered exports teach an interval only after two rounds. A hold time must not start again in each gap until then.
+        let is_learning =
+            self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
+        let recent = self
+            .recent_distances(None, parameters)
+            .filter(|it| is_learning && *it <= parameters.longest_hold);
+        if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
             Reading::Held { value, since }
         } else {
             // FOLD-R5. A sample may have come where nobody saw it.
@@ -125,17 +148,17 @@ impl IndicatorMemory {
     }
 
     /// FOLD-R3 and FOLD-R4.
-    fn remember(&mut self, window: WindowIndex, value: Interval, parameters: &Parameters) {
-        let length = parameters.window;
-        if let Some(last) = self.values.back()
-            && self.unsure.is_none()
-        {
-            let distance = window.close(length).since(last.window.close(length));
-            if distance <= parameters.longest_hold {
-                self.distances.push_back(distance.as_millis());
-                if self.distances.len() > LEARNED_DISTANCES {
-                    self.distances.pop_front();
-                }
+    fn remember(
+        &mut self,
+        window: WindowIndex,
+        value: Interval,
+        is_staggered: bool,
+        parameters: &Parameters,
+    ) {
+        if let Some(distance) = self.distance_to(window, is_staggered, parameters) {
+            self.distances.push_back(distance.as_millis());
+            if self.distances.len() > LEARNED_DISTANCES {
+                self.distances.pop_front();
             }
         }
         self.values.push_back(Seen { window, value });
@@ -145,11 +168,105 @@ impl IndicatorMemory {
         self.unsure = None;
     }
 
+    /// Returns the distance that a window with samples teaches, if any.
+    fn distance_to(
+        &self,
+        window: WindowIndex,
+        is_staggered: bool,
+        parameters: &Parameters,
+    ) -> Option<Millis> {
+        let distances = self.recent_distances(Some(window), parameters);
+        let is_cadence = |distance: &Millis| *distance <= parameters.longest_hold;
+        let newest = distances.clone().last().filter(|it| self.unsure.is_none() && is_cadence(it))?;
+        if !is_staggered {
+            return Some(newest);
+        }
+        // Workers that export 10 s apart once a minute are silent for 50 s in every round, although half of the distances are 10 s.
+        distances.max().filter(|longest| self.values.len() == REMEMBERED_VALUES && is_cadence(longest))
+    }
+
+    /// Returns the distances between the windows of the remembered values, and from the last one to `next`.
+    fn recent_distances(
+        &self,
+        next: Option<WindowIndex>,
+        parameters: &Parameters,
+    ) -> impl Iterator<Item = Millis> + Clone {
+        let closes =
+            self.values.iter().map(|seen| seen.window).chain(next).map(|it| it.close(parameters.window));
+        closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
+    }
+
     /// FOLD-R3.
     fn learned(&self) -> Millis {
         let mut sorted: Vec<u64> = self.distances.iter().copied().collect();
         sorted.sort_unstable();
         let middle = sorted.len().checked_sub(1).and_then(|last| sorted.get(last / 2));
         Millis::new(middle.copied().unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Condition, Finality, Genesis, IndicatorMemory, Interval, Merged, Millis, Parameters, Policy,
+        Quantity, Reading, Statistic, WindowIndex, meanings,
+    };
+    use quorate_documents::{fixtures::finding_policy, policy::Side, rules::Rules};
+
+    const WINDOW: Millis = Millis::from_secs(10);
+
+    fn genesis(rules: Rules) -> Genesis {
+        Genesis::new(rules, Parameters::for_window(WINDOW), Vec::new(), Vec::new())
+    }
+
+    /// Returns 40 readings for workers that export in these of every six windows until window 30.
+    fn readings(phases: &[u64]) -> Vec<Reading> {
+        let (genesis, mut memory) = (genesis(Rules::Three), IndicatorMemory::default());
+        let read = |number: u64| {
+            let has_sample = number < 30 && phases.contains(&(number % 6));
+            let merged =
+                if has_sample { Merged::Value(Interval::point(Quantity::ONE)) } else { Merged::NoSamples };
+            memory.read(WindowIndex::new(number), Finality::Confirmed, merged, phases.len() > 1, &genesis)
+        };
+        (0..40).map(read).collect()
+    }
+
+    /// FOLD-R3.
+    #[test]
+    fn the_gap_between_rounds_of_staggered_exports_is_no_absence() {
+        for (phases, first) in
+            [(&[0][..], 34), (&[0, 1], 33), (&[0, 3], 32), (&[0, 1, 2], 33), (&[0, 1, 2, 3], 32)]
+        {
+            let absent = (0..).zip(readings(phases)).filter_map(|(number, reading)| {
+                reading.absent_after(WindowIndex::new(number).close(WINDOW), 1_500).map(|_| number)
+            });
+            assert_eq!(Vec::from_iter(absent), Vec::from_iter(first..40), "{phases:?}");
+        }
+    }
+
+    /// FOLD-R2.
+    #[test]
+    fn staggered_values_are_held_from_the_second_round_on() {
+        assert!(readings(&[0, 1])[6..30].iter().all(|reading| reading.value().is_some()));
+    }
+
+    /// FOLD-F1.
+    #[test]
+    fn policies_that_read_one_counter_differently_do_not_share_its_memory() {
+        let (bound, hold) = (Quantity::ONE, Millis::ZERO);
+        let conditions = [
+            Condition::Threshold { side: Side::Below, enter: bound, leave: bound, hold },
+            Condition::Absence { after_milli_intervals: 1_500 },
+            Condition::Inactivity { after_milli_intervals: 1_500 },
+        ];
+        let policies = conditions.map(|condition| {
+            let mut policy = Policy { condition, ..finding_policy("jobs") };
+            policy.indicator.statistic = Statistic::Increase;
+            policy
+        });
+        for (rules, distinct) in [(Rules::Two, 1), (Rules::Three, 3)] {
+            let genesis = Genesis { policies: policies.to_vec(), ..genesis(rules) };
+            assert_eq!(meanings(&genesis).collect::<std::collections::BTreeSet<_>>().len(), distinct);
+        }
     }
 }

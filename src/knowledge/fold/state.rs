@@ -491,7 +491,6 @@ impl State {
         let is_read = |key: &SeriesKey| named.contains(&key.source) || self.selections.in_force().names(key);
         let uneven = uneven::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
-        let parameters = &self.genesis.parameters;
         let indicators = self.genesis.indicators().zip(rises(&self.genesis.policies));
         let readings =
             indicators.zip(&mut self.memories).enumerate().map(|(place, ((indicator, rises), memory))| {
@@ -502,7 +501,13 @@ impl State {
                     merged = progress(merged); // FOLD-R8
                 }
                 let merged = self.spans.count(&self.genesis, place, (closing.window, finality), merged);
-                memory.read(closing.window, finality, merged, parameters)
+                memory.read(
+                    closing.window,
+                    finality,
+                    merged,
+                    counted.awaits(&indicator.selector),
+                    &self.genesis,
+                )
             });
         ClosedWindow {
             window: closing.window,

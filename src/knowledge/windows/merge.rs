@@ -178,6 +178,13 @@ impl<'a> CountedReports<'a> {
         self.merge(&mut values, silent)
     }
 
+    /// MERGE-17: returns whether enough reports await series of a selector.
+    pub(crate) fn awaits(&self, selector: &Selector) -> bool {
+        let awaiting =
+            self.distinct.iter().zip(&self.indexed).filter(|(_, indexed)| indexed.awaits(selector));
+        says_something(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
+    }
+
     /// MERGE-2: whether these reports say something wherever those do, of the window and of each indicator.
     pub fn says_as_much_as<'i>(
         &self,

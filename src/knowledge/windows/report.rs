@@ -49,6 +49,8 @@ impl<'a> AwaitedSeries<'a> {
 pub(crate) enum Rises {
     /// Those exported in the window, so that adding windows up counts each once.
     InWindow,
+    /// The same, but only a bound while a series may be unseen. A rate from part of a round of exports would be too low.
+    Rate,
     /// Those of each counter's newest export, so that one value covers all workers.
     Newest,
 }
@@ -78,6 +80,11 @@ impl<'a> IndexedReport<'a> {
     /// Returns whether the replica lost nothing of this source, or of any source if none is given.
     pub(super) fn is_complete(&self, source: Option<&SourceId>) -> bool {
         !self.unheard.includes(source)
+    }
+
+    /// Returns whether it awaits series of a selector.
+    pub(super) fn awaits(&self, selector: &Selector) -> bool {
+        self.awaited.includes(selector)
     }
 
     /// Returns the series that a selector names.
@@ -110,6 +117,8 @@ impl<'a> IndexedReport<'a> {
             };
             if awaits && self.awaited.includes(selector) {
                 value = with_awaited(self.rules, indicator, &selected, &awaited)?;
+            }
+            if awaits || rises == Rises::Rate {
                 is_exact &= !self.awaited.may_have_unseen(selector);
             }
             Some(if is_exact { value } else { as_bound(value, indicator) })

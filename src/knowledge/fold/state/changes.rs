@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use super::{IndicatorMemory, State, places_of};
 use crate::{
-    fold::{permit::Permit, policies::Wanted},
+    fold::{
+        permit::Permit,
+        policies::Wanted,
+        readings::{Meaning, meanings},
+    },
     log::change::{Change, PolicyChange},
 };
 use quorate_documents::{
@@ -85,8 +89,8 @@ impl State {
     }
 }
 
-/// What each reading is of: its indicator, and the span over which that is counted.
-fn measures(genesis: &Genesis) -> impl Iterator<Item = (&Indicator, Option<Millis>)> {
+/// What each reading is of: its indicator, the span over which that is counted, and how a counter is read.
+fn measures(genesis: &Genesis) -> impl Iterator<Item = (&Indicator, (Option<Millis>, Meaning))> {
     let spans = genesis.policies.iter().map(|policy| policy.over);
-    genesis.indicators().zip(spans.chain(std::iter::repeat(None)))
+    genesis.indicators().zip(spans.chain(std::iter::repeat(None)).zip(meanings(genesis)))
 }

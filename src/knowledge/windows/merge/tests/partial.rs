@@ -146,6 +146,8 @@ fn series_that_export_in_other_windows_count_in_a_value_but_are_no_samples() {
         (&counter, Awaited::Increase(five), Statistic::Increase, Combine::Sum, Rises::Newest, "3..8"),
         (&counter, Awaited::Increase(five), Statistic::Increase, Combine::Sum, Rises::InWindow, "3"),
         (&counter, Awaited::Unseen, Statistic::Increase, Combine::Sum, Rises::InWindow, "3"),
+        (&counter, Awaited::Increase(five), Statistic::Increase, Combine::Sum, Rises::Rate, "3"),
+        (&counter, Awaited::Unseen, Statistic::Increase, Combine::Sum, Rises::Rate, "at least 3"),
     ];
     for (sampled, awaited, statistic, combine, rises, expected) in rows {
         let mut summary = only(SeriesSummary::Awaited(awaited));
