@@ -19,6 +19,8 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
+/// The longest export interval that the loop learns by default, unless nine windows are longer.
+const LONG_SILENCE: Millis = Millis::from_secs(90);
 /// Calculations are in whole millionths, so that products of two values of up to 10^12 fit in 128 bits.
 const MICROS: i128 = 1_000_000;
 /// The largest value that is told apart: 10^12.
@@ -161,6 +163,7 @@ impl Capacity {
         // ANA-C10.
         let is_partial = moment.rules.partial_values_are_bounds()
             && (self.memory.last == Last::Unknown
+                || self.is_first_rate_of_a_long_silence(moment)
                 || readings.iter().filter_map(Reading::value).any(Interval::is_open));
         let ends = |reading| ends(moment.rules, reading);
         let arrivals = ends(arrivals)?;
@@ -190,6 +193,12 @@ impl Capacity {
         }
         let highest = recommended.iter().map(|(_, slots)| *slots).max().unwrap_or(upper);
         wanted.map(|[low, median, _]| [low, median, highest])
+    }
+
+    /// ANA-C10: before an export interval is known, a long silence may be a slow exporter or an engine that was down.
+    fn is_first_rate_of_a_long_silence(&self, moment: Moment) -> bool {
+        let is_long = |since| moment.close().since(since) > LONG_SILENCE.max(moment.length.times(9));
+        self.memory.rate.is_none() && self.memory.last.closed().is_some_and(is_long)
     }
 
     /// ANA-C1.

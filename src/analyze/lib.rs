@@ -104,7 +104,7 @@
 //!   of a smoothed rate would cost a whole slot for hours (rules 2).
 //! - **ANA-C10** Under rules 3, if a reading is only a lower bound, or the rate is from before a gap, the upper end is open. So the
 //!   model can add slots, but removes none until `keep` has passed. A time without samples of both arrivals and backlog is such a gap.
-//!   A rate from before a gap adds no slots while no job arrives or waits.
+//!   A rate from before a gap adds no slots while no job arrives or waits. A first rate over more than 90 s and nine windows is open too.
 //!
 //! For the detectors over a series, which learn what is usual:
 //!

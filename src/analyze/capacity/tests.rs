@@ -293,3 +293,12 @@ fn one_long_job_asks_for_one_slot_more_and_a_quiet_night_makes_nobody_forget_how
     // Its work is one slot's within an hour, of which half is to be idle, and it waits.
     assert!((3..=4).contains(&least), "{least}");
 }
+
+/// ANA-C10.
+#[test]
+fn a_first_rate_over_a_long_silence_removes_no_slots() {
+    let highest =
+        |window| wanted(&mut begun(&model()), window, exactly(20), side(exactly(0))).map(|it| it[2]);
+    assert_eq!(highest(6), Some(2));
+    assert!(highest(12) > Some(1_000), "the engine may have been down for most of that time");
+}
