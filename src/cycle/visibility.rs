@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
-    policy::{Condition, Policy},
+    policy::{Condition, Policy, Side},
     reading::Reading,
 };
 use quorate_knowledge::{
@@ -99,6 +99,14 @@ fn undecided(policy: &Policy, reading: Reading) -> Option<Undecided> {
         return (reading == Reading::Unknown).then_some(Undecided::Unknown);
     };
     let is_too_wide = match &policy.condition {
+        // A lower bound can never show that there is too little.
+        Condition::Threshold { side: Side::Below, .. }
+            if value.is_open()
+                && !value.is_open_below()
+                && policy.indicator.statistic.quantile().is_none() =>
+        {
+            true
+        }
         // A count over a span stays a lower bound for the whole span after one loss, but it sees all new events.
         Condition::Threshold { enter, .. } => {
             policy.over.is_none() && value.low < *enter && *enter < value.high
@@ -109,4 +117,22 @@ fn undecided(policy: &Policy, reading: Reading) -> Option<Undecided> {
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };
     is_too_wide.then_some(Undecided::Range(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Condition, Interval, Policy, Reading, Side, undecided};
+    use quorate_documents::fixtures::finding_policy;
+    use quorate_types::{Millis, Quantity};
+
+    #[test]
+    fn a_lower_bound_past_the_threshold_decides_above_but_blinds_below() {
+        let reading = Reading::Fresh(Interval::point(Quantity::from_i64(8)).or_more());
+        for (side, is_blind) in [(Side::Above, false), (Side::Below, true)] {
+            let (enter, leave) = (Quantity::ONE, Quantity::ONE);
+            let condition = Condition::Threshold { side, enter, leave, hold: Millis::ZERO };
+            let policy = Policy { condition, ..finding_policy("pollers") };
+            assert_eq!(undecided(&policy, reading).is_some(), is_blind, "{side:?}");
+        }
+    }
 }
