@@ -19,7 +19,7 @@ use quorate_monitor::{
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 /// The upper bounds of the latency histogram's buckets, in milliseconds.
-const BOUNDS: [u32; 4] = [100, 500, 1_000, 5_000];
+pub(super) const BOUNDS: [u32; 4] = [100, 500, 1_000, 5_000];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Metric {
@@ -55,7 +55,7 @@ impl Metric {
         matches!(self, Self::Queue | Self::Pollers | Self::Surplus)
     }
 
-    const fn value(self, measurement: &Measurement) -> u64 {
+    pub(super) const fn value(self, measurement: &Measurement) -> u64 {
         match self {
             Self::Queue => measurement.queue,
             Self::Pollers => measurement.pollers,

@@ -125,6 +125,10 @@ impl Fault {
         self.kind == FaultKind::ClusterDown && self.during.start.is_multiple_of(2)
     }
 
+    pub(super) fn affects(&self, worker: usize) -> bool {
+        self.worker.is_none_or(|only| only == worker)
+    }
+
     /// Returns when an operator reacts to a relay that is gone.
     pub(super) const fn handled_at(&self) -> Seconds {
         self.during.start + self.amount

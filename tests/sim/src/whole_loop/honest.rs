@@ -3,9 +3,11 @@
 //! The status may lag: by three exports and three windows for telemetry, and by a minute and two windows for the log and the agent.
 
 use super::{
+    engine::WORKERS,
     fault::{Fault, FaultKind},
-    ledger::{Body, Export, Ledger},
+    ledger::{Export, Ledger},
     network::IN_TIME,
+    policy::{PolicyKind, Watch},
     scenario::Scenario,
     status::{OVERDUE, Status},
     time::{Seconds, WINDOW},
@@ -44,29 +46,40 @@ pub(super) fn check(
         }
         let (start, end) = (now - lag, now - IN_TIME);
         let exports = ledger.between(engine, start, end);
+        let of = |worker| exports.iter().filter(move |export| export.worker == worker);
         // An engine that was dead for a part of this time has too few exports to show a loss.
-        if (exports.len() as u64) < (end - start) / settings.interval {
+        if (0..WORKERS).any(|worker| (of(worker).count() as u64) < (end - start) / settings.interval) {
             continue;
         }
-        let is_lost = |body: &Body| !body.is_hidden && body.accepted_by + scenario.tolerated() < replicas;
-        let overflows = |export: &Export| {
-            let is_sent = export.bodies.iter().all(|body| !body.is_hidden);
-            is_sent
-                && scenario
-                    .active(export.at)
-                    .any(|it| it.kind == FaultKind::ReportFull && it.engine == engine)
+        let is_lost = |export: &Export| {
+            let overflows = |it: &Fault| {
+                it.kind == FaultKind::ReportFull && it.engine == engine && it.affects(export.worker)
+            };
+            !export.is_hidden && (!export.is_delivered(scenario) || scenario.active(export.at).any(overflows))
         };
         // When a fault ends, the loop may see the next export. If another fault prevents that, the lag starts again.
         let has_ended = |fault: &Fault| {
             let is_handled = matches!(fault.kind, FaultKind::RelayForgotten | FaultKind::RelayBypassed);
-            (start..=now).contains(&if is_handled { fault.handled_at() } else { fault.during.end })
+            fault.concerns_delivery(scenario, engine)
+                && (start..=now).contains(&if is_handled { fault.handled_at() } else { fault.during.end })
         };
-        let all_lost = exports.iter().all(|export| export.bodies.iter().any(is_lost) || overflows(export));
-        if all_lost && !scenario.faults.iter().any(has_ended) {
-            return fail(&format!("every export of engine {engine} in the last {lag} s lost samples"));
+        // A restart empties one replica's quota, so only its peers refuse the gauges. That hides no symptom from these policies: a
+        // backlog is either above its threshold anyway, or undecided.
+        let sees_enough = |watch: &Watch| {
+            use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
+            watch.engine != engine || matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
+        };
+        let is_harmless =
+            scenario.faults.iter().any(|it| it.kind == FaultKind::SeriesQuota && it.engine == engine)
+                && exports.iter().all(|export| export.accepted_by.contains(&status.replica))
+                && scenario.watches.iter().all(sees_enough);
+        if (0..WORKERS).any(|worker| of(worker).all(is_lost))
+            && !is_harmless
+            && !scenario.faults.iter().any(has_ended)
+        {
+            return fail(&format!("a worker of engine {engine} lost samples in every export for {lag} s"));
         }
-        let reaches_others =
-            exports.iter().flat_map(|export| &export.bodies).all(|body| body.accepted_by + 1 == replicas);
+        let reaches_others = exports.iter().all(|export| export.accepted_by.len() + 1 == replicas);
         // The others notice only from its reports.
         let stops_reports =
             [FaultKind::LogDelay, FaultKind::ReplicaClock, FaultKind::ReplicaDown, FaultKind::ClusterDown];

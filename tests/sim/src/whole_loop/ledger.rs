@@ -1,21 +1,22 @@
 //! The world's record of what each engine really measured, and of what became of each request. The invariants read it.
 
-use super::{
-    engine::{Measurement, WORKERS},
-    time::Seconds,
-};
+use std::collections::BTreeSet;
 
-/// The position of a body in the ledger.
+use super::{engine::Measurement, scenario::Scenario, time::Seconds};
+
+/// The position of an export in the ledger.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BodyId {
+pub(super) struct ExportId {
     pub(super) engine: usize,
     pub(super) export: usize,
-    pub(super) worker: usize,
 }
 
-/// One worker's part of an export.
+/// One request of one worker.
 #[derive(Clone, Debug)]
-pub(super) struct Body {
+pub(super) struct Export {
+    pub(super) worker: usize,
+    /// The true time of the measurement.
+    pub(super) at: Seconds,
     pub(super) truth: Measurement,
     /// Whether no replica could know in time that it was sent: it was lost or held up before its first hop, or its relay was forgotten.
     pub(super) is_hidden: bool,
@@ -23,15 +24,15 @@ pub(super) struct Body {
     pub(super) false_time: Option<Seconds>,
     /// When it reached its first hop.
     pub(super) arrived: Option<Seconds>,
-    /// How many replicas accepted all of its points.
-    pub(super) accepted_by: usize,
+    /// The replicas that accepted all of its points.
+    pub(super) accepted_by: BTreeSet<usize>,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Export {
-    /// The true time of the measurement.
-    pub(super) at: Seconds,
-    pub(super) bodies: [Body; WORKERS],
+impl Export {
+    /// Returns whether all replicas accepted it, except for as many as may fail.
+    pub(super) fn is_delivered(&self, scenario: &Scenario) -> bool {
+        self.accepted_by.len() + scenario.tolerated() >= scenario.clocks.len()
+    }
 }
 
 /// Each engine's exports, oldest first.
@@ -39,8 +40,8 @@ pub(super) struct Export {
 pub(super) struct Ledger(pub(super) Vec<Vec<Export>>);
 
 impl Ledger {
-    pub(super) fn body(&mut self, id: BodyId) -> &mut Body {
-        &mut self.0[id.engine][id.export].bodies[id.worker]
+    pub(super) fn export(&mut self, id: ExportId) -> &mut Export {
+        &mut self.0[id.engine][id.export]
     }
 
     /// Returns an engine's exports from `start` up to, but excluding, `end`.

@@ -11,6 +11,7 @@ mod fault;
 mod honest;
 mod ledger;
 mod network;
+mod obstruction;
 mod operator;
 mod policy;
 mod relay;

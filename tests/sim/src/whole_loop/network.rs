@@ -6,7 +6,7 @@ use super::{
     engine::{Engine, WORKERS},
     exporter::{Exporter, gauge, series, source},
     fault::{Fault, FaultKind},
-    ledger::{Body, BodyId, Export, Ledger},
+    ledger::{Export, ExportId, Ledger},
     relay::Relay,
     replica::Replica,
     scenario::{RELAYS, Scenario},
@@ -22,7 +22,7 @@ pub(super) const IN_TIME: Seconds = 4;
 #[derive(Debug)]
 pub(super) struct Request {
     /// `None` if it is not from an engine.
-    pub(super) id: Option<BodyId>,
+    pub(super) id: Option<ExportId>,
     pub(super) client: Client,
     /// The sources that its token permits, if it has one.
     pub(super) token: Option<BTreeSet<SourceId>>,
@@ -56,7 +56,7 @@ impl Network {
         }
     }
 
-    /// Sends an engine's measurements if its export is due.
+    /// Sends the measurements of an engine's workers whose exports are due.
     pub(super) fn export(&mut self, scenario: &Scenario, index: usize, engine: &mut Engine, now: Seconds) {
         let settings = &scenario.engines[index];
         if let [.., before, newest] = engine.history[..] {
@@ -68,18 +68,14 @@ impl Network {
                     std::array::from_fn(|worker| Exporter::start(scenario, index, worker, wall(now, -1)));
             }
         }
-        if now % settings.interval != settings.phase {
-            return;
-        }
-        let bodies = std::array::from_fn(|worker| {
+        for worker in (0..WORKERS).filter(|worker| now % settings.interval == settings.phases[*worker]) {
             let truth = std::mem::take(&mut engine.measurements[worker]);
-            let affects =
-                |fault: &&Fault| fault.engine == index && fault.worker.is_none_or(|only| only == worker);
+            let affects = |fault: &&Fault| fault.engine == index && fault.affects(worker);
             let faults: Vec<&Fault> = scenario.active(now).filter(affects).collect();
             let find = |kind| faults.iter().find(|fault| fault.kind == kind);
             let batch = self.exporters[index][worker].export(&truth, &faults, now);
             let request = Request {
-                id: Some(BodyId { engine: index, export: self.ledger.0[index].len(), worker }),
+                id: Some(ExportId { engine: index, export: self.ledger.0[index].len() }),
                 client: Client::Direct(source(index).to_string()),
                 token: settings.has_token.then(|| [source(index)].into()),
                 batch: find(FaultKind::UnreadableBodies).is_none().then_some(batch),
@@ -91,9 +87,17 @@ impl Network {
             }
             let is_hidden = is_lost || arrival >= window_end(now) + IN_TIME;
             let false_time = find(FaultKind::FastClock).map(|fault| now + fault.amount);
-            Body { truth, is_hidden, false_time, arrived: None, accepted_by: 0 }
-        });
-        self.ledger.0[index].push(Export { at: now, bodies });
+            let export = Export {
+                worker,
+                at: now,
+                truth,
+                is_hidden,
+                false_time,
+                arrived: None,
+                accepted_by: BTreeSet::new(),
+            };
+            self.ledger.0[index].push(export);
+        }
     }
 
     /// Delivers the requests and heartbeats of this second.
@@ -117,7 +121,7 @@ impl Network {
                     true
                 };
             if let Some(id) = id.filter(|_| has_arrived) {
-                self.ledger.body(id).arrived = Some(now);
+                self.ledger.export(id).arrived = Some(now);
             }
         }
         for relay in &mut self.relays {
@@ -141,7 +145,7 @@ impl Network {
                 for export in
                     recent.filter(|export| scenario.relay_of(engine, export.at) == Some(relay.index))
                 {
-                    export.bodies.iter_mut().for_each(|body| body.is_hidden = true);
+                    export.is_hidden = true;
                 }
             }
         }

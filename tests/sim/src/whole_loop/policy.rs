@@ -24,6 +24,8 @@ use quorate_types::{Millis, Quantity, TargetId};
 
 /// The number of waiting jobs from which a backlog is a symptom.
 pub(super) const BACKLOG: u64 = 30;
+/// The number of waiting jobs at which a backlog ends, if its policy has hysteresis.
+const BACKLOG_ENDS: u64 = 20;
 /// The number of pollers up to which they are too few. One healthy worker alone has fewer.
 pub(super) const FEW_POLLERS: u64 = 5;
 /// The number of jobs in a span up to which they are too few. One healthy worker alone completes fewer.
@@ -50,6 +52,8 @@ pub(super) enum PolicyKind {
     FewPollers,
     /// `below` with `over` on completed jobs.
     FewJobs,
+    /// `below` without `over` on completed jobs.
+    FewCompletions,
     /// `above` with `over` on failed jobs, as a template that pauses DAGs.
     Failures,
     /// `above` on the 90th percentile of a histogram.
@@ -67,7 +71,7 @@ impl PolicyKind {
             Self::Absent | Self::FewPollers => &[Metric::Pollers],
             Self::Inactive => &[Metric::Heartbeat],
             Self::Backlog => &[Metric::Queue],
-            Self::FewJobs => &[Metric::Completed],
+            Self::FewJobs | Self::FewCompletions => &[Metric::Completed],
             Self::Failures => &[Metric::Failed(0), Metric::Failed(1), Metric::Failed(2)],
             Self::Latency => &[Metric::Latency],
             Self::Scale => &[Metric::Arrived, Metric::Work, Metric::Completed, Metric::Queue],
@@ -83,7 +87,7 @@ impl PolicyKind {
             Self::Inactive | Self::Stall => &[Kind::Hung, Kind::Hung, Kind::Dead],
             Self::Backlog => &[Kind::Surge, Kind::Hung],
             Self::FewPollers => &[Kind::PollersLost],
-            Self::FewJobs | Self::Scale => &[Kind::Lull, Kind::Lull, Kind::Surge],
+            Self::FewJobs | Self::FewCompletions | Self::Scale => &[Kind::Lull, Kind::Lull, Kind::Surge],
             Self::Failures => &[Kind::Failing(0), Kind::Failing(1), Kind::Failing(2)],
             Self::Latency => &[Kind::Slow],
         }
@@ -97,8 +101,12 @@ pub(super) struct Watch {
     pub(super) engine: usize,
     /// The DAG of a template's instance.
     pub(super) dag: usize,
-    /// The hold time of a threshold on a gauge.
+    /// The hold time of a threshold without `over`.
     pub(super) hold: Seconds,
+    /// Whether a backlog ends at a lower number than it starts.
+    pub(super) has_hysteresis: bool,
+    /// The number of jobs in one export of each worker up to which they are too few. One healthy worker alone completes fewer.
+    pub(super) few_completions: u64,
     /// The silence that `absent` and `inactive` allow, in thousandths of an interval.
     pub(super) milli_intervals: u32,
     /// The threshold on the latency, in milliseconds.
@@ -111,6 +119,11 @@ impl Watch {
     /// Returns the name of the declared policy.
     pub(super) fn name(&self) -> String {
         format!("{:?}-{}", self.kind, self.engine)
+    }
+
+    /// Returns the fewest waiting jobs with which a backlog continues.
+    pub(super) const fn lasting_backlog(&self) -> u64 {
+        if self.has_hysteresis { BACKLOG_ENDS + 1 } else { BACKLOG }
     }
 
     pub(super) fn target_id(&self) -> TargetId {
@@ -142,7 +155,13 @@ impl Watch {
         match self.kind {
             PolicyKind::Absent => Condition::Absence { after_milli_intervals },
             PolicyKind::Inactive => Condition::Inactivity { after_milli_intervals },
-            PolicyKind::Backlog => threshold(Side::Above, BACKLOG, self.hold),
+            PolicyKind::Backlog => Condition::Threshold {
+                side: Side::Above,
+                enter: Quantity::from_u64(BACKLOG),
+                leave: Quantity::from_u64(if self.has_hysteresis { BACKLOG_ENDS } else { BACKLOG }),
+                hold: Millis::from_secs(self.hold),
+            },
+            PolicyKind::FewCompletions => threshold(Side::Below, self.few_completions, self.hold),
             PolicyKind::FewPollers => threshold(Side::Below, FEW_POLLERS, self.hold),
             PolicyKind::FewJobs => threshold(Side::Below, FEW_JOBS, 0),
             PolicyKind::Failures => threshold(Side::Above, FAILURES, 0),

@@ -197,7 +197,7 @@ impl Replica {
         batch.source_runs().for_each(|source| record(origins, client, source, named.contains(source), now));
         let is_accepted = monitor.ingest(batch, now).rejected.is_empty();
         if let Some(id) = request.id {
-            ledger.body(id).accepted_by += usize::from(is_accepted);
+            ledger.export(id).accepted_by.extend(is_accepted.then_some(self.index));
         }
     }
 

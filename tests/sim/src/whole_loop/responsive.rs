@@ -4,23 +4,30 @@
 
 use super::{
     agent::Target,
-    engine::{MIN_SLOTS, Moment},
-    exporter::source,
-    fault::{Fault, FaultKind},
-    ledger::Ledger,
+    engine::{DAGS, MIN_SLOTS, Measurement, Moment, WORKERS},
+    exporter::{BOUNDS, Metric, source},
+    fault::Fault,
+    ledger::{Export, Ledger},
+    obstruction::is_undisturbed,
     policy::{BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, SPAN, Watch},
     scenario::Scenario,
     status::{OVERDUE, Obstacle, Status},
-    time::{Seconds, WINDOW},
+    time::{Seconds, WINDOW, window_end},
 };
 use quorate_documents::plan::DesiredState;
+use quorate_monitor::Temporality;
 
 /// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering and signing.
 const PIPELINE: Seconds = 3 * WINDOW;
 
+/// The number of windows with completions and waiting jobs from which the stall detector learns.
+const STALL_WARM_UP: usize = 20;
+
 /// The deadlines of one policy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadline {
+    /// When the policy came into force under rules 3.
+    in_force_since: Seconds,
     /// Since when the symptom has called for a plan.
     due: Seconds,
     /// When a fault last stood in the way.
@@ -45,19 +52,22 @@ pub(super) struct Situation<'a> {
 impl Deadline {
     /// Follows the world for one second. `statuses` is empty in the seconds in which nobody reads the status.
     pub(super) fn check(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
-        let Situation { scenario, watch, target, now, .. } = situation;
+        let Situation { scenario, ledger, watch, target, now, .. } = situation;
         if !situation.is_in_force || !situation.has_symptom() {
             self.due = now;
         }
         // A cooldown is up to a quarter longer than the policy says.
         self.due = self.due.max(target.answered.map_or(0, |answered| answered + COOLDOWN * 5 / 4));
-        if scenario.faults.iter().any(|fault| situation.is_obstructed_by(fault)) {
+        let obstructs = |it: &Fault| it.blocks_plans(now) || it.obscures(scenario, ledger, watch.engine, now);
+        if scenario.faults.iter().any(obstructs) {
             self.obstructed = now;
         }
-        let mut named = statuses.iter().flat_map(|status| &status.obstacles);
-        if named.clone().any(|it| matches!(it, Obstacle::Unprepared(policy) if *policy == watch.name())) {
-            self.due = self.due.max(now);
+        if situation.is_in_force {
+            self.check_unprepared(situation, statuses)?;
+        } else {
+            self.in_force_since = now;
         }
+        let mut named = statuses.iter().flat_map(|status| &status.obstacles);
         if named.any(|obstacle| situation.concerns(obstacle)) || situation.is_unknowable() {
             self.explained = now;
         }
@@ -76,6 +86,25 @@ impl Deadline {
         }
         Ok(())
     }
+
+    /// Suspends the deadline while the status calls the policy unprepared, and fails if it is not.
+    fn check_unprepared(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
+        for (status, obstacle) in statuses.iter().flat_map(|it| it.obstacles.iter().map(move |one| (it, one)))
+        {
+            let Obstacle::Unprepared { policy, by } = obstacle else { continue };
+            if *policy != situation.watch.name() {
+                continue;
+            }
+            if !situation.is_unprepared(by, self.in_force_since, status.closed) {
+                return Err(format!(
+                    "the status of r{} lists {policy} as {by}, which is false",
+                    status.replica
+                ));
+            }
+            self.due = self.due.max(situation.now);
+        }
+        Ok(())
+    }
 }
 
 impl Situation<'_> {
@@ -89,6 +118,9 @@ impl Situation<'_> {
             PolicyKind::Inactive => newest.is_dead || newest.is_hung,
             PolicyKind::Backlog => newest.queue >= BACKLOG,
             PolicyKind::FewPollers => !newest.is_dead && newest.pollers <= FEW_POLLERS,
+            PolicyKind::FewCompletions => {
+                !newest.is_dead && ago(1).is_some_and(|before| newest.completed == before.completed)
+            }
             PolicyKind::FewJobs => {
                 ago(SPAN).is_some_and(|before| newest.completed - before.completed <= FEW_JOBS - 50)
             }
@@ -114,6 +146,7 @@ impl Situation<'_> {
             PolicyKind::Absent | PolicyKind::Inactive => gap * u64::from(self.watch.milli_intervals) / 1_000,
             PolicyKind::Backlog | PolicyKind::FewPollers => self.watch.hold,
             PolicyKind::Failures | PolicyKind::Latency => 0,
+            PolicyKind::FewCompletions => self.watch.hold + gap,
             PolicyKind::FewJobs => SPAN,
             PolicyKind::Scale => SPAN + 2 * gap,
             PolicyKind::Stall => 3 * self.longest_pause().max(gap),
@@ -124,58 +157,72 @@ impl Situation<'_> {
 
     /// Returns the longest time between two exports with completions. A stall is defined relative to that.
     fn longest_pause(&self) -> Seconds {
-        let exports = self.ledger.between(self.watch.engine, 0, self.now).iter();
-        let busy =
-            exports.filter(|it| it.bodies.iter().any(|body| body.truth.completed > 0 && !body.is_hidden));
-        let pauses = busy.clone().zip(busy.skip(1)).map(|(one, next)| next.at - one.at);
+        let (mut totals, mut busy) = ([0; WORKERS], Vec::new());
+        let is_cumulative = self.scenario.engines[self.watch.engine].temporality == Temporality::Cumulative;
+        for export in self.ledger.between(self.watch.engine, 0, self.now) {
+            // A cumulative counter adds the completions of hidden exports to its next one.
+            let total = &mut totals[export.worker];
+            *total = if is_cumulative { *total } else { 0 } + export.truth.completed;
+            if !export.is_hidden && std::mem::take(total) > 0 {
+                busy.push(export.at);
+            }
+        }
+        let pauses = busy.windows(2).map(|pair| pair[1] - pair[0]);
         pauses.max().unwrap_or(0).next_multiple_of(WINDOW)
     }
 
-    /// Returns whether the engine's newest export left no trace.
+    /// Returns whether a worker's newest export left no trace.
     fn is_unknowable(&self) -> bool {
-        let newest = self.ledger.0[self.watch.engine].last();
-        newest.is_some_and(|export| {
-            export.at + SPAN > self.now && export.bodies.iter().any(|body| body.is_hidden)
-        })
+        let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKERS);
+        newest.any(|export| export.at + SPAN > self.now && export.is_hidden)
     }
 
-    /// Returns whether a fault may keep this policy from acting now.
-    fn is_obstructed_by(&self, fault: &Fault) -> bool {
-        use FaultKind as Kind;
-        let (scenario, engine, now) = (self.scenario, self.watch.engine, self.now);
-        let (is_active, has_begun) = (fault.during.contains(&now), now >= fault.during.start);
-        let is_recent = |seconds| has_begun && now < fault.during.end + seconds;
-        let is_own = fault.engine == engine;
-        let shares_relay = scenario.engines[fault.engine].relay == scenario.engines[engine].relay;
-        match fault.kind {
-            Kind::HeartbeatFlood | Kind::NoisyNeighbour | Kind::HandChange => false,
-            Kind::ReplicaDown | Kind::ReplicaClock | Kind::ReplicaUntold => {
-                is_active && scenario.tolerated() == 0
+    /// Returns whether the policy really lacks what the label `by` says, given the exports from `start` to `end`.
+    fn is_unprepared(&self, by: &str, start: Seconds, end: Seconds) -> bool {
+        let (scenario, watch) = (self.scenario, self.watch);
+        let settings = &scenario.engines[watch.engine];
+        // Lists the windows in which such a measurement certainly reached the loop.
+        let windows = |has: &dyn Fn(&Measurement) -> bool| {
+            let is_seen = |it: &&Export| has(&it.truth) && !it.is_hidden && it.is_delivered(scenario);
+            let exports = self.ledger.between(watch.engine, window_end(start), end).iter();
+            let mut ends: Vec<Seconds> = exports.filter(is_seen).map(|it| window_end(it.at)).collect();
+            ends.dedup();
+            ends.retain(|end| is_undisturbed(scenario, self.ledger, watch.engine, *end));
+            ends
+        };
+        let per_round = if settings.is_staggered() { WORKERS } else { 1 };
+        // The first sample of a cumulative counter is only its baseline.
+        let is_cumulative =
+            settings.temporality == Temporality::Cumulative && !watch.kind.metrics()[0].is_gauge();
+        let baselines = if is_cumulative { per_round } else { 0 };
+        let is_sent = |it: &Measurement| match watch.kind.metrics()[0] {
+            metric @ (Metric::Heartbeat | Metric::Latency) => metric.value(it) > 0,
+            // The status lists a template only if none of its instances has seen anything. Its last instance is never removed.
+            Metric::Failed(_) => it.failed[DAGS - 1] > 0,
+            Metric::Queue
+            | Metric::Pollers
+            | Metric::Arrived
+            | Metric::Completed
+            | Metric::Work
+            | Metric::Surplus => true,
+        };
+        match (by, watch.kind) {
+            ("never_seen", _) => windows(&is_sent).len() <= baselines,
+            // The longest gap between workers' exports shows only after two rounds in a row.
+            ("interval_not_learned", PolicyKind::Absent | PolicyKind::Inactive) => {
+                let distances = if settings.is_staggered() { 2 * WORKERS } else { 1 };
+                let ends = windows(&is_sent);
+                let mut runs = ends.chunk_by(|one, next| next - one <= settings.longest_gap());
+                runs.all(|run| run.len() <= baselines + distances)
             }
-            // Series keep their part of the quota for an hour.
-            Kind::SeriesQuota => is_own && has_begun,
-            Kind::ReportFull | Kind::SlowClock | Kind::FastClock | Kind::InvalidPoints => is_own && is_active,
-            Kind::UnreadableBodies | Kind::Unreachable => is_own && is_active,
-            Kind::MemoryQuota => is_own && is_recent(2 * WINDOW),
-            Kind::Delay => is_own && is_recent(fault.amount),
-            Kind::RelayDown | Kind::RelayGone | Kind::RelayForgotten | Kind::RelayCut => {
-                shares_relay && is_active
+            ("learning", PolicyKind::Stall) => {
+                windows(&|it| it.completed > 0 && it.queue > 0).len() < baselines + STALL_WARM_UP
             }
-            // The replicas wait for the relay until the source has arrived without it.
-            Kind::RelayBypassed => {
-                let direct = self.ledger.between(engine, fault.handled_at(), now.saturating_sub(WINDOW));
-                let has_moved = direct
-                    .iter()
-                    .flat_map(|export| &export.bodies)
-                    .any(|body| body.accepted_by == scenario.clocks.len());
-                shares_relay && is_active && !has_moved
+            ("learning", PolicyKind::Scale) => windows(&|it| it.completed > 0).len() <= baselines,
+            ("threshold_inside_bucket", PolicyKind::Latency) => {
+                BOUNDS.iter().all(|bound| u64::from(*bound) != watch.latency)
             }
-            Kind::ClusterDown | Kind::LogDelay => is_active,
-            // A plan that was issued meanwhile is not applied, and still starts a cooldown.
-            Kind::AgentDown | Kind::Stop => is_recent(COOLDOWN),
-            Kind::PolicyChange | Kind::TargetChange | Kind::NewRoot | Kind::Upgrade => {
-                now == fault.during.start
-            }
+            _ => false,
         }
     }
 
@@ -187,7 +234,7 @@ impl Situation<'_> {
             | Obstacle::UnevenTelemetry
             | Obstacle::Series => true,
             Obstacle::Source(named) => *named == source(self.watch.engine),
-            Obstacle::Undecided(policy) | Obstacle::Unprepared(policy) => *policy == self.watch.name(),
+            Obstacle::Undecided(policy) | Obstacle::Unprepared { policy, .. } => *policy == self.watch.name(),
             Obstacle::Stopped(target) => *target == self.watch.target_id(),
         }
     }

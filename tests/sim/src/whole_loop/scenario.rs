@@ -3,7 +3,7 @@
 use strum::VariantArray as _;
 
 use super::{
-    engine::{DAGS, Incident},
+    engine::{DAGS, Incident, WORKERS},
     fault::{Fault, FaultKind},
     policy::{PolicyKind, Watch},
     time::{RUN, Seconds, WINDOW},
@@ -19,7 +19,8 @@ pub(super) const RELAYS: usize = 2;
 #[derive(Clone, Debug)]
 pub(super) struct ExportSettings {
     pub(super) interval: Seconds,
-    pub(super) phase: Seconds,
+    /// For each worker: the second within the interval in which it exports.
+    pub(super) phases: [Seconds; WORKERS],
     /// The usual time from a sample to its request's arrival. It is well within the grace period.
     pub(super) latency: Seconds,
     pub(super) temporality: Temporality,
@@ -30,10 +31,11 @@ pub(super) struct ExportSettings {
 
 impl ExportSettings {
     fn draw(random: &mut Stream) -> Self {
-        let interval = [5, 10, 10, 15, 20, 30, 30][random.index(7)];
+        let interval = [5, 10, 10, 15, 20, 30, 30, 60][random.index(8)];
+        let phase = random.below(interval);
         Self {
             interval,
-            phase: random.below(interval),
+            phases: [phase, if random.chance(500) { random.below(interval) } else { phase }],
             latency: random.below(4),
             temporality: if random.chance(600) { Temporality::Cumulative } else { Temporality::Delta },
             relay: random.chance(400).then(|| random.index(RELAYS)),
@@ -41,12 +43,18 @@ impl ExportSettings {
         }
     }
 
-    /// Returns the shortest distance between two windows with samples.
-    pub(super) fn shortest_gap(&self) -> Seconds {
-        (self.interval / WINDOW).max(1) * WINDOW
+    /// Returns the longest time in which no worker exports, rounded down to whole windows. A shorter silence is normal.
+    pub(super) fn usual_silence(&self) -> Seconds {
+        let apart = self.phases[0].abs_diff(self.phases[1]);
+        (apart.max(self.interval - apart) / WINDOW).max(1) * WINDOW
     }
 
-    /// Returns the longest distance between two windows with samples.
+    /// Returns whether a window can have one worker's export without the other's.
+    pub(super) const fn is_staggered(&self) -> bool {
+        self.phases[0] != self.phases[1] && self.interval > WINDOW
+    }
+
+    /// Returns the longest distance between two windows with samples of one worker.
     pub(super) const fn longest_gap(&self) -> Seconds {
         self.interval.next_multiple_of(WINDOW)
     }
@@ -106,6 +114,8 @@ impl Scenario {
             kind,
             engine,
             dag: 0,
+            has_hysteresis: random.chance(500),
+            few_completions: 3 * self.engines[engine].interval.max(WINDOW),
             hold: [0, 0, 20, 30][random.index(4)],
             milli_intervals: [1_500, 1_500, 2_000, 3_000][random.index(4)],
             latency: if random.chance(750) { 1_000 } else { 3_000 },

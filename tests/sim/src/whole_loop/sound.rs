@@ -1,13 +1,15 @@
 //! The invariant **Sound**: the reason for every plan was true in the world. It reads only the ledger, and no production code.
 //!
-//! A reason is judged by what the engine really measured at its exports, whether or not those arrived.
+//! A reason is judged by what the workers really measured at their exports, whether or not those arrived. A sum is that of each worker's
+//! newest measurement.
 
 use strum::VariantArray;
 
 use super::{
     engine::{Measurement, WORKERS},
-    ledger::{Body, Export, Ledger},
+    ledger::{Export, Ledger},
     network::IN_TIME,
+    obstruction::is_undisturbed,
     policy::{BACKLOG, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, SPAN, Watch},
     scenario::{ExportSettings, Scenario},
     time::{Seconds, WINDOW, window_end},
@@ -29,7 +31,10 @@ pub(super) enum Exception {
     /// The reason is true of the data as it arrived. A cumulative counter does not say when it rose between two delivered samples, and
     /// the quantile of a lost request's values is unknown.
     PartialData,
-    /// The source lied: its clock was ahead, and its request was held up until that time had come. It looks like a new sample.
+    /// The reason is true without a worker that was dead when its last export was due. It has not exported since it started.
+    NewWorker,
+    /// The reason is true if samples count at the time that they claim. Their exporter's clock was ahead, and the request was held up
+    /// until that time had come, so it looks like a new sample. Requests that are still held up are hidden.
     FalseTime,
 }
 
@@ -41,6 +46,8 @@ pub(super) struct Claim<'a> {
     pub(super) watch: &'a Watch,
     /// The end of the window on which the plan was decided.
     pub(super) end: Seconds,
+    /// The last time at which the cluster had rules 2, if it ever did.
+    pub(super) upgraded: Option<Seconds>,
     /// The target's slots before and after the plan, if it has any.
     pub(super) slots: Option<(u32, u32)>,
 }
@@ -50,158 +57,219 @@ struct View<'a> {
     claim: Claim<'a>,
     settings: &'a ExportSettings,
     exception: Option<Exception>,
+    /// The exports before the claim's end, oldest first.
+    samples: Vec<Sample<'a>>,
 }
 
-impl Claim<'_> {
+/// An export as it counts under an exception.
+#[derive(Clone, Copy)]
+struct Sample<'a> {
+    export: &'a Export,
+    at: Seconds,
+    /// Whether the reason may be true with or without it.
+    is_optional: bool,
+}
+
+impl<'a> Claim<'a> {
     /// Returns whether the reason was true, given this exception.
     pub(super) fn holds(self, exception: Option<Exception>) -> bool {
-        let watch = self.watch;
-        let view = View { claim: self, settings: &self.scenario.engines[watch.engine], exception };
-        if exception == Some(Exception::FalseTime) {
-            return view.has_accepted_a_false_time();
-        }
-        let gap = view.settings.shortest_gap();
+        let (watch, view) = (self.watch, self.view(exception));
+        let gap = if self.has_interval_of_rules_2() { WINDOW } else { view.settings.usual_silence() };
         let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
+        let has_waiting = |end, jobs| view.most(end, |it| it.queue) >= jobs;
         match watch.kind {
             PolicyKind::Absent => view.is_silent(allowed, |_| true),
             PolicyKind::Inactive => view.is_silent(allowed, |it| it.beats > 0),
             PolicyKind::Stall => {
-                view.is_silent(3 * gap, |it| it.completed > 0) && view.lasts(0, |it| has_waiting_jobs(it, 1))
+                view.is_silent(3 * gap, |it| it.completed > 0) && view.lasts(0, |end, _| has_waiting(end, 1))
             }
-            PolicyKind::Backlog => view.lasts(watch.hold, |window| has_waiting_jobs(window, BACKLOG)),
-            PolicyKind::FewPollers => view.lasts(watch.hold, |window| view.has_few_pollers(window)),
+            PolicyKind::Backlog => view.lasts(watch.hold, |end, has_begun| {
+                has_waiting(end, if has_begun { watch.lasting_backlog() } else { BACKLOG })
+            }),
+            PolicyKind::FewPollers => view.lasts(watch.hold, |end, _| {
+                let fewest = |window: &[&Measurement]| window.iter().map(|it| it.pollers).min().unwrap_or(0);
+                view.least(end, fewest).is_some_and(|pollers| pollers <= FEW_POLLERS)
+            }),
+            PolicyKind::FewCompletions => view.lasts(watch.hold, |end, _| {
+                let completed = |window: &[&Measurement]| window.iter().map(|it| it.completed).sum();
+                view.least(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
+            }),
             PolicyKind::FewJobs => view.count(SPAN, |it| it.completed) <= FEW_JOBS,
             PolicyKind::Failures => view.count(SPAN, |it| it.failed[watch.dag]) >= FAILURES,
-            PolicyKind::Latency => view.lasts(0, |window| view.is_slow(window)),
+            PolicyKind::Latency => view.lasts(0, |end, _| view.is_slow(end)),
             PolicyKind::Scale => match self.slots {
                 Some((before, after)) if after < before => view.fits_into(after),
                 Some(_) | None => view.count(3 * SPAN, |it| it.arrived + it.queue) > 0,
             },
         }
     }
+
+    /// Returns whether the loop may still use an interval that rules 2 have learned. For staggered exports that is the shorter gap.
+    fn has_interval_of_rules_2(self) -> bool {
+        let delivered = |upgraded| {
+            let exports = self.ledger.between(self.watch.engine, upgraded, self.end).iter();
+            exports.filter(|it| it.is_delivered(self.scenario)).count()
+        };
+        self.scenario.engines[self.watch.engine].is_staggered()
+            && self.watch.kind == PolicyKind::Absent
+            && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKERS)
+    }
+
+    fn view(self, exception: Option<Exception>) -> View<'a> {
+        let hides = matches!(exception, Some(Exception::HiddenRequests | Exception::FalseTime));
+        let sample = |export: &'a Export| {
+            let is_believed = exception == Some(Exception::FalseTime)
+                && export.accepted_by.len() > self.scenario.tolerated();
+            match export.false_time.filter(|_| is_believed) {
+                Some(at) => Sample { export, at, is_optional: false },
+                None => Sample { export, at: export.at, is_optional: hides && export.is_hidden },
+            }
+        };
+        let exports = self.ledger.between(self.watch.engine, 0, self.end).iter();
+        let mut samples: Vec<_> = exports.map(sample).filter(|sample| sample.at < self.end).collect();
+        samples.sort_by_key(|sample| sample.at);
+        View { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
+    }
 }
 
-impl View<'_> {
-    fn exports(&self, span: Seconds) -> &[Export] {
-        let Claim { ledger, watch, end, .. } = self.claim;
-        ledger.between(watch.engine, end.saturating_sub(span), end)
+impl<'a> View<'a> {
+    /// Returns the samples in the span before `end`.
+    fn before(&self, end: Seconds, span: Seconds) -> &[Sample<'a>] {
+        let [start, end] =
+            [end.saturating_sub(span), end].map(|time| self.samples.partition_point(|it| it.at < time));
+        &self.samples[start..end]
     }
 
-    fn counts(&self, body: &Body) -> bool {
-        !body.is_hidden || self.exception != Some(Exception::HiddenRequests)
+    /// Returns a worker's samples before `end`, newest first.
+    fn of_worker(&self, worker: usize, end: Seconds) -> impl Iterator<Item = &Sample<'a>> + Clone {
+        self.before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
     }
 
-    fn is_delivered(&self, body: &Body) -> bool {
-        body.accepted_by + self.claim.scenario.tolerated() >= self.claim.scenario.clocks.len()
+    /// Returns the samples that can be a worker's current one at the end of a window: those in the window, or else its newest.
+    /// Where they are all optional, the newest one before them can be too.
+    fn current(&self, worker: usize, end: Seconds) -> Vec<Sample<'a>> {
+        let mut current: Vec<Sample<'a>> = Vec::new();
+        for sample in self.of_worker(worker, end) {
+            if sample.at + WINDOW < end && current.iter().any(|it| !it.is_optional) {
+                break;
+            }
+            current.push(*sample);
+        }
+        current
     }
 
-    /// Returns whether replicas accepted a sample with a false time that the plan may rest on.
-    fn has_accepted_a_false_time(&self) -> bool {
-        let recent = self.claim.end.saturating_sub(LONGEST_HOLD)..self.claim.end;
-        let mut bodies = self.exports(self.claim.end).iter().flat_map(|export| &export.bodies);
-        bodies.any(|body| {
-            body.false_time.is_some_and(|time| recent.contains(&time))
-                && body.accepted_by > self.claim.scenario.tolerated()
-        })
+    /// Returns the highest sum of the workers' gauges at the end of a window.
+    fn most(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
+        let highest = |worker| self.current(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
+        (0..WORKERS).filter_map(highest).sum()
+    }
+
+    /// Returns the lowest sum over the workers at the end of a window, or `None` if one has not exported in this run yet.
+    /// `value` gets one worker's measurements in one window.
+    fn least(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
+        // Without any request in the window there is no sum, rather than a sum of zero.
+        let has_sum = self.before(end, WINDOW).iter().any(|sample| !sample.is_optional);
+        let lowest = |worker| {
+            let current = self.current(worker, end);
+            let newest = current.first()?.at;
+            if self.exception == Some(Exception::NewWorker) && newest + self.settings.interval < end {
+                return Some(0);
+            }
+            let window = current.iter().filter(|it| window_end(it.at) == window_end(newest));
+            let counted = window.filter(|it| !(has_sum && it.is_optional));
+            Some(value(&counted.map(|it| &it.export.truth).collect::<Vec<_>>()))
+        };
+        (0..WORKERS).map(lowest).sum()
     }
 
     /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next sample.
-    fn carried_over(&self, worker: usize, time: Seconds) -> impl Iterator<Item = &Measurement> {
+    fn carried_over(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
         let applies = self.exception == Some(Exception::PartialData)
             && self.settings.temporality == Temporality::Cumulative;
-        let earlier = self.claim.ledger.between(self.claim.watch.engine, 0, time).iter().rev();
-        let bodies = earlier.map(move |export| &export.bodies[worker]);
-        bodies.take_while(move |body| applies && !self.is_delivered(body)).map(|body| &body.truth)
+        let is_carried = move |it: &&Sample<'_>| applies && !it.export.is_delivered(self.claim.scenario);
+        let carried =
+            (0..WORKERS).flat_map(move |worker| self.of_worker(worker, time).take_while(is_carried));
+        carried.map(|sample| &sample.export.truth)
     }
 
     /// Returns the number of events that were exported in the span.
     fn count(&self, span: Seconds, events: impl Fn(&Measurement) -> u64) -> u64 {
-        let bodies =
-            self.exports(span).iter().flat_map(|export| &export.bodies).filter(|body| self.counts(body));
-        let earlier =
-            (0..WORKERS).flat_map(|worker| self.carried_over(worker, self.claim.end.saturating_sub(span)));
-        bodies.map(|body| &body.truth).chain(earlier).map(events).sum()
+        let samples = self.before(self.claim.end, span).iter().filter(|sample| !sample.is_optional);
+        let earlier = self.carried_over(self.claim.end.saturating_sub(span));
+        samples.map(|sample| &sample.export.truth).chain(earlier).map(events).sum()
     }
 
-    /// Returns whether so many slots serve the true load, either of the span for which recommendations are kept or of the newest export.
+    /// Returns whether so many slots serve the true load, either of the span for which recommendations are kept or of the newest exports.
     fn fits_into(&self, slots: u32) -> bool {
-        let newest = self.exports(WINDOW).last().into_iter().flat_map(|export| &export.bodies);
-        let newest: u64 = newest.filter(|body| self.counts(body)).map(|body| body.truth.arrived).sum();
+        let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
         let slots = u64::from(slots);
-        self.count(SPAN, |it| it.arrived) <= slots * SPAN || newest <= slots * self.settings.interval
+        self.count(SPAN, |it| it.arrived) <= slots * SPAN
+            || self.least(self.claim.end, arrived).is_some_and(|jobs| jobs <= slots * self.settings.interval)
     }
 
     /// Returns whether the engine gave no sign of life in the span. A hidden request that arrives late is such a sign.
     fn is_silent(&self, span: Seconds, is_sign: impl Fn(&Measurement) -> bool) -> bool {
         let (start, end) = (self.claim.end.saturating_sub(span), self.claim.end);
-        let arrives_late = |export: &Export, body: &Body| {
+        let arrives_late = |export: &Export| {
             let earliest = (window_end(export.at) + IN_TIME + CLOCK_TOLERANCE).max(start) + CLOCK_TOLERANCE;
-            body.arrived.is_some_and(|arrived| (earliest..end - CLOCK_TOLERANCE).contains(&arrived))
+            export.arrived.is_some_and(|arrived| (earliest..end - CLOCK_TOLERANCE).contains(&arrived))
         };
-        !self.exports(end).iter().any(|export| {
-            let mut signs = export.bodies.iter().filter(|body| is_sign(&body.truth));
-            signs.any(|body| if self.counts(body) { export.at >= start } else { arrives_late(export, body) })
-        })
+        let mut signs = self.samples.iter().filter(|sample| is_sign(&sample.export.truth));
+        !signs.any(|sample| if sample.is_optional { arrives_late(sample.export) } else { sample.at >= start })
     }
 
-    /// Returns whether a symptom showed in the engine's current values, and has at some time lasted for `hold`.
+    /// Returns whether a symptom shows in the newest window with exports, and had lasted for `hold` by then.
     ///
-    /// A value is current until the next one is half an interval overdue.
-    fn lasts(&self, hold: Seconds, shows: impl Fn(&[Export]) -> bool) -> bool {
-        let windows =
-            self.exports(self.claim.end).chunk_by(|one, next| window_end(one.at) == window_end(next.at));
-        let (mut since, mut has_lasted, mut newest, mut newest_shown) = (None, false, 0, None);
-        for window in windows {
+    /// Once it has lasted, a window from which the loop could get no value does not end it. The value before that window is current until
+    /// the next one is half an interval overdue. `shows` gets the end of a window, and whether the symptom has begun.
+    fn lasts(&self, hold: Seconds, shows: impl Fn(Seconds, bool) -> bool) -> bool {
+        let (mut since, mut has_lasted, mut shown, mut current_for) = (None, false, None, 0);
+        for window in self.samples.chunk_by(|one, next| window_end(one.at) == window_end(next.at)) {
             let end = window_end(window[0].at);
-            if shows(window) {
+            if shows(end, since.is_some()) {
                 has_lasted |= end - *since.get_or_insert(end) >= hold;
-                (newest, newest_shown) = (end, Some(end));
-            } else if window.iter().flat_map(|export| &export.bodies).any(|body| self.counts(body)) {
-                (since, newest) = (None, end);
+                (shown, current_for) = (Some(end), LONGEST_HOLD);
+            } else if window.iter().any(|sample| !sample.is_optional) {
+                current_for = self.settings.longest_gap() * 3 / 2;
+                let has_value = self.claim.watch.kind != PolicyKind::Latency
+                    || window.iter().any(|sample| sample.export.truth.completed > 0);
+                if !has_lasted || has_value && self.is_knowable(end) {
+                    (since, has_lasted) = (None, false);
+                }
             }
         }
-        let is_current = |shown: Seconds| {
-            self.claim.end - shown
-                <= if shown == newest { LONGEST_HOLD } else { self.settings.longest_gap() * 3 / 2 }
-        };
-        has_lasted && newest_shown.is_some_and(is_current)
+        has_lasted && shown.is_some_and(|shown| self.claim.end - shown <= current_for)
     }
 
-    fn has_few_pollers(&self, window: &[Export]) -> bool {
-        let fewest = |worker: usize| {
-            let bodies = window.iter().map(|export| &export.bodies[worker]);
-            let has_any = bodies.clone().any(|body| self.counts(body));
-            bodies.map(|body| body.truth.pollers).min().filter(|_| has_any)
+    /// Returns whether the loop had every worker's newest export when this window closed, and no reason to suspect a loss.
+    fn is_knowable(&self, end: Seconds) -> bool {
+        let Claim { scenario, ledger, watch, .. } = self.claim;
+        let has_newest = |worker| {
+            // A counter that exported in an earlier window counts only as a range.
+            let span = if watch.kind == PolicyKind::FewCompletions { WINDOW } else { self.settings.interval };
+            self.of_worker(worker, end).next().is_some_and(|Sample { export, at, .. }| {
+                at + span >= end && !export.is_hidden && export.is_delivered(scenario)
+            })
         };
-        let all_hidden = (0..WORKERS).all(|worker| fewest(worker).is_none());
-        let truly = || {
-            window
-                .iter()
-                .any(|it| it.bodies.iter().map(|body| body.truth.pollers).sum::<u64>() <= FEW_POLLERS)
-        };
-        if all_hidden { truly() } else { (0..WORKERS).filter_map(fewest).sum::<u64>() <= FEW_POLLERS }
+        (0..WORKERS).all(has_newest) && is_undisturbed(scenario, ledger, watch.engine, end)
     }
 
     /// Returns whether at least a tenth of the jobs in a window reached the threshold on the latency.
-    fn is_slow(&self, window: &[Export]) -> bool {
+    fn is_slow(&self, end: Seconds) -> bool {
         let is_slow = |measurements: &mut dyn Iterator<Item = &Measurement>| {
             let latencies: Vec<u64> = measurements.flat_map(|it| &it.latencies).copied().collect();
             let slow = latencies.iter().filter(|latency| **latency >= self.claim.watch.latency).count();
             slow > 0 && 10 * slow >= latencies.len()
         };
-        let bodies = || window.iter().flat_map(|export| &export.bodies);
+        let window = self.before(end, WINDOW);
+        let truths = || window.iter().map(|sample| &sample.export.truth);
         if self.exception != Some(Exception::PartialData) {
-            return is_slow(&mut bodies().map(|body| &body.truth));
+            let mut certain = window.iter().filter(|it| !it.is_optional).map(|it| &it.export.truth);
+            return is_slow(&mut truths()) || is_slow(&mut certain);
         }
-        let earlier: Vec<_> =
-            (0..WORKERS).flat_map(|worker| self.carried_over(worker, window[0].at)).collect();
-        let is_partial = !earlier.is_empty() || !bodies().all(|body| self.is_delivered(body));
-        is_partial
-            && bodies().map(|body| &body.truth).chain(earlier).any(|it| is_slow(&mut std::iter::once(it)))
+        let earlier: Vec<_> = self.carried_over(end - WINDOW).collect();
+        let is_partial = !earlier.is_empty()
+            || !window.iter().all(|sample| sample.export.is_delivered(self.claim.scenario));
+        is_partial && truths().chain(earlier).any(|it| is_slow(&mut std::iter::once(it)))
     }
-}
-
-fn has_waiting_jobs(window: &[Export], jobs: u64) -> bool {
-    let longest = |worker: usize| window.iter().map(|export| export.bodies[worker].truth.queue).max();
-    (0..WORKERS).filter_map(longest).sum::<u64>() >= jobs
 }

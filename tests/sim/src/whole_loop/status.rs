@@ -3,7 +3,7 @@
 use super::{
     cluster::Cluster,
     replica::{Process, Replica},
-    time::Seconds,
+    time::{Seconds, end_of},
 };
 use quorate_cycle::{
     Visibility,
@@ -35,7 +35,11 @@ pub(super) enum Obstacle {
     /// A policy has no usable reading.
     Undecided(String),
     /// A policy has not learned enough yet, or its threshold lies inside a bucket. The status can still be `full`.
-    Unprepared(String),
+    Unprepared {
+        policy: String,
+        /// The reason's label in the status.
+        by: &'static str,
+    },
     /// An operator has stopped a target. The status can still be `full`.
     Stopped(TargetId),
 }
@@ -46,6 +50,8 @@ pub(super) struct Status {
     pub(super) replica: usize,
     /// When the replica, or its epoch, started.
     pub(super) started: Seconds,
+    /// The end of the newest window that it reflects.
+    pub(super) closed: Seconds,
     pub(super) is_full: bool,
     pub(super) obstacles: Vec<Obstacle>,
 }
@@ -107,11 +113,17 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
     let (level, problems) = facts.assess(parameters);
     let mut obstacles: Vec<Obstacle> = problems.into_iter().flat_map(obstacles_of).collect();
     let unprepared = builder.blocked.iter().filter(|it| !hindered::is_blind(it.by));
-    obstacles.extend(unprepared.map(|it| Obstacle::Unprepared(it.policy.clone())));
+    obstacles.extend(unprepared.map(|it| Obstacle::Unprepared { policy: it.policy.clone(), by: it.by }));
     let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
     let stopped = genesis.present_targets().filter(|(place, _)| is_stopped(*place));
     obstacles.extend(stopped.map(|(_, target)| Obstacle::Stopped(target.id.clone())));
-    Status { replica: replica.index, started: builder.started, is_full: level == Level::Full, obstacles }
+    Status {
+        replica: replica.index,
+        started: builder.started,
+        closed: state.newest_closed().map_or(0, end_of),
+        is_full: level == Level::Full,
+        obstacles,
+    }
 }
 
 fn obstacles_of(problem: Problem<'_>) -> Vec<Obstacle> {

@@ -36,8 +36,8 @@ struct World<'a, 't> {
     deadlines: Vec<(Deadline, bool)>,
     /// For each engine: the last time at which no policy under rules 3 read it.
     watched_since: Vec<Seconds>,
-    /// The end of the first window whose plans must be sound. Rules 2 do not promise that, and their counts last for a span.
-    sound_from: Seconds,
+    /// The last time at which the cluster had rules 2, if it ever did.
+    upgraded: Option<Seconds>,
     /// The newest control cycle that was checked, and the number of blocks that were.
     checked: (CycleNumber, u64),
     counts: BTreeMap<Count, u64>,
@@ -56,7 +56,7 @@ pub(super) fn run(scenario: &Scenario, trace: Option<&mut dyn FnMut(&str)>) -> O
         operator: Operator::default(),
         deadlines: vec![Default::default(); scenario.watches.len()],
         watched_since: vec![0; scenario.engines.len()],
-        sound_from: 0,
+        upgraded: None,
         checked: (CycleNumber::ZERO, 0),
         counts: BTreeMap::new(),
         trace,
@@ -137,13 +137,15 @@ impl World<'_, '_> {
         for (_, plan) in &decided.plans {
             let (before, after) = (plan.preconditions.state, plan.desired);
             self.note(|| format!("plan for {}: {before} -> {after}", plan.target));
-            if end < self.sound_from {
+            // Rules 2 do not promise sound plans, and their counts last for a span.
+            if self.upgraded.is_some_and(|upgraded| end < upgraded + SPAN + 3 * WINDOW) {
                 continue;
             }
             let watch =
                 scenario.watches.iter().find(|watch| watch.target_id() == plan.target).expect("it has one");
             let slots = before.amount().zip(after.amount());
-            let claim = Claim { scenario, ledger: &self.network.ledger, watch, end, slots };
+            let claim =
+                Claim { scenario, ledger: &self.network.ledger, watch, end, upgraded: self.upgraded, slots };
             if claim.holds(None) {
                 self.count(Count::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
@@ -182,6 +184,7 @@ impl World<'_, '_> {
             statuses.push(Status {
                 replica: 0,
                 started: now,
+                closed: 0,
                 is_full: false,
                 obstacles: vec![status::Obstacle::Replica],
             });
@@ -204,7 +207,7 @@ impl World<'_, '_> {
         let Some((_, process)) = self.cluster.running().next() else { return };
         let genesis = process.cycle.state().genesis();
         if genesis.rules != Rules::Three {
-            self.sound_from = self.now + SPAN + 3 * WINDOW;
+            self.upgraded = Some(self.now);
         }
         let mut is_watched = vec![false; self.engines.len()];
         for (watch, (_, is_in_force)) in self.scenario.watches.iter().zip(&mut self.deadlines) {
