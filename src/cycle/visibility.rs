@@ -17,7 +17,7 @@ use quorate_knowledge::{
 };
 use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
 
-/// In how many windows a problem must show before it is named. A restart or a policy change disturbs up to two.
+/// In how many windows a problem must show before it is named. A restart usually disturbs up to two.
 const WINDOWS: u32 = 3;
 
 /// The most differences that are tracked. A faulty replica can invent new sources in every window.
@@ -62,6 +62,12 @@ impl Visibility {
             }
         }
         let undecided = genesis.declarations().filter_map(|(declared, mut places)| {
+            // Between exports a conservation check learns nothing, so that neither ends nor prolongs its problem.
+            if let (Condition::Conservation { .. }, Some(Reading::Held { .. })) =
+                (&declared.condition, closed.readings.get(places.start))
+            {
+                return self.undecided.get(&declared.name).map(|before| (declared.name.clone(), *before));
+            }
             let why =
                 places.find_map(|place| undecided(&genesis.policies[place], *closed.readings.get(place)?))?;
             let before = self.undecided.get(&declared.name).map_or(0, |(windows, _)| *windows);

@@ -255,8 +255,13 @@ pub enum Awaited {
     OverdueLevel(Quantity),
     /// The last increase of a counter or histogram.
     Increase(Quantity),
-    /// Stands for any series of its metric, because the replica has not received one whole round of exports yet.
+    /// Its value is not known, because the replica has not received one whole round of exports yet.
     Unseen,
+}
+
+impl Awaited {
+    /// The resource attribute of the key that stands for any series of its source and metric, whatever a selector asks for.
+    pub const ANY_SERIES: &str = "quorate.unseen";
 }
 
 impl SeriesSummary {

@@ -28,11 +28,6 @@ impl Alive {
         }
     }
 
-    /// Returns the newest open window in which a point has counted.
-    pub(crate) fn newest(&self) -> Option<WindowIndex> {
-        self.0.keys().next_back().copied()
-    }
-
     /// Closes a window and those before it, and adds its heartbeats as far as there is room.
     pub(crate) fn close(&mut self, window: WindowIndex, summary: &mut WindowSummary, room: Room) {
         let sources = self.0.remove(&window).unwrap_or_default();

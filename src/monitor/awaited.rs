@@ -9,8 +9,8 @@ use crate::{intake::Unseen, point::MetricKind, series::Entry, share::Kinds};
 use quorate_documents::observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary};
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-/// The resource attribute that keeps the key of [`Awaited::Unseen`] apart from those of real series.
-const UNSEEN: &str = "quorate.unseen";
+/// The resource attribute that turns a series' key into one for its unseen siblings, which the same selectors name.
+const SIBLINGS: &str = "quorate.siblings";
 
 /// Returns the longest export interval that is followed: the default `longest_hold`, and at least 90 s.
 fn longest_interval(window: Millis) -> Millis {
@@ -25,6 +25,8 @@ pub(crate) struct Cadence {
     value: Quantity,
     /// Whether its last sample only set a cumulative baseline, so that its increase is unknown.
     is_partial: bool,
+    /// Whether this was its first sample since a policy began to read it. Its siblings may not have exported since.
+    is_newly_read: bool,
     /// The last two distances between its windows' newest samples, newest first.
     gaps: [Option<Millis>; 2],
 }
@@ -33,6 +35,7 @@ impl Cadence {
     /// Returns the cadence after a window whose newest sample has this time.
     pub(crate) fn after(
         before: Option<Self>,
+        was_passed_over: bool,
         time: UnixMillis,
         summary: &SeriesSummary,
         window: Millis,
@@ -50,6 +53,7 @@ impl Cadence {
             time,
             value,
             is_partial: summary.is_partial(),
+            is_newly_read: was_passed_over && before.is_none() && gap.is_none(),
             gaps: [gap, before.and_then(|before| before.gaps[0])],
         }
     }
@@ -112,16 +116,11 @@ impl Rounds {
         Self { all: started_at, others: started_at, sources: BTreeMap::new() }
     }
 
-    /// Records that series may have been passed over until this time.
-    pub(crate) fn restart(&mut self, time: UnixMillis) {
-        self.all = self.all.max(time);
-    }
-
     /// Records the losses of a closed window.
     pub(crate) fn note_losses(&mut self, unseen: &Unseen, window: WindowIndex, length: Millis) {
         let end = window.close(length);
         if unseen.anything {
-            self.restart(end);
+            self.all = end;
         }
         if unseen.others || unseen.unheard_others {
             self.others = end;
@@ -130,26 +129,32 @@ impl Rounds {
         self.sources.extend(unseen.sources.union(&unseen.unheard).map(|source| (source.clone(), end)));
     }
 
-    /// Returns the awaited series of the window that has just closed.
+    /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is summed over all sources.
     pub(crate) fn awaited<'a>(
         &self,
         entries: impl Iterator<Item = &'a Entry>,
         has_quota: impl Fn(&SourceId) -> bool,
+        is_pooled: impl Fn(&str) -> bool,
         window: WindowIndex,
         length: Millis,
     ) -> Kinds {
         let (start, end) = (window.start(length), window.close(length));
-        let mut metrics: BTreeMap<(&SourceId, &str), Metric<'_>> = BTreeMap::new();
+        let (mut metrics, mut awaited) = (BTreeMap::<(&SourceId, &str), Metric<'_>>::new(), Kinds::new());
         for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
             let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
             if cadence.time >= start {
                 (metric.has_samples, metric.interval) = (true, metric.interval.max(cadence.shortest()));
+                awaited.extend(cadence.is_newly_read.then(|| unseen_like((*entry.key).clone(), SIBLINGS)));
             } else {
                 metric.others.push((entry, cadence));
             }
         }
-        let mut awaited = Kinds::new();
-        for ((source, name), metric) in metrics.into_iter().filter(|(_, metric)| metric.has_samples) {
+        let sampled = metrics.iter().filter(|(_, metric)| metric.has_samples);
+        let pooled: BTreeSet<&str> =
+            sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
+        for ((source, name), metric) in
+            metrics.into_iter().filter(|((_, name), it)| it.has_samples || pooled.contains(name))
+        {
             let mut interval = metric.interval;
             for (entry, cadence) in metric.others {
                 if let Some(state) =
@@ -178,8 +183,15 @@ pub(crate) fn condensed(awaited: &Kinds) -> Kinds {
 }
 
 fn unseen(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
-    let resource = [(UNSEEN.to_owned(), AttributeValue::Integer(1))].into();
-    let key =
-        SeriesKey { source: source.clone(), name: name.to_owned(), attributes: Attributes::new(), resource };
+    let (attributes, resource) = (Attributes::new(), Attributes::new());
+    unseen_like(
+        SeriesKey { source: source.clone(), name: name.to_owned(), attributes, resource },
+        Awaited::ANY_SERIES,
+    )
+}
+
+fn unseen_like(mut key: SeriesKey, marker: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {
+    let own = key.resource.iter().map(|(name, value)| (name.clone(), value.clone()));
+    key.resource = own.chain([(marker.to_owned(), AttributeValue::Integer(1))]).collect();
     ((key, MetricKind::Gauge), SeriesSummary::Awaited(Awaited::Unseen))
 }

@@ -264,9 +264,6 @@ impl Monitor {
     /// Takes up the selection in force. Until there is one, and under rules 1, all series are reported.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.follow(selection) {
-            // Series of the new selection were passed over in the windows that have had samples so far.
-            self.rounds
-                .restart(self.alive.newest().unwrap_or(self.oldest_open).close(self.parameters.window));
             self.own.values_mut().chain([&mut self.others]).for_each(|share| share.unselected.unsettle());
         }
     }
@@ -502,6 +499,7 @@ impl Monitor {
             awaited = self.rounds.awaited(
                 entries,
                 |source| self.own.contains_key(source),
+                |name| selection.names_metric_of_any_source(name),
                 window,
                 self.parameters.window,
             );

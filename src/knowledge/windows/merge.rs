@@ -224,17 +224,18 @@ impl<'a> CountedReports<'a> {
 
     /// MERGE-16.
     fn is_excused(&self, weighted: &Weighted<'_>, indexed: &IndexedReport<'_>, selector: &Selector) -> bool {
-        let is_rare = |key: &SeriesKey| {
-            let has_samples =
-                |other: &&Weighted<'_>| other.summary.series.get(key).is_some_and(|it| !it.is_awaited());
-            let holders = self.distinct.iter().filter(has_samples);
+        let is_rare = |key: &SeriesKey, counts: fn(&SeriesSummary) -> bool| {
+            let holders =
+                self.distinct.iter().filter(|other| other.summary.series.get(key).is_some_and(counts));
             2 * holders.map(|other| other.reports).sum::<usize>() <= self.counted
         };
+        let has_rare_series = indexed.keys(selector).any(|key| is_rare(key, |it| !it.is_awaited()))
+            || indexed.awaited_keys(selector).any(|key| is_rare(key, |_| true));
         let has_source = || match &selector.source {
             Some(source) => has_source(&weighted.summary.series, source),
             None => !weighted.summary.series.is_empty(),
         };
-        self.rules.excuses_uneven_telemetry() && (indexed.keys(selector).any(is_rare) || !has_source())
+        self.rules.excuses_uneven_telemetry() && (has_rare_series || !has_source())
     }
 
     /// MERGE-8. Nothing when all reports are equal, as they are where all replicas saw the same samples.

@@ -1,6 +1,9 @@
 //! The values of indicators within one report (rules MERGE-7, MERGE-14, MERGE-15 and MERGE-17). It compares no reports.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::selection::SeriesLookup;
 use quorate_documents::{
@@ -19,23 +22,28 @@ const MANY_SERIES: usize = 16;
 pub(crate) struct AwaitedSeries<'a> {
     series: SeriesLookup<'a, SeriesSummary>,
     /// The sources of each metric of which it may not have seen every series yet.
-    unseen: BTreeMap<&'a str, Vec<&'a SourceId>>,
+    unseen: BTreeMap<&'a str, BTreeSet<&'a SourceId>>,
 }
 
 impl<'a> AwaitedSeries<'a> {
     pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
         let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaited());
-        let mut unseen: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (key, _) in awaited().filter(|(_, summary)| **summary == SeriesSummary::Awaited(Awaited::Unseen))
+        let mut unseen: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (key, _) in
+            awaited().filter(|(key, _)| key.resource.iter().any(|(name, _)| name == Awaited::ANY_SERIES))
         {
-            unseen.entry(key.name.as_str()).or_default().push(&key.source);
+            unseen.entry(key.name.as_str()).or_default().insert(&key.source);
         }
         Self { series: SeriesLookup::new(rules, awaited()), unseen }
     }
 
     fn may_have_unseen(&self, selector: &Selector) -> bool {
         let sources = self.unseen.get(selector.name.as_str());
-        sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(&source)))
+        sources.is_some_and(|sources| selector.source.as_ref().is_none_or(|source| sources.contains(source)))
+            || self
+                .series
+                .selected(selector)
+                .any(|summary| *summary == SeriesSummary::Awaited(Awaited::Unseen))
     }
 
     /// Returns whether the window's samples may be only a part of the series that a selector names.
@@ -90,6 +98,11 @@ impl<'a> IndexedReport<'a> {
     /// Returns the series that a selector names.
     pub(super) fn keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
         self.series.entries(selector).map(|(key, _)| key)
+    }
+
+    /// Returns the awaited series that a selector names.
+    pub(super) fn awaited_keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
+        self.awaited.series.entries(selector).map(|(key, _)| key)
     }
 
     /// Returns whether the lack of a value proves that there were no samples (MERGE-11).

@@ -126,11 +126,19 @@ impl SeriesSelection {
     /// Returns whether a policy or target reads a metric of this source, with whatever attributes.
     #[must_use]
     pub fn names_metric(&self, source: &SourceId, name: &str) -> bool {
-        [Some(source), None].into_iter().any(|source| {
-            let order =
-                |selector: &Selector| (selector.source.as_ref(), selector.name.as_str()).cmp(&(source, name));
-            self.selectors.binary_search_by(order).is_ok()
-        })
+        self.has_selector_of(Some(source), name) || self.names_metric_of_any_source(name)
+    }
+
+    /// Returns whether a policy or target reads a metric without naming a source.
+    #[must_use]
+    pub fn names_metric_of_any_source(&self, name: &str) -> bool {
+        self.has_selector_of(None, name)
+    }
+
+    fn has_selector_of(&self, source: Option<&SourceId>, name: &str) -> bool {
+        let order =
+            |selector: &Selector| (selector.source.as_ref(), selector.name.as_str()).cmp(&(source, name));
+        self.selectors.binary_search_by(order).is_ok()
     }
 
     /// Like [`Self::has`], if only some selectors count, by their indexes.

@@ -134,3 +134,45 @@ fn a_source_that_fills_the_report_leaves_space_for_what_another_awaits() {
         assert_eq!(&unseen.sources | &unseen.unheard, [flood.clone()].into(), "window {offset}");
     }
 }
+
+/// Posts a gauge at this second of each `(source, metric)`, closes its window, and returns the keys that the report awaits.
+fn awaited_keys(monitor: &mut Monitor, second: u64, posted: &[(&str, &str)]) -> Vec<String> {
+    let mut batch = Batch::default();
+    for (source, name) in posted {
+        batch.push(
+            &SeriesKey { source: SourceId::new(*source).expect("a valid name"), ..series(name) },
+            gauge(second),
+        );
+    }
+    monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(second)));
+    let closed = monitor.close(window(second / 10)).expect("it is open");
+    let awaited = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaited());
+    awaited.map(|(key, _)| format!("{} {}", key.source, key.name)).collect()
+}
+
+fn select(monitor: &mut Monitor, names: &[&str]) {
+    let of_any_source =
+        |name: &&str| Selector { source: None, name: (*name).to_owned(), attributes: Attributes::new() };
+    monitor.select(Arc::new(SeriesSelection::new(&Vec::from_iter(names.iter().map(of_any_source)))));
+}
+
+#[test]
+fn a_selector_without_a_source_awaits_the_other_sources() {
+    let mut monitor = Monitor::new(parameters(), STARTED_AT);
+    select(&mut monitor, &["waiting"]);
+    let seen = [(2, "a"), (12, "b"), (22, "a"), (32, "b"), (42, "a")]
+        .map(|(second, source)| awaited_keys(&mut monitor, second, &[(source, "waiting")]));
+    assert_eq!(seen[3..], [["a waiting"], ["b waiting"]]);
+}
+
+#[test]
+fn a_new_selector_makes_only_its_own_first_value_a_bound() {
+    let (mut monitor, both) = (Monitor::new(parameters(), STARTED_AT), [("a", "old"), ("a", "new")]);
+    select(&mut monitor, &["old"]);
+    for second in (2..100).step_by(10) {
+        awaited_keys(&mut monitor, second, &both);
+    }
+    select(&mut monitor, &["old", "new"]);
+    assert_eq!(awaited_keys(&mut monitor, 102, &both), ["a new"]);
+    assert_eq!(awaited_keys(&mut monitor, 112, &both), [""; 0]);
+}

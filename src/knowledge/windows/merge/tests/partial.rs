@@ -133,6 +133,14 @@ fn uneven_telemetry_is_named_but_only_a_contradiction_costs_standing() {
 }
 
 #[test]
+fn a_series_that_only_one_replica_awaits_does_not_make_it_outlying() {
+    let (common, mut own) = (only(level(&[3])), only(level(&[3])));
+    own.series.insert(key("airflow", "queue", "b"), SeriesSummary::Awaited(Awaited::Level(number(50))));
+    let reports = counted(Rules::Three, &[(&common, &Missed::Nothing, 3), (&own, &Missed::Nothing, 1)]);
+    assert_eq!(reports.outliers([&of_airflow(Statistic::Last, Combine::Sum)].into_iter()).len(), 0);
+}
+
+#[test]
 fn series_that_export_in_other_windows_count_in_a_value_but_are_no_samples() {
     let (five, gauge) = (number(5), level(&[3]));
     let counter = SeriesSummary::Increase { increase: number(3), samples: 1 };
