@@ -1,0 +1,132 @@
+//! The members of an epoch, as `quorate cluster show` and `quorate cluster propose` print them.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use quorate_documents::{
+    genesis::some_names,
+    root::{EpochParameters, Root, RootReplica},
+};
+use quorate_types::{CommitteeSize, Epoch, Protocol, TargetId, Utc};
+
+/// A replica in words.
+#[derive(Clone, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Replica {
+    name: String,
+    owner: String,
+    address: String,
+    keyid: String,
+}
+
+impl fmt::Display for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, owner, address, keyid } = self;
+        write!(f, "{name} at {address}, run by {owner}, key {}", keyid.get(..8).unwrap_or(keyid))
+    }
+}
+
+/// Who takes part.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "committee")]
+pub(super) struct Committee {
+    pub(super) epoch: Epoch,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rules: Option<u32>,
+    pub(super) replicas: Vec<Replica>,
+    decide: usize,
+    pub(super) may_fail: usize,
+    pub(super) owners: Vec<String>,
+    pub(super) owners_needed: u32,
+    pub(super) operators: Vec<String>,
+    pub(super) protocol: Protocol,
+    #[serde(skip_serializing_if = "EpochParameters::is_empty")]
+    pub(super) parameters: EpochParameters,
+    pub(super) until: String,
+}
+
+impl Committee {
+    pub(super) fn of(root: &Root, addresses: &[String]) -> Self {
+        let replica = |(place, replica): (usize, &RootReplica)| Replica {
+            name: format!("r{place}"),
+            owner: replica.owner.clone(),
+            address: match (&replica.address, addresses.get(place)) {
+                (Some(address), _) => address.clone(),
+                (None, Some(known)) if !known.is_empty() => known.clone(),
+                (None, _) => "an unknown address".to_owned(),
+            },
+            keyid: replica.keyid.to_string(),
+        };
+        let size = CommitteeSize::new(root.replicas.len());
+        Self {
+            epoch: root.epoch,
+            rules: root.rules,
+            replicas: root.replicas.iter().enumerate().map(replica).collect(),
+            decide: size.map_or(0, CommitteeSize::quorum),
+            may_fail: size.map_or(0, CommitteeSize::faults),
+            owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
+            owners_needed: root.owner_threshold,
+            operators: root.operators.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect(),
+            protocol: root.protocol,
+            parameters: root.parameters,
+            until: Utc(root.not_after).to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Committee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            epoch,
+            rules: _,
+            replicas,
+            decide,
+            may_fail,
+            owners,
+            owners_needed,
+            operators,
+            protocol,
+            parameters: _,
+            until,
+        } = self;
+        writeln!(
+            f,
+            "epoch {epoch}: {} replicas agree by {}; {decide} decide, {may_fail} may fail or lie",
+            replicas.len(),
+            protocol.name()
+        )?;
+        replicas.iter().try_for_each(|replica| writeln!(f, "  {replica}"))?;
+        writeln!(f, "{owners_needed} of these owners sign the next root: {}", owners.join(", "))?;
+        writeln!(f, "operators: {}", operators.join(", "))?;
+        write!(f, "trusted until {until}")
+    }
+}
+
+/// Who takes part now.
+#[derive(Serialize)]
+pub(super) struct Shown {
+    #[serde(flatten)]
+    pub(super) committee: Committee,
+    /// The targets whose agents could not follow the next root.
+    pub(super) unheard: Vec<TargetId>,
+}
+
+impl fmt::Display for Shown {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.committee)?;
+        match without_agent(&self.unheard) {
+            Some(line) => write!(f, "\n{line}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Agents of the first release tell no replica their name, and know one root only.
+pub(super) fn without_agent(unheard: &[TargetId]) -> Option<String> {
+    (!unheard.is_empty()).then(|| {
+        format!(
+            "agents that are away, or too old for another root: {}; upgrade them first",
+            some_names(unheard)
+        )
+    })
+}

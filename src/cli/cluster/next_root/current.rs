@@ -1,0 +1,72 @@
+//! Reads the epoch that a draft follows, from the replicas or from a root file.
+
+use std::{path::Path, time::Duration};
+
+use crate::{
+    Failure,
+    common::{
+        cluster::read_root,
+        operator::{ReplicaArguments, Replicas, progress},
+        runtime::wait_for,
+    },
+    output::Output,
+};
+use quorate_api::client::Surroundings;
+use quorate_config::{Completion, PolicyFile};
+use quorate_documents::root::VerifiedRoot;
+
+/// Extra time to read the rules in force, because a replica that is down can use up `--timeout` first.
+const RULES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The epoch that a draft follows.
+pub(super) struct CurrentEpoch {
+    pub(super) root: VerifiedRoot,
+    pub(super) around: Surroundings,
+    /// The rules in force. A first root does not state them, so they are unknown if no replicas were reached.
+    pub(super) rules: Option<u32>,
+}
+
+/// The root in force, and what replicas know of each other and of agents.
+pub(super) async fn in_force(
+    arguments: ReplicaArguments,
+    output: Output,
+) -> Result<(VerifiedRoot, Surroundings), Failure> {
+    let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
+    let around = client.surroundings(&root, progress(output)).await;
+    Ok((root, around))
+}
+
+/// Reads the current epoch from the replicas.
+async fn fetch_current(arguments: ReplicaArguments, output: Output) -> Result<CurrentEpoch, Failure> {
+    let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
+    let around = client.surroundings(&root, progress(output)).await;
+    let mut rules = root.root().rules;
+    if rules.is_none() {
+        // A failure is not fatal: a cluster that has lost most of its replicas needs a next root most of all.
+        let served = client.extended(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
+        let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
+        let genesis = file.and_then(|file| file.genesis(&Completion::default()).ok());
+        rules = genesis.map(|genesis| genesis.rules.number());
+    }
+    Ok(CurrentEpoch { root, around, rules })
+}
+
+pub(super) fn before(
+    after: Option<&Path>,
+    replicas: ReplicaArguments,
+    output: Output,
+) -> Result<CurrentEpoch, Failure> {
+    let Some(after) = after else { return wait_for(fetch_current(replicas, output)) };
+    let root = read_root(after)?;
+    let addresses = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+    // A first root does not state its rules, but it has the digest of the genesis, which `init` writes beside it.
+    let beside = || {
+        let genesis = PolicyFile::read(&after.with_file_name("genesis.toml"))
+            .ok()?
+            .genesis(&Completion::default())
+            .ok()?;
+        (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
+    };
+    let rules = root.root().rules.or_else(beside);
+    Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules })
+}

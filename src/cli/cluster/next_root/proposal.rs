@@ -1,0 +1,243 @@
+//! `quorate cluster propose`: completes a draft and lists what its root would change.
+
+use std::{collections::BTreeSet, fmt, path::Path};
+
+use serde::Serialize;
+
+use super::{
+    committee::{Committee, without_agent},
+    current::CurrentEpoch,
+};
+use crate::{
+    ExitCode, Failure,
+    cluster::draft::{failure, new_draft},
+    output::Output,
+    setup::root::spaced,
+};
+use quorate_api::client::Surroundings;
+use quorate_config::draft::Draft;
+use quorate_documents::{
+    root::{EpochParameters, Root, RootReplica},
+    rules::Rules,
+};
+use quorate_types::{Digest, Height, TargetId, span_text};
+
+/// Checks that a cluster can move from the rules in force, if they are known, to the requested ones.
+pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
+    let (oldest, newest) = (Rules::OLDEST.number(), Rules::NEWEST.number());
+    anyhow::ensure!(
+        Rules::numbered(requested).is_some(),
+        "rules {requested} are unknown: this version of quorate supports rules {oldest} to {newest}"
+    );
+    let in_force = in_force.unwrap_or(oldest);
+    anyhow::ensure!(
+        requested >= in_force,
+        "the cluster runs rules {in_force} and cannot return to rules {requested}: use `--rules {in_force}`"
+    );
+    Ok(())
+}
+
+pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Result<ExitCode, Failure> {
+    let CurrentEpoch { root, around: Surroundings { addresses, unheard }, rules } = current;
+    let mut draft = match Draft::read(file).map_err(Failure::configuration)? {
+        Some(draft) => draft,
+        None => {
+            let draft = new_draft(&root, &addresses, rules);
+            draft.write(file).map_err(failure)?;
+            draft
+        }
+    };
+    // `cluster sign` works offline, so the draft must state a default that the root in force does not imply.
+    let default = Draft::default_rules(rules);
+    if draft.rules().is_none() && default != Draft::default_rules(root.root().rules) {
+        draft.set_rules(default);
+        draft.write(file).map_err(failure)?;
+    }
+    let next = draft.next(&root).map_err(failure)?;
+    check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::configuration)?;
+    output.event(&Proposal { unheard, ..Proposal::of(file, root.root(), rules, &next) })?;
+    Ok(ExitCode::Done)
+}
+
+/// What a draft would change.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "proposal")]
+struct Proposal {
+    file: String,
+    fingerprint: String,
+    before: Committee,
+    after: Committee,
+    /// The newest height that is left, when the epoch before has lost its quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    begins_at: Option<Height>,
+    /// Each change in words.
+    changes: Vec<String>,
+    /// The rules in force, if they are known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules_in_force: Option<u32>,
+    /// The newest rules, if this root could move to them and does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newer_rules: Option<u32>,
+    /// The targets whose agents could not follow it.
+    unheard: Vec<TargetId>,
+}
+
+impl Proposal {
+    fn of(file: &Path, before: &Root, rules_in_force: Option<u32>, next: &Root) -> Self {
+        let fingerprint = spaced(&Digest::of(&next.to_bytes()).to_string());
+        // Who stays is reached where the draft says.
+        let address = |old: &RootReplica| {
+            let same = next.replicas.iter().find(|new| new.ed25519 == old.ed25519);
+            same.or(Some(old)).and_then(|it| it.address.clone()).unwrap_or_default()
+        };
+        let addresses: Vec<String> = before.replicas.iter().map(address).collect();
+        let (before, after) = (Committee::of(before, &addresses), Committee::of(next, &[]));
+        let mut changes = changes(&before, &after);
+        if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
+            changes.insert(0, format!("rules: {old}, then {new}"));
+        }
+        let newest = Rules::NEWEST.number();
+        let newer_rules = (!next.standby && next.rules < Some(newest)).then_some(newest);
+        changes.extend(
+            next.standby.then(|| "stands by until the threat level recommends its protocol".to_owned()),
+        );
+        let begins_at = next.recovery.map(|recovery| recovery.height);
+        let (file, unheard) = (file.display().to_string(), Vec::new());
+        Self { file, fingerprint, before, after, begins_at, changes, rules_in_force, newer_rules, unheard }
+    }
+}
+
+fn changes(before: &Committee, after: &Committee) -> Vec<String> {
+    let mut changes = Vec::new();
+    let mut compare = |what: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
+        changes.extend(before.difference(&after).map(|gone| format!("- {what}{gone}")));
+        changes.extend(after.difference(&before).map(|new| format!("+ {what}{new}")));
+    };
+    let lines = |of: &Committee| of.replicas.iter().map(ToString::to_string).collect();
+    compare("", lines(before), lines(after));
+    let names = |names: &[String]| names.iter().cloned().collect();
+    compare("owner ", names(&before.owners), names(&after.owners));
+    compare("operator ", names(&before.operators), names(&after.operators));
+    if after.may_fail < before.may_fail {
+        changes.push(format!(
+            "replicas that may fail or lie: {}, then only {}",
+            before.may_fail, after.may_fail
+        ));
+    }
+    if before.owners_needed != after.owners_needed {
+        changes.push(format!("owners who must sign: {}, then {}", before.owners_needed, after.owners_needed));
+    }
+    if before.protocol != after.protocol {
+        let [before, after] = [before, after].map(|committee| committee.protocol.name());
+        changes.push(format!("agrees by {before}, then by {after}"));
+    }
+    let EpochParameters { window, series_limit, checkpoint_interval } = after.parameters;
+    if let Some(window) = window.filter(|window| before.parameters.window != Some(*window)) {
+        changes.push(format!("windows of {}, with the usual times for them", span_text(window)));
+    }
+    if let Some(limit) = series_limit.filter(|limit| before.parameters.series_limit != Some(*limit)) {
+        changes.push(format!("reports of at most {limit} series"));
+    }
+    if let Some(interval) =
+        checkpoint_interval.filter(|interval| before.parameters.checkpoint_interval != Some(*interval))
+    {
+        changes.push(format!("a checkpoint every {interval} heights"));
+    }
+    if before.until != after.until {
+        changes.push(format!("trusted until {}, then {}", before.until, after.until));
+    }
+    changes
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            file,
+            fingerprint,
+            before,
+            after,
+            begins_at,
+            changes,
+            rules_in_force,
+            newer_rules,
+            unheard,
+        } = self;
+        let rules = after.rules.unwrap_or(1);
+        writeln!(f, "{file}: epoch {}, by rules {rules}, would follow epoch {}", after.epoch, before.epoch)?;
+        if let Some(height) = begins_at {
+            writeln!(
+                f,
+                "epoch {} has lost its quorum: what it decided after height {height} is lost, and every target is on hold until its \
+                 owner's operator resumes it",
+                before.epoch
+            )?;
+        }
+        changes.iter().try_for_each(|change| writeln!(f, "  {change}"))?;
+        writeln!(
+            f,
+            "replicas that may fail or lie: {} of {} now, {} of {} then",
+            before.may_fail,
+            before.replicas.len(),
+            after.may_fail,
+            after.replicas.len()
+        )?;
+        writeln!(
+            f,
+            "to be signed by {} of the present owners ({}) and {} of the next ({})",
+            before.owners_needed,
+            before.owners.join(", "),
+            after.owners_needed,
+            after.owners.join(", ")
+        )?;
+        if let Some(line) = without_agent(unheard) {
+            writeln!(f, "{line}")?;
+        }
+        if rules_in_force.is_none() {
+            writeln!(
+                f,
+                "the rules in force are unknown, because a first root does not state them: if `rules` in genesis.toml is above \
+                 {rules}, pass it as --rules"
+            )?;
+        }
+        if let Some(newer) = newer_rules {
+            writeln!(
+                f,
+                "rules {newer} are available: upgrade all replicas and agents, then run `quorate cluster propose {file} --rules {newer}`"
+            )?;
+        }
+        write!(f, "fingerprint: {fingerprint}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::{Proposal, Root, check_rules};
+    use quorate_documents::fixtures::{next_root, root};
+
+    #[test]
+    fn older_and_unknown_rules_are_refused() {
+        for (requested, in_force) in [(2, Some(2)), (3, Some(2)), (1, None)] {
+            check_rules(requested, in_force).expect("the move is possible");
+        }
+        for (requested, expected) in
+            [(1, "cannot return to rules 1"), (0, "are unknown"), (99, "are unknown")]
+        {
+            let error = check_rules(requested, Some(2)).expect_err(expected).to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_proposal_lists_a_change_of_rules_and_offers_newer_ones() {
+        let text = |in_force: Option<u32>, rules: u32| {
+            let next = Root { rules: Some(rules), ..next_root() };
+            Proposal::of(Path::new("next.toml"), &root(), in_force, &next).to_string()
+        };
+        let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
+        assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
+        assert!(moved.contains("  rules: 2, then 3") && !moved.contains("--rules"), "{moved}");
+        assert!(text(None, 2).contains("the rules in force are unknown"));
+    }
+}

@@ -1,0 +1,57 @@
+//! The output of `quorate cluster sign`: who has signed the next root, and how many signatures are missing.
+
+use std::{collections::BTreeSet, fmt, path::Path};
+
+use serde::Serialize;
+
+use quorate_documents::root::{Root, VerifiedRoot};
+use quorate_types::{Envelope, PublicKey};
+
+/// Who has signed the next root.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "next_root_signed")]
+pub(super) struct Signed {
+    file: String,
+    signed_by: Vec<String>,
+    /// How many of the present owners are missing.
+    missing: usize,
+    /// How many of the next root's are.
+    missing_next: usize,
+}
+
+impl Signed {
+    pub(super) fn of(file: &Path, before: &VerifiedRoot, next: &Root, envelope: &Envelope) -> Self {
+        let signed = |root: &Root| -> Vec<String> {
+            let owners = root.owners.iter().filter(|owner| {
+                PublicKey::from_bytes(owner.ed25519.as_bytes())
+                    .is_ok_and(|key| envelope.signatures().iter().any(|(signer, _)| *signer == key.id()))
+            });
+            owners.map(|owner| owner.name.clone()).collect()
+        };
+        let (present, coming) = (signed(before.root()), signed(next));
+        let missing =
+            |root: &Root, signed: &[String]| (root.owner_threshold as usize).saturating_sub(signed.len());
+        let (missing, missing_next) = (missing(before.root(), &present), missing(next, &coming));
+        let signed_by: BTreeSet<String> = present.into_iter().chain(coming).collect();
+        Self {
+            file: file.display().to_string(),
+            signed_by: signed_by.into_iter().collect(),
+            missing,
+            missing_next,
+        }
+    }
+}
+
+impl fmt::Display for Signed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { file, signed_by, missing, missing_next } = self;
+        write!(f, "{file}: signed by {}", signed_by.join(", "))?;
+        if *missing == 0 && *missing_next == 0 {
+            return write!(f, ": enough\n  next: quorate cluster submit {file}");
+        }
+        write!(
+            f,
+            "; still missing: {missing} of the present owners, {missing_next} of the next\n  next: pass it on"
+        )
+    }
+}

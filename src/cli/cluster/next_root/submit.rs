@@ -1,0 +1,93 @@
+//! `quorate cluster submit`: sends a signed root to the replicas and waits for its epoch to start.
+
+use std::{fmt, path::Path};
+
+use serde::Serialize;
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        cluster::read_envelope,
+        operator::{self, ReplicaArguments, Replicas, progress},
+    },
+    output::Output,
+};
+use quorate_documents::root::{Root, VerifiedRoot};
+use quorate_knowledge::{conduct::Standby, fold::is_standby};
+use quorate_types::{Digest, Envelope, Epoch};
+
+pub(super) async fn submit(
+    file: &Path,
+    force: bool,
+    arguments: ReplicaArguments,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let bytes = read_envelope(file)?;
+    let replicas = Replicas::open(arguments, output).await?;
+    if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| is_standby(&bytes)) {
+        return stand_by(&envelope, &replicas, output).await;
+    }
+    let Replicas { client, root, .. } = replicas;
+    let next = if Envelope::from_json(&bytes)
+        .is_ok_and(|it| Digest::of(it.unverified_body()) == root.committee().root())
+    {
+        root.clone()
+    } else {
+        VerifiedRoot::following(root.before(), &bytes).map_err(|error| {
+            Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
+                .next("`quorate cluster propose` says who must sign, and what is in force")
+        })?
+    };
+    let served_by = if force {
+        client.force_root(&root, &next, progress(output)).await
+    } else {
+        client.submit_root(&root, &next, progress(output)).await
+    };
+    let served_by = served_by.map_err(operator::failure)?;
+    output.event(&Begun { epoch: next.committee().epoch(), served_by, asked: client.given() })?;
+    Ok(ExitCode::Done)
+}
+
+/// Hands over a standby root, and waits until it stands by or has begun its epoch.
+async fn stand_by(envelope: &Envelope, replicas: &Replicas, output: Output) -> Result<ExitCode, Failure> {
+    let digest = Digest::of(envelope.unverified_body());
+    let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
+    let standby = Standby { epoch: root.epoch, protocol: root.protocol, digest };
+    replicas.client.submit_standby(envelope, progress(output)).await.map_err(operator::failure)?;
+    let (overview, _) =
+        replicas.conduct(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch).await?;
+    output.event(&StandsBy { standby, has_begun: overview.epoch >= standby.epoch })?;
+    Ok(ExitCode::Done)
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "standby")]
+struct StandsBy {
+    #[serde(flatten)]
+    standby: Standby,
+    has_begun: bool,
+}
+
+impl fmt::Display for StandsBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has_begun { write!(f, "epoch {} has begun", self.standby.epoch) } else { self.standby.fmt(f) }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "epoch_begun")]
+struct Begun {
+    epoch: Epoch,
+    served_by: usize,
+    asked: usize,
+}
+
+impl fmt::Display for Begun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { epoch, served_by, asked } = self;
+        write!(
+            f,
+            "epoch {epoch} has begun, as {served_by} of {asked} replicas say\n  next: if the root adds replicas, start them: `quorate join --help`"
+        )
+    }
+}
