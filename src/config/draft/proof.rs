@@ -1,0 +1,47 @@
+//! Proofs of possession: each key in a draft signs its own entry, unless the root in force already names it.
+
+use super::{DraftError, Key, Role};
+use quorate_documents::root::Root;
+use quorate_types::{Digest, PublicKey, Signature, pae};
+
+/// Under which a key signs that its holder drafts with it.
+const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
+
+/// What a key signs: names have no line ends, so no two entries have the same bytes.
+pub(super) fn statement(party: &str, role: Role, name: &str, key: Digest) -> Vec<u8> {
+    pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
+}
+
+/// Whether the root in force names this key for the same party and role.
+fn stands_in(in_force: &Root, party: &str, role: Role, key: Digest) -> bool {
+    let is_it = |ed25519: &Digest, owner: &str| *ed25519 == key && owner == party;
+    match role {
+        Role::Owner => in_force.owners.iter().any(|it| is_it(&it.ed25519, &it.name)),
+        Role::Replica => in_force.replicas.iter().any(|it| is_it(&it.ed25519, &it.owner)),
+        Role::Operator => in_force.operators.iter().any(|it| is_it(&it.ed25519, &it.owner)),
+    }
+}
+
+/// The key of an entry that its holder has signed, or that is in force.
+pub(super) fn proven(
+    party: &str,
+    role: Role,
+    entry: &Key,
+    in_force: Option<&Root>,
+) -> Result<PublicKey, DraftError> {
+    let Key { name, key: raw, proof } = entry;
+    let stands = in_force.is_some_and(|root| stands_in(root, party, role, *raw));
+    let (party, name) = (party.to_owned(), name.clone());
+    let key = match PublicKey::from_bytes(raw.as_bytes()) {
+        Ok(key) => key,
+        Err(error) => return Err(DraftError::Key { party, role, name, error }),
+    };
+    let signed = statement(&party, role, &name, *raw);
+    let is_proven = signature(proof).is_some_and(|proof| key.verify(&signed, &proof).is_ok());
+    if is_proven || stands { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
+}
+
+/// Parses a signature from 128 lower-case hexadecimal digits.
+fn signature(hex: &str) -> Option<Signature> {
+    Some(Signature::from_bytes(base16ct::lower::decode_vec(hex).ok()?.try_into().ok()?))
+}

@@ -1,0 +1,156 @@
+//! Derives the first or the next root from a draft. Equal drafts give the same root, byte for byte.
+
+use jiff::{civil::Date, tz::TimeZone};
+
+use super::{Draft, DraftError, Key, Party, Role, closings::recovery, error::missing, proof::proven};
+use quorate_consensus::limits::LEAST_CHECKPOINT_INTERVAL;
+use quorate_documents::{
+    root::{EpochParameters, Root, RootOperator, RootOwner, RootReplica, UnsignedRootError, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_types::{CommitteeSize, Digest, Epoch, Protocol, UnixMillis};
+
+/// Who takes part, as a root names them.
+struct Members {
+    owners: Vec<RootOwner>,
+    replicas: Vec<RootReplica>,
+    operators: Vec<RootOperator>,
+}
+
+impl Draft {
+    /// The root that the owners will sign.
+    ///
+    /// # Errors
+    /// [`DraftError`] says what is missing or wrong.
+    pub fn root(&self) -> Result<Root, DraftError> {
+        let genesis = self.genesis()?;
+        if self.protocol.is_some() || self.standby {
+            return Err(missing("the first epoch always agrees by hotstuff-2; a later root can change that"));
+        }
+        if !self.parameters()?.is_empty() {
+            return Err(missing(
+                "a first root takes window, series_limit and checkpoint_interval from the policy file",
+            ));
+        }
+        let Members { owners, mut replicas, operators } = self.members(None)?;
+        replicas.iter_mut().for_each(|replica| replica.address = None);
+        let root = Root {
+            v: 1,
+            cluster: Digest::ZERO,
+            epoch: Epoch::new(1),
+            owner_threshold: self.threshold(&owners)?,
+            replicas,
+            owners,
+            operators,
+            genesis: genesis.digest(),
+            not_after: self.until()?,
+            prev: Digest::ZERO,
+            rules: None,
+            protocol: Protocol::default(),
+            parameters: EpochParameters::default(),
+            recovery: None,
+            standby: false,
+        };
+        root.check(&genesis)?;
+        Ok(root)
+    }
+
+    /// The root that would follow the one in force. Who stays keeps the place; who is new takes one that became free, or the next.
+    ///
+    /// # Errors
+    /// [`DraftError`] says what is missing or wrong.
+    pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
+        let (in_force, committee) = (before.root(), before.committee());
+        let Members { owners, replicas, operators } = self.members(Some(in_force))?;
+        let rules = self.rules.unwrap_or_else(|| Self::default_rules(in_force.rules));
+        Rules::numbered(rules).ok_or(DraftError::Rules(rules))?;
+        let replicas = in_places(&in_force.replicas, replicas);
+        let root = Root {
+            v: 2,
+            cluster: committee.cluster(),
+            epoch: committee.epoch().next(),
+            owner_threshold: self.threshold(&owners)?,
+            recovery: recovery(&self.closed, before, &replicas)?,
+            replicas,
+            owners,
+            operators,
+            genesis: in_force.genesis,
+            not_after: self.until()?,
+            prev: committee.root(),
+            rules: Some(rules),
+            protocol: self.protocol.unwrap_or(in_force.protocol),
+            standby: self.standby,
+            parameters: self.parameters()?,
+        };
+        root.check_after(before.before()).map_err(UnsignedRootError::from)?;
+        Ok(root)
+    }
+
+    fn parameters(&self) -> Result<EpochParameters, DraftError> {
+        let Self { window, series_limit, checkpoint_interval, .. } = self;
+        if let Some(interval) = checkpoint_interval.filter(|interval| *interval < LEAST_CHECKPOINT_INTERVAL) {
+            return Err(DraftError::Interval(interval));
+        }
+        let window = window.as_ref().map(|window| window.0);
+        Ok(EpochParameters { window, series_limit: *series_limit, checkpoint_interval: *checkpoint_interval })
+    }
+
+    /// How many owners must sign: those that the draft says, otherwise a quorum.
+    fn threshold(&self, owners: &[RootOwner]) -> Result<u32, DraftError> {
+        let needed = CommitteeSize::new(owners.len())?.quorum();
+        Ok(self.owners_needed.unwrap_or(u32::try_from(needed).unwrap_or(u32::MAX)))
+    }
+
+    /// All parties' keys. Those that are not in force in the same role have a proof.
+    fn members(&self, in_force: Option<&Root>) -> Result<Members, DraftError> {
+        let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
+        let proven = |party: &str, role, entry: &Key| proven(party, role, entry, in_force);
+        for Party { name: party, owner, replicas: own, operators: acting } in &self.parties {
+            let owner = owner.as_ref().ok_or_else(|| missing(format!("party {party} has no owner's key")))?;
+            proven(party, Role::Owner, owner)?;
+            owners.push(RootOwner { name: party.clone(), ed25519: owner.key });
+            for replica in own {
+                let key = proven(party, Role::Replica, replica)?;
+                replicas.push(RootReplica {
+                    keyid: key.id(),
+                    ed25519: replica.key,
+                    owner: party.clone(),
+                    address: Some(replica.name.clone()),
+                });
+            }
+            for operator in acting {
+                proven(party, Role::Operator, operator)?;
+                let (name, ed25519) = (operator.name.clone(), operator.key);
+                operators.push(RootOperator { name, ed25519, owner: party.clone() });
+            }
+        }
+        if replicas.is_empty() {
+            return Err(missing("no party has added a replica"));
+        }
+        CommitteeSize::new(replicas.len())?;
+        Ok(Members { owners, replicas, operators })
+    }
+
+    fn until(&self) -> Result<UnixMillis, DraftError> {
+        let day = self.expires.parse::<Date>().ok().and_then(|day| day.to_zoned_datetime(TimeZone::UTC).ok());
+        let ms = day.and_then(|day| u64::try_from(day.timestamp().as_millisecond()).ok());
+        let ms = ms.ok_or_else(|| {
+            missing(format!("expires = {:?} is not a day such as \"2036-12-31\"", self.expires))
+        })?;
+        Ok(UnixMillis::new(ms))
+    }
+}
+
+/// Those who stay at their places, and the others where there is room.
+fn in_places(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
+    let mut take = |old: &RootReplica| {
+        let place = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;
+        Some(now.remove(place))
+    };
+    let mut places: Vec<Option<RootReplica>> = before.iter().map(&mut take).collect();
+    let mut new = now.into_iter();
+    for free in places.iter_mut().filter(|place| place.is_none()) {
+        *free = new.next();
+    }
+    places.into_iter().flatten().chain(new).collect()
+}

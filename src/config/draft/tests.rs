@@ -1,0 +1,142 @@
+//! Drafts are written, read back and turned into roots.
+
+use super::{Completion, Draft, DraftError, PolicyFile, Role};
+use quorate_documents::{
+    fixtures::{next_root, owner_keys, seal, verified_root},
+    root::{EpochParameters, ROOT_TYPE, Root, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
+
+const POLICIES: &str = include_str!("../../../examples/policies/airflow.toml");
+
+fn key(seed: u8) -> SecretKey {
+    SecretKey::from_seed(&[seed; 32])
+}
+
+/// Four parties with a replica and an operator each.
+fn complete() -> Draft {
+    let mut draft = Draft::new(UnixMillis::new(2_113_000_000_000));
+    for (party, seed) in ["acme", "bolt", "core", "dyne"].into_iter().zip((10..).step_by(10)) {
+        let address = format!("{party}.example:7100");
+        draft.add(party, Role::Replica, &address, &key(seed)).expect("an address");
+        draft.add(party, Role::Operator, &format!("ops@{party}"), &key(seed + 1)).expect("a name");
+        draft.add(party, Role::Owner, "", &key(seed + 2)).expect("a name");
+    }
+    let file = PolicyFile::parse("policy.toml", POLICIES).expect("the example is sound");
+    let agents = file.targets_without_agent().cloned().map(|target| (target, key(99).public())).collect();
+    let completion = Completion { agents, owner: Some("bolt".to_owned()), rules: Rules::NEWEST };
+    draft.set_policies(&file, &completion).expect("it is complete");
+    draft
+}
+
+fn read(text: &str) -> Result<Draft, String> {
+    let folder = tempfile::tempdir().expect("a folder for the test");
+    let path = folder.path().join("draft.toml");
+    std::fs::write(&path, text).expect("the folder is writable");
+    Draft::read(&path).map(|draft| draft.expect("it is there")).map_err(|error| error.message().to_owned())
+}
+
+#[test]
+fn a_draft_reads_back_and_gives_every_party_the_same_root() {
+    let draft = complete();
+    let again = read(&draft.to_string()).expect("it was written");
+    assert_eq!(again, draft);
+    let root = again.root().expect("it is complete");
+    assert_eq!(root.to_bytes(), draft.root().expect("it is complete").to_bytes());
+    assert_eq!((root.replicas.len(), root.owners.len(), root.owner_threshold), (4, 4, 3));
+    assert_eq!(draft.addresses().next(), Some("acme.example:7100"));
+    assert_eq!(root.not_after, UnixMillis::new(2_113_084_800_000), "the midnight that follows");
+}
+
+#[test]
+fn a_key_takes_the_place_of_the_one_before() {
+    let mut draft = complete();
+    draft.add("bolt", Role::Replica, "bolt.example:7100", &key(77)).expect("an address");
+    let root = draft.root().expect("it is complete");
+    assert_eq!(root.replicas[1].keyid, key(77).public().id());
+    draft.add("bolt", Role::Replica, "other.example:7100", &key(77)).expect("an address");
+    assert_eq!(draft.addresses().nth(1), Some("other.example:7100"));
+}
+
+#[test]
+fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
+    let text = complete().to_string();
+    let (ours, theirs) = (key(12).public(), key(11).public());
+    let hex = |key: quorate_types::PublicKey| Digest::from_bytes(key.to_bytes()).to_string();
+    let rows = [
+        // Someone claims another's key, or changes where a replica is.
+        (text.replace(&hex(ours), &hex(theirs)), "has not signed this entry"),
+        (text.replace("core.example:7100", "evil.example:7100"), "party core, replica \"evil.example:7100\""),
+        (text.replace(&hex(ours), &"00".repeat(32)), "small order"),
+        (text.replace("owner = {", "# owner = {"), "party acme has no owner's key"),
+        (text.split("\n[genesis]").next().unwrap_or_default().to_owned(), "--policy"),
+        (text.replace("expires = \"2036", "expires = \"36"), "is not a day"),
+        (format!("window = \"1s\"\n{text}"), "from the policy file"),
+        (text.replace("[[party]]", "[[party]]\nownr = 1"), "did you mean `owner`?"),
+    ];
+    for (text, expected) in rows {
+        let told = read(&text).and_then(|draft| draft.root().map_err(|error| error.to_string()));
+        assert!(told.as_ref().is_err_and(|told| told.contains(expected)), "{expected}: {told:?}");
+    }
+    let mut draft = complete();
+    assert!(matches!(draft.add("a b", Role::Owner, "", &key(1)), Err(DraftError::Name(_))));
+    assert!(matches!(draft.add("acme", Role::Replica, "here", &key(1)), Err(DraftError::Address(_))));
+    draft.add("acme", Role::Operator, "ada", &key(10)).expect("a name");
+    let twice = draft.root().expect_err("a replica's key is an operator's").to_string();
+    assert!(twice.contains("a key stands twice"), "{twice}");
+}
+
+#[test]
+fn in_the_next_root_members_keep_their_places_and_only_newcomers_need_proofs() {
+    let before = verified_root();
+    let addresses = ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned);
+    let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
+    assert!(draft.is_next());
+    assert_eq!(read(&draft.to_string()), Ok(draft.clone()));
+    let keys = |root: &Root| root.replicas.iter().map(|replica| replica.ed25519).collect::<Vec<_>>();
+    let mut expected = keys(before.root());
+    let next = draft.next(&before).expect("nothing changes");
+    assert_eq!((keys(&next), next.rules), (expected.clone(), Some(2)));
+    let text = format!("window = \"30s\"\nseries_limit = 500\ncheckpoint_interval = 900\n{draft}");
+    let other = read(&text).expect("it can be read");
+    assert_eq!(read(&other.to_string()), Ok(other.clone()));
+    let parameters = EpochParameters {
+        window: Some(Millis::from_secs(30)),
+        series_limit: Some(500),
+        checkpoint_interval: Some(900),
+    };
+    assert_eq!(other.next(&before).expect("members are the same").parameters, parameters);
+
+    draft.replace(expected[1], "e:1", &key(50)).expect("it is there");
+    assert!(matches!(draft.replace(expected[1], "f:1", &key(51)), Err(DraftError::Missing(_))));
+    let hex = |seed| Digest::from_bytes(key(seed).public().to_bytes());
+    expected[1] = hex(50);
+    assert_eq!(keys(&draft.next(&before).expect("one machine is another")), expected);
+
+    let text = draft.to_string();
+    for (text, why) in [
+        (text.replace(&hex(50).to_string(), &hex(51).to_string()), "has not signed this entry"),
+        (text.replace("rules = 2", "rules = 9"), "rules = 9: this program knows rules 1 to 3"),
+        (format!("checkpoint_interval = 9\n{text}"), "checkpoint_interval is 9, and must be at least"),
+    ] {
+        let refused = read(&text).expect("it can be read").next(&before).expect_err("it is wrong");
+        assert!(refused.to_string().contains(why), "{refused}");
+    }
+}
+
+#[test]
+fn a_next_root_keeps_the_rules_in_force_but_leaves_rules_1() {
+    let (first, addresses) = (verified_root(), ["a:1", "b:1", "c:1", "d:1"].map(str::to_owned));
+    for (in_force, expected) in [(1, 2), (2, 2), (3, 3)] {
+        let envelope =
+            seal(ROOT_TYPE, Root { rules: Some(in_force), ..next_root() }.to_bytes(), &owner_keys());
+        let before = VerifiedRoot::following(first.before(), &envelope).expect("it follows");
+        let mut draft = Draft::of(before.root(), &addresses, UnixMillis::new(2_113_000_000_000));
+        assert_eq!(draft.rules(), Some(expected));
+        draft.rules = None;
+        assert_eq!(draft.next(&before).expect("it is complete").rules, Some(expected));
+        draft.set_rules(3);
+        assert_eq!(draft.next(&before).expect("it is complete").rules, Some(3));
+    }
+}
