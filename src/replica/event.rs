@@ -225,13 +225,14 @@ pub enum ReplicaEvent {
 /// Formats a finding's numbers, starting with a colon. Returns an empty string if it has none.
 ///
 /// The wording is neutral because the meaning of `against` varies. For a threshold it is the bound that starts the symptom in the first
-/// window, and the bound that ends it afterwards. Without an observed value it is the longest allowed silence in seconds.
+/// window, and the bound that ends it afterwards. Without an observed value it is the longest allowed time without
+/// activity, in seconds: no samples for `absent`, and no increase for `inactive`.
 #[must_use]
 pub fn seen(observed: Option<&str>, against: Option<&str>) -> String {
     match (observed, against) {
         (Some(observed), Some(against)) => format!(": {observed}, compared with {against}"),
         (Some(observed), None) => format!(": {observed}"),
-        (None, Some(allowed)) => format!(": silent for longer than {allowed} s"),
+        (None, Some(allowed)) => format!(": no activity for longer than {allowed} s"),
         (None, None) => String::new(),
     }
 }
@@ -361,7 +362,7 @@ mod tests {
     #[test]
     fn a_finding_does_not_claim_to_clear_at_the_bound_that_started_it() {
         assert_eq!(finding_details("threshold", Some("50"), Some("30")), ": 50, compared with 30");
-        assert_eq!(finding_details("absence", None, Some("30")), ": silent for longer than 30 s");
+        assert_eq!(finding_details("absence", None, Some("30")), ": no activity for longer than 30 s");
     }
 
     #[test]

@@ -264,7 +264,7 @@ mod tests {
             "checkpoint at height 512 (state 0000000000000000) (only r0)\n",
             "r0's database does not hold heights 1 to 512",
             "policies: 0 (df3f6198..) of the genesis\n",
-            "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: silent for longer than 30 s\n",
+            "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: no activity for longer than 30 s\n",
             "target pool: plan 4 (0000000000000000), act\n",
             "target pool: its series have contradicted its agent since 1970-01-01 00:00:01.000 UTC; nothing is planned",
             "policy mistyped is idle: it has not read a value yet\n",
