@@ -95,10 +95,13 @@ impl OperatorClient {
                     }
                     Err(said) => said,
                 };
-                progress(url, &said);
+                if handed.get(&place) != Some(&said) {
+                    progress(url, &said);
+                }
                 handed.insert(place, said);
             }
-            if is_queued {
+            let have_all_refused = handed.values().all(|said| matches!(said, Handed::Refused(_)));
+            if is_queued || have_all_refused {
                 break;
             }
         }

@@ -23,9 +23,9 @@ use crate::{
     testing::snapshot,
 };
 use quorate_documents::{
-    fixtures::{committee, operator_keys, owner_keys, root, seal, target, verified_root},
+    fixtures::{committee, next_root, operator_keys, owner_keys, root, seal, target, verified_root},
     head::Mode,
-    root::{ROOT_TYPE, Root},
+    root::{ROOT_TYPE, Root, VerifiedRoot},
 };
 use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
 use quorate_runtime::http::client::HttpClient;
@@ -280,4 +280,18 @@ async fn policies_are_believed_of_enough_replicas_once_they_say_what_is_waited_f
     let changed = |said: &ServedPolicies| said.status.in_force != old.status.in_force;
     let said = client.policies(&verified_root(), changed, |_, _| {}).await;
     assert_eq!(said.expect("two of four say so"), new);
+}
+
+#[tokio::test]
+async fn each_refusal_of_a_root_is_reported_once() {
+    let answering =
+        |status: StatusCode, body: Value| Router::new().route("/v1/roots", post((status, Json(body))));
+    let refusing = || answering(StatusCode::CONFLICT, json!({"error": "an agent is too old"}));
+    let (before, envelope) = (verified_root(), seal(ROOT_TYPE, next_root().to_bytes(), &owner_keys()));
+    let next = VerifiedRoot::following(before.before(), &envelope).expect("it follows");
+    for other in [refusing(), answering(StatusCode::OK, json!({"status": "accepted"}))] {
+        let (client, mut reports) = (client(vec![refusing(), other], PATIENCE).await, 0);
+        client.submit_root(&before, &next, |_, _| reports += 1).await.expect_err("no replica queues it");
+        assert_eq!(reports, 2);
+    }
 }

@@ -12,6 +12,7 @@ use crate::{
     },
     output::Output,
 };
+use quorate_api::client::Handed;
 use quorate_documents::root::{Root, VerifiedRoot};
 use quorate_knowledge::{conduct::Standby, fold::is_standby};
 use quorate_types::{Digest, Envelope, Epoch};
@@ -38,12 +39,14 @@ pub(super) async fn submit(
                 .next("`quorate cluster propose` says who must sign, and what is in force")
         })?
     };
+    let mut refusals = Refusals::new(output);
     let served_by = if force {
-        client.force_root(&root, &next, progress(output)).await
+        client.force_root(&root, &next, refusals.collect()).await
     } else {
-        client.submit_root(&root, &next, progress(output)).await
+        client.submit_root(&root, &next, refusals.collect()).await
     };
     let served_by = served_by.map_err(operator::failure)?;
+    refusals.print();
     output.event(&Begun { epoch: next.committee().epoch(), served_by, asked: client.given() })?;
     Ok(ExitCode::Done)
 }
@@ -53,11 +56,39 @@ async fn stand_by(envelope: &Envelope, replicas: &Replicas, output: Output) -> R
     let digest = Digest::of(envelope.unverified_body());
     let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
     let standby = Standby { epoch: root.epoch, protocol: root.protocol, digest };
-    replicas.client.submit_standby(envelope, progress(output)).await.map_err(operator::failure)?;
+    let mut refusals = Refusals::new(output);
+    replicas.client.submit_standby(envelope, refusals.collect()).await.map_err(operator::failure)?;
+    refusals.print();
     let (overview, _) =
         replicas.conduct(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch).await?;
     output.event(&StandsBy { standby, has_begun: overview.epoch >= standby.epoch })?;
     Ok(ExitCode::Done)
+}
+
+/// Refusals of single replicas. They are printed only after a success, because the error of a failure lists them.
+struct Refusals {
+    held: Vec<(String, Handed)>,
+    output: Output,
+}
+
+impl Refusals {
+    const fn new(output: Output) -> Self {
+        Self { held: Vec::new(), output }
+    }
+
+    /// Returns a progress callback that holds refusals back and prints everything else.
+    fn collect(&mut self) -> impl FnMut(&str, &Handed) {
+        let mut print = progress(self.output);
+        move |replica, response| match response {
+            Handed::Refused(_) => self.held.push((replica.to_owned(), response.clone())),
+            Handed::Taken | Handed::Unanswered(_) => print(replica, response),
+        }
+    }
+
+    fn print(self) {
+        let mut print = progress(self.output);
+        self.held.iter().for_each(|(replica, response)| print(replica, response));
+    }
 }
 
 #[derive(Serialize)]
