@@ -5,6 +5,7 @@
 pub mod client;
 pub mod entrance;
 mod outcome;
+mod outdated_agents;
 mod responses;
 mod series;
 pub mod status;
@@ -14,5 +15,6 @@ pub mod testing;
 pub mod tokens;
 
 pub use outcome::{HeadMark, Outcome, RequestOutcome};
+pub use outdated_agents::OutdatedAgents;
 pub use responses::{Heads, Plans, ProvenOffences, ServedPolicies};
 pub use series::{SeriesList, ServedHistogram, ServedSeries};

@@ -3,10 +3,13 @@
 //! Invariant: each root is verified against the one before it.
 
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Handed, OperatorClient, OperatorClientError, agreed, post, times, words};
-use crate::status::{PeerStatus, StatusSnapshot};
+use crate::{
+    OutdatedAgents,
+    status::{PeerStatus, StatusSnapshot},
+};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_knowledge::log::refusal::RootRefusal;
 use quorate_runtime::http::client::HttpAnswer;
@@ -131,6 +134,22 @@ impl OperatorClient {
         }
         let said = words(&handed, |_| true);
         Err(OperatorClientError::NotCommitted { taken, given: self.given(), said })
+    }
+
+    /// Returns the active agents that cannot follow these rules, merged from all replicas that answer.
+    ///
+    /// The result is `complete` if a quorum's answers are: every quorum includes a replica that a working agent polls.
+    pub async fn outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
+        let mut answers = self.ask(&format!("/v1/outdated-agents?rules={rules}"), 0);
+        while answers.latest.len() < self.given() && answers.next(|_, _| {}).await {}
+        let all: Vec<OutdatedAgents> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
+        let targets: BTreeSet<&TargetId> = all.iter().flat_map(|one| &one.targets).collect();
+        OutdatedAgents {
+            count: all.iter().map(|one| one.count).fold(targets.len(), usize::max),
+            targets: targets.into_iter().cloned().collect(),
+            unnamed: all.iter().any(|one| one.unnamed),
+            complete: all.iter().filter(|one| one.complete).count() >= root.committee().size().quorum(),
+        }
     }
 
     /// Where the replicas reach each other, and which targets' agents they know.

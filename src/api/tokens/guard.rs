@@ -57,7 +57,7 @@ impl Access {
             "/v1/heads" | "/v1/plans" => Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator]),
             "/v1/receipts" => Self::Needs(&[Scope::Agent]),
             "/v1/status" | "/metrics" => Self::Needs(&[Scope::Read, Scope::Operator]),
-            "/v1/evidence" | "/v1/advice" | "/v1/policies" | "/v1/series" => {
+            "/v1/evidence" | "/v1/advice" | "/v1/outdated-agents" | "/v1/policies" | "/v1/series" => {
                 Self::Needs(&[Scope::Read, Scope::Operator])
             }
             path if path.starts_with("/v1/evidence/") || path.starts_with("/v1/bundles/") => {
@@ -294,7 +294,7 @@ mod tests {
         let all = secrets.iter().map(|(scope, token)| listed(scope.as_str(), token, &[*scope], None));
         guarded.tokens.send_replace(Tokens(all.collect()));
         let readers = [Scope::Agent, Scope::Operator, Scope::Read];
-        let rows: [(&str, &[Scope]); 29] = [
+        let rows: Vec<(&str, &[Scope])> = vec![
             ("/livez", &scopes),
             ("/readyz", &scopes),
             ("/v1/openapi.json", &scopes),
@@ -314,6 +314,7 @@ mod tests {
             ("/metrics", &[Scope::Operator, Scope::Read]),
             ("/v1/evidence", &[Scope::Operator, Scope::Read]),
             ("/v1/policies", &[Scope::Operator, Scope::Read]),
+            ("/v1/outdated-agents", &[Scope::Operator, Scope::Read]),
             ("/v1/series", &[Scope::Operator, Scope::Read]),
             ("/v1/advice", &[Scope::Operator, Scope::Read]),
             ("/v1/evidence/00", &[Scope::Operator, Scope::Read]),

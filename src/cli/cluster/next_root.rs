@@ -158,6 +158,11 @@ fn draft_after(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
     Ok(draft.unwrap_or_else(|| new_draft(&current.root, &current.around.addresses, current.rules)))
 }
 
+/// Returns the rules that the draft in a file states. An unreadable draft is reported when it is used.
+fn drafted_rules(file: &Path) -> Option<u32> {
+    Draft::read(file).ok()??.rules()
+}
+
 fn key_of(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     let (place, replicas) =
         (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
@@ -186,7 +191,7 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
             Ok(ExitCode::Done)
         }
         NextCommand::Propose { file, protocol, standby, rules, after, replicas } => {
-            let current = before(after.as_deref(), replicas, output)?;
+            let current = before(rules.or_else(|| drafted_rules(&file)), after.as_deref(), replicas, output)?;
             if protocol.is_some() || rules.is_some() {
                 let mut draft = draft_after(&file, &current)?;
                 if let Some(protocol) = protocol {
@@ -201,14 +206,14 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
             propose(&file, current, output)
         }
         NextCommand::Remove { file, old, after, replicas } => {
-            let current = before(after.as_deref(), replicas, output)?;
+            let current = before(drafted_rules(&file), after.as_deref(), replicas, output)?;
             let mut draft = draft_after(&file, &current)?;
             draft.remove(key_of(&old, &current.root)?).map_err(failure)?;
             draft.write(&file).map_err(failure)?;
             propose(&file, current, output)
         }
         NextCommand::Replace { file, old, with: (address, key), after, replicas } => {
-            let current = before(after.as_deref(), replicas, output)?;
+            let current = before(drafted_rules(&file), after.as_deref(), replicas, output)?;
             let lost = key_of(&old, &current.root)?;
             let mut draft = draft_after(&file, &current)?;
             let key = read_secret_key(&key).map_err(Failure::refused)?;

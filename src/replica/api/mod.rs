@@ -11,6 +11,7 @@ mod heard;
 mod offences;
 mod openapi;
 mod operator_requests;
+mod outdated_agents;
 mod plans;
 mod policies;
 mod receipts;
@@ -109,6 +110,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(roots::router())
         .merge(receipts::router())
         .merge(operator_requests::router())
+        .merge(outdated_agents::router())
         .merge(policies::router())
         .merge(series::router())
         .merge(offences::router())

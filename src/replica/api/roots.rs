@@ -17,10 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-use super::{
-    AgentApi, ApiError, DocumentKind, Stage,
-    heard::{AgentName, SILENT_AFTER},
-};
+use super::{AgentApi, ApiError, DocumentKind, Stage, heard::SILENT_AFTER, outdated_agents};
 use quorate_consensus::CLOSED;
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_cycle::Ending;
@@ -31,7 +28,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     conduct::Standby,
-    fold::{Operations, check_ordered, is_standby, judge_root},
+    fold::{check_ordered, is_standby, judge_root},
     log::{command::ControlCommand, refusal::RootRefusal},
 };
 use quorate_runtime::clock;
@@ -146,7 +143,7 @@ async fn receive(
     if force != Some(true)
         && let Some(rules) = next.root().rules.and_then(Rules::numbered)
     {
-        check_agents(&api, &in_force.genesis, &operations, rules)?;
+        check_agents(&api, &in_force.genesis, rules)?;
     }
     if next.root().recovery.is_some() {
         api.closed.leave(&next, &api.members.committee).map_err(|why| refused(&api, &why))?;
@@ -170,30 +167,13 @@ async fn receive(
 ///
 /// A replica that misses the agent cannot let the move through alone: new rules need the acceptance of a quorum, and each quorum
 /// includes one of the f + 1 replicas that a working agent polls. Standby roots need no check, because they cannot change the rules.
-fn check_agents(
-    api: &AgentApi,
-    genesis: &Genesis,
-    operations: &Operations,
-    rules: Rules,
-) -> Result<(), ApiError> {
+fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
         return Ok(());
     }
-    let (now, seconds) = (clock::wall_clock(), SILENT_AFTER.as_millis() / 1_000);
-    let outdated = api.heard.outdated(rules, now);
-    let has_outdated_key = |index| {
-        operations
-            .target(index)
-            .is_some_and(|permit| permit.agents().any(|key| outdated.contains(&AgentName::Key(key.id()))))
-    };
-    let mut targets: Vec<String> = genesis
-        .present_targets()
-        .filter(|(index, target)| {
-            outdated.contains(&AgentName::Target(target.id.clone())) || has_outdated_key(*index)
-        })
-        .map(|(_, target)| target.id.to_string())
-        .collect();
-    if outdated.contains(&AgentName::Unnamed) {
+    let (outdated, seconds) = (outdated_agents::find(api, rules), SILENT_AFTER.as_millis() / 1_000);
+    let mut targets: Vec<String> = outdated.targets.iter().map(ToString::to_string).collect();
+    if outdated.unnamed {
         targets.push("an unnamed target (see `quorate cluster show`)".to_owned());
     }
     let why = if !targets.is_empty() {
@@ -201,7 +181,7 @@ fn check_agents(
             "agents that are too old for {rules} are active for {}, and could roll plans back. Upgrade or stop them",
             some_names(&targets)
         )
-    } else if api.heard.is_complete(now) {
+    } else if outdated.complete {
         return Ok(());
     } else {
         format!(
@@ -318,6 +298,10 @@ mod tests {
             headers.insert(name, value.parse().expect("a value"));
             replica.api.heard.note_rules(&headers, false, wall_clock());
             assert_needs_force(&mut replica, target().as_str()).await;
+            let expected = json!({"targets": [target()], "count": 1, "unnamed": false, "complete": true});
+            assert_eq!(replica.get("/v1/outdated-agents?rules=3").await, (StatusCode::OK, expected));
+            assert_eq!(replica.get("/v1/outdated-agents?rules=2").await.1["count"], 0);
+            assert_eq!(replica.get("/v1/outdated-agents?rules=99").await.0, StatusCode::BAD_REQUEST);
         }
     }
 

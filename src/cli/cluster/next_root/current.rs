@@ -11,9 +11,9 @@ use crate::{
     },
     output::Output,
 };
-use quorate_api::client::Surroundings;
+use quorate_api::{OutdatedAgents, client::Surroundings};
 use quorate_config::{Completion, PolicyFile};
-use quorate_documents::root::VerifiedRoot;
+use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
 /// Extra time to read the rules in force, because a replica that is down can use up `--timeout` first.
 const RULES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,6 +24,8 @@ pub(super) struct CurrentEpoch {
     pub(super) around: Surroundings,
     /// The rules in force. A first root does not state them, so they are unknown if no replicas were reached.
     pub(super) rules: Option<u32>,
+    /// The agents that are too old for the draft's rules. `None` if the draft needs no upgrade of agents, or no replica was asked.
+    pub(super) outdated: Option<OutdatedAgents>,
 }
 
 /// The root in force, and what replicas know of each other and of agents.
@@ -36,8 +38,12 @@ pub(super) async fn in_force(
     Ok((root, around))
 }
 
-/// Reads the current epoch from the replicas.
-async fn fetch_current(arguments: ReplicaArguments, output: Output) -> Result<CurrentEpoch, Failure> {
+/// Reads the current epoch from the replicas. `wanted` are the rules of the draft.
+async fn fetch_current(
+    wanted: Option<u32>,
+    arguments: ReplicaArguments,
+    output: Output,
+) -> Result<CurrentEpoch, Failure> {
     let Replicas { client, root, .. } = Replicas::open(arguments, output).await?;
     let around = client.surroundings(&root, progress(output)).await;
     let mut rules = root.root().rules;
@@ -48,15 +54,22 @@ async fn fetch_current(arguments: ReplicaArguments, output: Output) -> Result<Cu
         let genesis = file.and_then(|file| file.genesis(&Completion::default()).ok());
         rules = genesis.map(|genesis| genesis.rules.number());
     }
-    Ok(CurrentEpoch { root, around, rules })
+    let needs_upgrade = |number| Rules::numbered(number).is_some_and(Rules::requires_upgraded_agents);
+    let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && !rules.is_some_and(needs_upgrade)) {
+        Some(wanted) => Some(client.extended(RULES_TIMEOUT).outdated_agents(&root, wanted).await),
+        None => None,
+    };
+    Ok(CurrentEpoch { root, around, rules, outdated })
 }
 
+/// Reads the current epoch from the root file `after`, or else from the replicas. `wanted` are the rules of the draft.
 pub(super) fn before(
+    wanted: Option<u32>,
     after: Option<&Path>,
     replicas: ReplicaArguments,
     output: Output,
 ) -> Result<CurrentEpoch, Failure> {
-    let Some(after) = after else { return wait_for(fetch_current(replicas, output)) };
+    let Some(after) = after else { return wait_for(fetch_current(wanted, replicas, output)) };
     let root = read_root(after)?;
     let addresses = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
     // A first root does not state its rules, but it has the digest of the genesis, which `init` writes beside it.
@@ -68,5 +81,5 @@ pub(super) fn before(
         (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
     };
     let rules = root.root().rules.or_else(beside);
-    Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules })
+    Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules, outdated: None })
 }

@@ -14,13 +14,16 @@ use crate::{
     output::Output,
     setup::root::spaced,
 };
-use quorate_api::client::Surroundings;
+use quorate_api::{OutdatedAgents, client::Surroundings};
 use quorate_config::draft::Draft;
 use quorate_documents::{
     root::{EpochParameters, Root, RootReplica},
     rules::Rules,
 };
 use quorate_types::{Digest, Height, TargetId, span_text};
+
+/// The most targets that a warning names. One agent may serve thousands.
+const MAX_NAMED: usize = 10;
 
 /// Checks that a cluster can move from the rules in force, if they are known, to the requested ones.
 pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
@@ -38,7 +41,7 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
 }
 
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Result<ExitCode, Failure> {
-    let CurrentEpoch { root, around: Surroundings { addresses, unheard }, rules } = current;
+    let CurrentEpoch { root, around: Surroundings { addresses, unheard }, rules, outdated } = current;
     let mut draft = match Draft::read(file).map_err(Failure::configuration)? {
         Some(draft) => draft,
         None => {
@@ -55,7 +58,11 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
     }
     let next = draft.next(&root).map_err(failure)?;
     check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::configuration)?;
-    output.event(&Proposal { unheard, ..Proposal::of(file, root.root(), rules, &next) })?;
+    output.event(&Proposal {
+        unheard,
+        outdated_agents: outdated,
+        ..Proposal::of(file, root.root(), rules, &next)
+    })?;
     Ok(ExitCode::Done)
 }
 
@@ -80,6 +87,9 @@ struct Proposal {
     newer_rules: Option<u32>,
     /// The targets whose agents could not follow it.
     unheard: Vec<TargetId>,
+    /// The active agents that are too old for its rules, if it needs upgraded agents and the replicas were asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outdated_agents: Option<OutdatedAgents>,
 }
 
 impl Proposal {
@@ -103,7 +113,18 @@ impl Proposal {
         );
         let begins_at = next.recovery.map(|recovery| recovery.height);
         let (file, unheard) = (file.display().to_string(), Vec::new());
-        Self { file, fingerprint, before, after, begins_at, changes, rules_in_force, newer_rules, unheard }
+        Self {
+            file,
+            fingerprint,
+            before,
+            after,
+            begins_at,
+            changes,
+            rules_in_force,
+            newer_rules,
+            unheard,
+            outdated_agents: None,
+        }
     }
 }
 
@@ -161,6 +182,7 @@ impl fmt::Display for Proposal {
             rules_in_force,
             newer_rules,
             unheard,
+            outdated_agents,
         } = self;
         let rules = after.rules.unwrap_or(1);
         writeln!(f, "{file}: epoch {}, by rules {rules}, would follow epoch {}", after.epoch, before.epoch)?;
@@ -192,6 +214,9 @@ impl fmt::Display for Proposal {
         if let Some(line) = without_agent(unheard) {
             writeln!(f, "{line}")?;
         }
+        if let Some(outdated) = outdated_agents {
+            write_outdated(f, outdated, rules)?;
+        }
         if rules_in_force.is_none() {
             writeln!(
                 f,
@@ -209,12 +234,37 @@ impl fmt::Display for Proposal {
     }
 }
 
+/// Warns of agents for which `quorate cluster submit` would refuse the root.
+fn write_outdated(f: &mut fmt::Formatter<'_>, outdated: &OutdatedAgents, rules: u32) -> fmt::Result {
+    let OutdatedAgents { targets, count, unnamed, complete } = outdated;
+    let mut names: Vec<String> = targets.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+    if let more @ 1.. = count.saturating_sub(names.len()) {
+        names.push(format!("{more} more targets"));
+    }
+    names.extend(unnamed.then(|| "an unnamed target (see `quorate cluster show`)".to_owned()));
+    if !names.is_empty() {
+        writeln!(
+            f,
+            "warning: agents that are too old for rules {rules} are active for {}. Upgrade or stop them before you submit the root",
+            names.join(", ")
+        )?;
+    }
+    if !complete {
+        writeln!(
+            f,
+            "warning: too few replicas could check for agents that are too old for rules {rules}. The others are down, not upgraded, or \
+             started less than 60 s ago"
+        )?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
-    use super::{Proposal, Root, check_rules};
-    use quorate_documents::fixtures::{next_root, root};
+    use super::{OutdatedAgents, Proposal, Root, check_rules};
+    use quorate_documents::fixtures::{next_root, root, target};
 
     #[test]
     fn older_and_unknown_rules_are_refused() {
@@ -239,5 +289,19 @@ mod tests {
         assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
         assert!(moved.contains("  rules: 2, then 3") && !moved.contains("--rules"), "{moved}");
         assert!(text(None, 2).contains("the rules in force are unknown"));
+    }
+
+    #[test]
+    fn a_proposal_names_the_agents_that_are_too_old_for_its_rules() {
+        let text = |outdated| {
+            let next = Root { rules: Some(3), ..next_root() };
+            let proposal = Proposal::of(Path::new("next.toml"), &root(), Some(2), &next);
+            Proposal { outdated_agents: Some(outdated), ..proposal }.to_string()
+        };
+        let none = OutdatedAgents { complete: true, ..OutdatedAgents::default() };
+        assert!(!text(none.clone()).contains("warning"));
+        let some = text(OutdatedAgents { targets: vec![target()], count: 300, unnamed: true, ..none });
+        assert!(some.contains("rules 3 are active for extract_pool, 299 more targets, an unnamed"), "{some}");
+        assert!(text(OutdatedAgents::default()).contains("too few replicas could check"));
     }
 }

@@ -37,6 +37,7 @@ fn described() -> Value {
         api::offences::describe,
         api::heads::describe,
         api::operator_requests::describe,
+        api::outdated_agents::describe,
         api::plans::describe,
         api::policies::describe,
         api::receipts::describe,

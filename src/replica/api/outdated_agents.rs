@@ -1,0 +1,75 @@
+//! `GET /v1/outdated-agents`: the active agents that cannot follow newer rules, so that owners can upgrade them before they sign a root.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    extract::{Query, State, rejection::QueryRejection},
+    routing::get,
+};
+use serde::Deserialize;
+
+use super::{AgentApi, ApiError, heard::AgentName};
+use quorate_api::OutdatedAgents;
+use quorate_documents::rules::Rules;
+use quorate_runtime::clock::wall_clock;
+
+/// One agent may serve thousands of targets, and a few names are enough to find it.
+const MAX_LISTED: usize = 100;
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route("/v1/outdated-agents", get(answer))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::Description) {
+    document
+        .get("/v1/outdated-agents", "The active agents that cannot follow some rules")
+        .query::<Parameters>()
+        .json::<OutdatedAgents>(200, "Those that requested heads from this replica in the last 60 s")
+        .refuses(&[(400, "A parameter is malformed, or the rules are unknown")]);
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct Parameters {
+    /// The number of the rules.
+    rules: u32,
+}
+
+async fn answer(
+    State(api): State<AgentApi>,
+    query: Result<Query<Parameters>, QueryRejection>,
+) -> Result<Json<OutdatedAgents>, ApiError> {
+    let Query(Parameters { rules }) = query?;
+    let unknown = || ApiError::BadRequest(format!("this replica does not support rules {rules}"));
+    let mut outdated = find(&api, Rules::numbered(rules).ok_or_else(unknown)?);
+    outdated.targets.truncate(MAX_LISTED);
+    Ok(Json(outdated))
+}
+
+/// Returns the active agents that cannot follow `rules`, with all their targets.
+pub(super) fn find(api: &AgentApi, rules: Rules) -> OutdatedAgents {
+    if !rules.requires_upgraded_agents() {
+        return OutdatedAgents { complete: true, ..OutdatedAgents::default() };
+    }
+    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let now = wall_clock();
+    let outdated = api.heard.outdated(rules, now);
+    let has_outdated_key = |index| {
+        operations
+            .target(index)
+            .is_some_and(|permit| permit.agents().any(|key| outdated.contains(&AgentName::Key(key.id()))))
+    };
+    let targets: Vec<_> = in_force
+        .genesis
+        .present_targets()
+        .filter(|(index, target)| {
+            outdated.contains(&AgentName::Target(target.id.clone())) || has_outdated_key(*index)
+        })
+        .map(|(_, target)| target.id.clone())
+        .collect();
+    let unnamed = outdated.contains(&AgentName::Unnamed);
+    OutdatedAgents { count: targets.len(), targets, unnamed, complete: api.heard.is_complete(now) }
+}
