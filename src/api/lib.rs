@@ -6,6 +6,7 @@ pub mod client;
 pub mod entrance;
 mod outcome;
 mod outdated_agents;
+pub mod pages;
 mod responses;
 mod series;
 pub mod status;

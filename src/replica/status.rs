@@ -1,33 +1,104 @@
-//! `GET /v1/status`: serves the newest [`StatusSnapshot`], which is defined in [`quorate_api::status`].
+//! `GET /v1/status` serves the newest [`StatusSnapshot`], which is defined in [`quorate_api::status`]. `/v1/status/summary` and
+//! `/v1/status/targets` serve parts of it whose size does not depend on the number of targets.
 
-use axum::{Json, Router, extract::State, routing::get};
-use quorate_api::status::StatusSnapshot;
+use std::collections::BTreeSet;
+
+use axum::{
+    Json, Router,
+    extract::{Query, State, rejection::QueryRejection},
+    routing::get,
+};
+use serde::Deserialize;
 use tokio::sync::watch;
 
-/// `GET /v1/status`.
+use crate::api::ApiError;
+use quorate_api::{
+    pages::{TargetPage, page_after},
+    status::{StatusSnapshot, TargetStatus},
+};
+use quorate_types::TargetId;
+
+/// `GET /v1/status` and the routes below it.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
-    Router::new().route("/v1/status", get(answer)).with_state(status)
+    Router::new()
+        .route("/v1/status", get(answer))
+        .route("/v1/status/summary", get(summary))
+        .route("/v1/status/targets", get(targets))
+        .with_state(status)
 }
 
 #[cfg(test)]
 pub(crate) fn describe(document: &mut crate::api::Description) {
     document.get("/v1/status", "The replica's state").json::<StatusSnapshot>(200, "What it says of itself");
+    document
+        .get("/v1/status/summary", "The replica's state without the lists that grow with the fleet")
+        .json::<StatusSnapshot>(200, "`targets`, `findings` and `hindered` are empty");
+    document
+        .get("/v1/status/targets", "The status of the targets, in pages")
+        .query::<Parameters>()
+        .json::<TargetPage>(200, "One page")
+        .refuses(&[(400, "A parameter is unknown or malformed")]);
 }
 
 async fn answer(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
     Json(status.borrow().clone())
 }
 
+async fn summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
+    Json(status.borrow().summary())
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct Parameters {
+    /// Only targets whose names sort after this one: `next` of the previous page.
+    after: Option<String>,
+    /// Only the targets with these names, separated by commas. Unknown names are ignored.
+    names: Option<String>,
+}
+
+async fn targets(
+    State(status): State<watch::Receiver<StatusSnapshot>>,
+    query: Result<Query<Parameters>, QueryRejection>,
+) -> Result<Json<TargetPage>, ApiError> {
+    let Query(Parameters { after, names }) = query?;
+    let after =
+        after.map(TargetId::new).transpose().map_err(|error| ApiError::BadRequest(error.to_string()))?;
+    let names: Option<BTreeSet<&str>> = names.as_ref().map(|names| names.split(',').collect());
+    let is_wanted =
+        |row: &&TargetStatus| names.as_ref().is_none_or(|names| names.contains(row.target.as_str()));
+    let status = status.borrow();
+    let (targets, next) =
+        page_after(status.targets.iter().filter(is_wanted), |row| &row.target, after.as_ref());
+    Ok(Json(TargetPage { targets, next }))
+}
+
 #[cfg(test)]
 mod tests {
-    use axum::{body::Body, http::Request};
+    use std::time::Duration;
+
+    use axum::{
+        body::{Body, to_bytes},
+        http::{Request, StatusCode},
+        middleware::{Next, from_fn},
+        response::IntoResponse as _,
+    };
     use http_body_util::BodyExt as _;
     use tokio::sync::watch;
     use tower::ServiceExt as _;
 
     use super::router;
-    use quorate_api::{status::StatusSnapshot, testing::snapshot};
-    use quorate_types::Height;
+    use quorate_api::{
+        client::OperatorClient,
+        pages::PAGE_TARGETS,
+        status::{StatusSnapshot, TargetStatus},
+        testing::snapshot,
+    };
+    use quorate_documents::fixtures::verified_root;
+    use quorate_knowledge::operator_request::{All, Selection};
+    use quorate_runtime::http::client::HttpClient;
+    use quorate_types::{Digest, Height, TargetId};
 
     #[tokio::test]
     async fn the_status_is_the_newest_snapshot() {
@@ -39,5 +110,41 @@ mod tests {
         let body = response.into_body().collect().await.expect("the body is in memory").to_bytes();
         let status: StatusSnapshot = serde_json::from_slice(&body).expect("it reads its own form");
         assert_eq!(status, StatusSnapshot { height: Height::new(8), ..snapshot() });
+    }
+
+    #[tokio::test]
+    async fn an_operator_reads_a_fleet_without_any_response_that_holds_all_of_it() {
+        let mut status = snapshot();
+        let name = |number: usize| TargetId::new(format!("dag/{number}")).expect("a valid name");
+        let (row, count) = (status.targets[0].clone(), 4 * PAGE_TARGETS + 1);
+        status.targets =
+            (0..count).rev().map(|number| TargetStatus { target: name(number), ..row.clone() }).collect();
+        status.findings = vec![status.findings[0].clone(); 4 * count];
+        status.counters.insert(Digest::ZERO, 7);
+        let limit = serde_json::to_vec(&status.targets).expect("it is JSON").len() / 3;
+        let refuse_large = from_fn(move |request: Request<Body>, next: Next| async move {
+            let body = to_bytes(next.run(request).await.into_body(), limit).await;
+            body.map_err(|_| StatusCode::FORBIDDEN).into_response()
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(
+            axum::serve(listener, router(watch::channel(status).1).layer(refuse_large)).into_future(),
+        );
+        let (client, root) =
+            (OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60)), verified_root());
+
+        let (counter, _) = client.counter_and_time(Digest::ZERO, &root, |_, _| {}).await.expect("it answers");
+        assert_eq!(counter, 7);
+        for (selection, expected) in
+            [(Selection::All(All::All), count), (Selection::These((0..40).map(name).collect()), 40)]
+        {
+            let in_force = client.in_force(&selection, &root, |_, _| {}).await.expect("it answers");
+            assert_eq!(in_force.stops.len(), expected);
+        }
+        assert_eq!(client.agents(&root, |_, _| {}).await.expect("it answers").len(), count);
+        assert_eq!(client.awaiting(&root, |_, _| {}).await.expect("it answers"), []);
+        assert_eq!(client.surroundings(&root, |_, _| {}).await.unheard.len(), count);
+        client.conduct_summary(&root, |_| true, |_, _| {}).await.expect("it answers");
     }
 }

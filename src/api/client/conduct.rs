@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
-use super::{Handed, OperatorClient, OperatorClientError, agreed, post, words};
+use super::{Handed, OperatorClient, OperatorClientError, StatusPart, agreed, post, words};
 use crate::status::StatusSnapshot;
 use quorate_documents::root::VerifiedRoot;
 use quorate_knowledge::conduct::{Overview, VerifiedCase};
@@ -27,12 +27,35 @@ impl OperatorClient {
         &self,
         root: &VerifiedRoot,
         is_awaited: impl Fn(&Overview) -> bool,
+        progress: impl FnMut(&str, &Handed),
+    ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
+        self.conduct_in(StatusPart::Whole, root, is_awaited, progress).await
+    }
+
+    /// Returns the same as [`Self::conduct`], but reads only the [summary](StatusSnapshot::summary) of each status.
+    ///
+    /// # Errors
+    /// [`OperatorClientError::NoAgreement`].
+    pub async fn conduct_summary(
+        &self,
+        root: &VerifiedRoot,
+        is_awaited: impl Fn(&Overview) -> bool,
+        progress: impl FnMut(&str, &Handed),
+    ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
+        self.conduct_in(StatusPart::Summary, root, is_awaited, progress).await
+    }
+
+    async fn conduct_in(
+        &self,
+        part: StatusPart,
+        root: &VerifiedRoot,
+        is_awaited: impl Fn(&Overview) -> bool,
         mut progress: impl FnMut(&str, &Handed),
     ) -> Result<(Option<Overview>, Vec<StatusSnapshot>), OperatorClientError> {
         let (needed, mut found) = (self.enough(root), None);
-        let mut answers = self.ask("/v1/status", 0);
+        let mut answers = self.ask_status(part);
         while answers.next(&mut progress).await {
-            let said: Vec<StatusSnapshot> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
+            let said = answers.read(|status| Some(status.clone()));
             let overviews = said.iter().map(|said| said.conduct.as_ref());
             let overviews: Vec<_> = overviews.filter(|overview| overview.is_none_or(&is_awaited)).collect();
             let overview = agreed(&overviews, needed).map(|(overview, _)| overview.cloned());
@@ -57,12 +80,10 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &Handed),
     ) -> Result<Overview, OperatorClientError> {
         let needed = self.enough(root);
-        let mut answers = self.ask("/v1/status", 0);
+        let mut answers = self.ask_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let said = answers.read(|answer| {
-                let said: StatusSnapshot = serde_json::from_slice(&answer.body).ok()?;
-                (*said.counters.get(&key)? >= counter).then_some(said.conduct?)
-            });
+            let said = answers
+                .read(|status| (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?));
             if let Some((overview, _)) = agreed(&said, needed) {
                 return Ok(overview.clone());
             }

@@ -4,9 +4,11 @@
 //! [`OperatorClient`] trusts no single replica: what is in force and an outcome are believed when f+1 replicas say the
 //! same (or all that were given, when they are fewer), a head only under the root, and a root that nobody pinned when more
 //! than half of the given replicas serve it. Each replica is asked for itself, so one that is silent, slow or lies holds up
-//! no answer that the others agree on. Invariant: every wait ends at the deadline.
+//! no answer that the others agree on. No response that a signed request needs grows with the fleet, unless the replica is of an
+//! earlier release. Invariant: every wait ends at the deadline.
 
 mod conduct;
+mod paged;
 mod roots;
 mod single;
 
@@ -23,6 +25,7 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
+use self::paged::{Reader, StatusPart};
 use crate::{
     HeadMark, Heads, Outcome, Plans, RequestOutcome, ServedPolicies,
     status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
@@ -40,7 +43,7 @@ use quorate_runtime::{
     http::client::{Bounds, HttpAnswer, HttpClient, end_attempt},
 };
 use quorate_types::{
-    CycleNumber, Digest, Envelope, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
+    CycleNumber, Digest, Envelope, HeadNumber, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
 };
 
 /// How long one replica may take for one answer, beyond the seconds that it was asked to wait.
@@ -56,7 +59,7 @@ const LIMITS: EdgeLimits = EdgeLimits {
     longest: Millis::from_secs(2),
     longest_asked: Millis::from_secs(2),
 };
-/// The heads of a hundred shards of the largest size; one root or outcome is far smaller.
+/// The limit for one response. A page, a head, a root or an outcome is smaller.
 const ANSWER_BYTES: usize = 16 * 1024 * 1024;
 
 /// The replicas that an operator speaks to.
@@ -230,7 +233,12 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &Handed),
     ) -> Result<InForce, OperatorClientError> {
-        let (stops, said_by) = self.agree(root, progress, |status| stops_in(status, targets)).await?;
+        let part = match targets {
+            Selection::All(_) => StatusPart::Targets,
+            Selection::These(names) => StatusPart::Named(Arc::new(names.clone())),
+        };
+        let stops = |status: &StatusSnapshot| stops_in(status, targets);
+        let (stops, said_by) = self.agree(self.ask_status(part), root, progress, stops).await?;
         if let Selection::These(names) = targets
             && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
         {
@@ -248,10 +256,10 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &Handed),
     ) -> Result<BTreeMap<TargetId, Vec<KeyId>>, OperatorClientError> {
-        let agents = |status: StatusSnapshot| {
-            status.targets.into_iter().map(|line| (line.target, line.agents)).collect()
+        let agents = |status: &StatusSnapshot| {
+            status.targets.iter().map(|line| (line.target.clone(), line.agents.clone())).collect()
         };
-        Ok(self.agree(root, progress, agents).await?.0)
+        Ok(self.agree(self.ask_status(StatusPart::Targets), root, progress, agents).await?.0)
     }
 
     /// The plans that wait for approvals. `progress` hears of the replicas that do not answer.
@@ -263,14 +271,22 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &Handed),
     ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
-        let awaiting = |status: StatusSnapshot| {
-            let lines = status.targets.into_iter();
-            let awaiting = lines.filter_map(|TargetStatus { target, seq, plan, awaits, .. }| {
-                awaits.map(|awaits| AwaitingPlan { target, seq, plan, awaits })
-            });
-            awaiting.collect()
+        let awaiting = |status: &StatusSnapshot| {
+            let awaiting =
+                status.targets.iter().filter_map(|TargetStatus { target, seq, plan, awaits, .. }| {
+                    awaits.clone().map(|awaits| AwaitingPlan {
+                        target: target.clone(),
+                        seq: *seq,
+                        plan: *plan,
+                        awaits,
+                    })
+                });
+            // Replicas of earlier releases list targets in another order.
+            let mut awaiting: Vec<AwaitingPlan> = awaiting.collect();
+            awaiting.sort_by(|one, other| one.target.cmp(&other.target));
+            awaiting
         };
-        self.agree(root, progress, awaiting).await.map(|(awaiting, _)| awaiting)
+        Ok(self.agree(self.ask_status(StatusPart::Targets), root, progress, awaiting).await?.0)
     }
 
     /// The plan itself, certified: what any one replica serves is enough.
@@ -307,9 +323,9 @@ impl OperatorClient {
     ) -> Result<(u64, UnixMillis), OperatorClientError> {
         let size = root.committee().size();
         let (needed, enough) = (size.quorum().min(self.given()), self.enough(root));
-        let mut answers = self.ask("/v1/status", 0);
+        let mut answers = self.ask_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let said: Vec<StatusSnapshot> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
+            let said: Vec<&StatusSnapshot> = answers.read(Some);
             if said.len() >= needed || (said.len() >= enough && answers.open(said.len()) == 0) {
                 let mut counters: Vec<u64> =
                     said.iter().map(|said| said.counters.get(&key).copied().unwrap_or_default()).collect();
@@ -325,17 +341,17 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed: enough, troubles: answers.troubles() })
     }
 
-    /// What enough replicas say equally of a part of their status, and how many do.
-    async fn agree<T: Clone + PartialEq>(
+    /// Returns the part of their answers on which enough replicas agree, and how many do.
+    async fn agree<A, T: Clone + PartialEq>(
         &self,
+        mut answers: Answers<A>,
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &Handed),
-        part: impl Fn(StatusSnapshot) -> T,
+        part: impl Fn(&A) -> T,
     ) -> Result<(T, usize), OperatorClientError> {
         let needed = self.enough(root);
-        let mut answers = self.ask("/v1/status", 0);
         while answers.next(&mut progress).await {
-            let said = answers.read(|answer| serde_json::from_slice(&answer.body).ok().map(&part));
+            let said = answers.read(|answer| Some(part(answer)));
             if let Some((part, said_by)) = agreed(&said, needed) {
                 return Ok((part.clone(), said_by));
             }
@@ -358,12 +374,11 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &Handed),
     ) -> Result<ServedPolicies, OperatorClientError> {
         let needed = self.enough(root);
-        let mut answers = self.ask("/v1/policies", 0);
+        let mut answers = self.ask_with(Reader::policies);
         while answers.next(&mut progress).await {
-            let said: Vec<ServedPolicies> =
-                answers.read(|answer| serde_json::from_slice(&answer.body).ok().filter(&is_awaited));
+            let said = answers.read(|served| is_awaited(served).then_some(served));
             if let Some((served, _)) = agreed(&said, needed) {
-                return Ok(served.clone());
+                return Ok(ServedPolicies::clone(served));
             }
         }
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
@@ -437,24 +452,37 @@ impl OperatorClient {
         marks: &[HeadMark],
         root: &VerifiedRoot,
     ) -> Result<Vec<Certified<Head>>, OperatorClientError> {
-        let mut newest: BTreeMap<Shard, Certified<Head>> = BTreeMap::new();
-        let mut answers = self.ask("/v1/heads", 0);
-        while answers.next(|_, _| {}).await {
-            let heads = answers.read(|answer| Some(heads_in(answer, root)));
-            for head in heads.into_iter().flatten() {
-                let (shard, number) = (head.document().shard, head.document().number);
-                if newest.get(&shard).is_none_or(|known| known.document().number < number) {
-                    newest.insert(shard, head);
-                }
+        let mut heads = Vec::new();
+        for mark in marks {
+            heads.extend(self.await_head(*mark, root, false).await?);
+        }
+        if marks.is_empty() {
+            for shard in 0..=u16::MAX {
+                let mark = HeadMark { shard: Shard::new(shard), number: HeadNumber::ZERO };
+                let Some(head) = self.await_head(mark, root, shard > 0).await? else { break };
+                heads.push(head);
             }
-            let told = |mark: &HeadMark| {
-                newest.get(&mark.shard).is_some_and(|head| head.document().number >= mark.number)
-            };
-            if !newest.is_empty() && marks.iter().all(told) {
-                let wanted = |head: &Certified<Head>| {
-                    marks.is_empty() || marks.iter().any(|mark| mark.shard == head.document().shard)
-                };
-                return Ok(newest.into_values().filter(wanted).collect());
+        }
+        Ok(heads)
+    }
+
+    /// Waits for a certified head that is this one or newer. If the shard `may_not_exist`, returns `None` once enough replicas have none.
+    async fn await_head(
+        &self,
+        mark: HeadMark,
+        root: &VerifiedRoot,
+        may_not_exist: bool,
+    ) -> Result<Option<Certified<Head>>, OperatorClientError> {
+        let mut answers = self.ask(&format!("/v1/heads?shard={}", mark.shard), 0);
+        let is_awaited = |head: &Certified<Head>| {
+            head.document().shard == mark.shard && head.document().number >= mark.number
+        };
+        while answers.next(|_, _| {}).await {
+            let served = answers.read(|answer| Some(heads_in(answer, root).into_iter().find(is_awaited)));
+            let answered = served.len();
+            let head = served.into_iter().flatten().next();
+            if head.is_some() || may_not_exist && answered >= self.enough(root) {
+                return Ok(head);
             }
         }
         Err(OperatorClientError::NoHead)
@@ -464,13 +492,29 @@ impl OperatorClient {
     fn ask(&self, path: &str, wait_seconds: u64) -> Answers {
         let bounds =
             Bounds { timeout: ANSWER_TIMEOUT + Duration::from_secs(wait_seconds), body_bytes: ANSWER_BYTES };
+        let path: Arc<str> = path.into();
+        self.ask_with(move |reader| {
+            let path = Arc::clone(&path);
+            async move { reader.get(&path, bounds).await }
+        })
+    }
+
+    /// Polls every replica like [`Self::ask`], for an answer that may take several requests.
+    fn ask_with<T: Send + 'static, F: Future<Output = Result<T, Handed>> + Send>(
+        &self,
+        read: impl Fn(Reader) -> F + Clone + Send + 'static,
+    ) -> Answers<T> {
         let (tell, heard) = mpsc::channel(self.given().max(1));
         let mut tasks = JoinSet::new();
         for (place, url) in self.replicas.iter().enumerate() {
-            let (client, url, tell) = (self.client.clone(), url.clone(), tell.clone());
-            let (address, edge) = (format!("{url}{path}"), self.edges[place].clone());
+            let (client, edge, url) = (self.client.clone(), self.edges[place].clone(), url.clone());
+            let (read, tell) = (read.clone(), tell.clone());
             tasks.spawn(async move {
-                while tell.send((place, get(&client, &edge, &url, &address, bounds).await)).await.is_ok() {
+                loop {
+                    let answer = read(Reader::new(client.clone(), edge.clone(), url.clone()));
+                    if tell.send((place, answer.await)).await.is_err() {
+                        break;
+                    }
                     tokio::time::sleep(PAUSE).await;
                 }
             });
@@ -481,15 +525,15 @@ impl OperatorClient {
 }
 
 /// All replicas' answers to one question. When it is dropped nobody is asked any more.
-struct Answers {
+struct Answers<A = HttpAnswer> {
     _tasks: JoinSet<()>,
-    heard: mpsc::Receiver<(usize, Result<HttpAnswer, Handed>)>,
-    latest: BTreeMap<usize, Result<HttpAnswer, Handed>>,
+    heard: mpsc::Receiver<(usize, Result<A, Handed>)>,
+    latest: BTreeMap<usize, Result<A, Handed>>,
     replicas: Arc<[String]>,
     deadline: Instant,
 }
 
-impl Answers {
+impl<A> Answers<A> {
     /// Waits until some replica has answered or does not; `false` at the deadline. `progress` hears the first time that
     /// a replica does not.
     async fn next(&mut self, mut progress: impl FnMut(&str, &Handed)) -> bool {
@@ -503,7 +547,7 @@ impl Answers {
     }
 
     /// What the replicas say by now, of those whose answer can be read.
-    fn read<T>(&self, read: impl Fn(&HttpAnswer) -> Option<T>) -> Vec<T> {
+    fn read<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
         self.latest.values().filter_map(|said| read(said.as_ref().ok()?)).collect()
     }
 
@@ -610,13 +654,13 @@ fn words(handed: &BTreeMap<usize, Handed>, wanted: impl Fn(&Handed) -> bool) -> 
 }
 
 /// The stops of the targets that are asked about.
-fn stops_in(status: StatusSnapshot, targets: &Selection) -> BTreeMap<TargetId, Vec<StopStatus>> {
+fn stops_in(status: &StatusSnapshot, targets: &Selection) -> BTreeMap<TargetId, Vec<StopStatus>> {
     let wanted = |target: &TargetId| match targets {
         Selection::All(_) => true,
         Selection::These(names) => names.contains(target),
     };
-    let lines = status.targets.into_iter().filter(|line| wanted(&line.target));
-    lines.map(|line| (line.target, line.stopped_by)).collect()
+    let lines = status.targets.iter().filter(|line| wanted(&line.target));
+    lines.map(|line| (line.target.clone(), line.stopped_by.clone())).collect()
 }
 
 async fn get(

@@ -5,7 +5,7 @@
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Handed, OperatorClient, OperatorClientError, agreed, post, times, words};
+use super::{Handed, OperatorClient, OperatorClientError, StatusPart, agreed, post, times, words};
 use crate::{
     OutdatedAgents,
     status::{PeerStatus, StatusSnapshot},
@@ -159,11 +159,11 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &Handed),
     ) -> Surroundings {
         let size = root.committee().size().replicas();
-        let mut answers = self.ask("/v1/status", 0);
+        let mut answers = self.ask_status(StatusPart::Targets);
         let mut addresses = vec![String::new(); size];
         let mut has_agent = BTreeMap::new();
         while answers.next(&mut progress).await {
-            let said: Vec<StatusSnapshot> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
+            let said: Vec<&StatusSnapshot> = answers.read(Some);
             for line in said.iter().flat_map(|said| &said.targets) {
                 *has_agent.entry(line.target.clone()).or_insert(false) |= line.agent_asked_ms.is_some();
             }

@@ -10,7 +10,7 @@ use std::{
 
 use axum::{
     Json, Router,
-    extract::Path,
+    extract::{Path, RawQuery},
     http::StatusCode,
     routing::{get, post},
 };
@@ -18,18 +18,22 @@ use serde_json::{Value, json};
 
 use super::{Handed, OperatorClient, OperatorClientError};
 use crate::{
-    ServedPolicies,
+    HeadMark, ServedPolicies,
+    pages::PoliciesPage,
     status::{PoliciesStatus, StatusSnapshot, StopStatus},
     testing::snapshot,
 };
 use quorate_documents::{
-    fixtures::{committee, next_root, operator_keys, owner_keys, root, seal, target, verified_root},
-    head::Mode,
+    fixtures::{
+        certified_head, committee, head, next_root, operator_keys, owner_keys, root, seal, target,
+        verified_root,
+    },
+    head::{Head, Mode},
     root::{ROOT_TYPE, Root, VerifiedRoot},
 };
 use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selection, StopMode};
 use quorate_runtime::http::client::HttpClient;
-use quorate_types::{Digest, Envelope, Epoch, UnixMillis};
+use quorate_types::{Digest, Envelope, Epoch, HeadNumber, Shard, UnixMillis};
 
 /// Long enough for a loaded machine; the tests that wait for the end of it take less.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -293,5 +297,51 @@ async fn each_refusal_of_a_root_is_reported_once() {
         let (client, mut reports) = (client(vec![refusing(), other], PATIENCE).await, 0);
         client.submit_root(&before, &next, |_, _| reports += 1).await.expect_err("no replica queues it");
         assert_eq!(reports, 2);
+    }
+}
+
+#[tokio::test]
+async fn the_status_of_an_earlier_release_is_read_even_if_it_exceeds_a_page() {
+    let body = serde_json::to_string(&snapshot()).expect("it is JSON") + &" ".repeat(super::ANSWER_BYTES);
+    let earlier = Router::new().route("/v1/status", get(body));
+    let client = client(vec![earlier], PATIENCE).await;
+    let (_, time) =
+        client.counter_and_time(Digest::ZERO, &verified_root(), |_, _| {}).await.expect("it answers");
+    assert_eq!(time, snapshot().agreed_time_ms);
+}
+
+#[tokio::test]
+async fn policies_in_pages_agree_with_those_of_an_earlier_release() {
+    let served = ServedPolicies { status: PoliciesStatus::default(), text: "onetwo".to_owned() };
+    let page = async |RawQuery(query): RawQuery| {
+        let (text, next) =
+            if query.as_deref() == Some("offset=3") { ("two", None) } else { ("one", Some(3)) };
+        Json(PoliciesPage {
+            status: PoliciesStatus::default(),
+            digest: Digest::of(b"onetwo"),
+            text: text.to_owned(),
+            next,
+        })
+    };
+    let earlier = Router::new().route("/v1/policies", get(Json(served.clone())));
+    let client = client(vec![Router::new().route("/v1/policies/text", get(page)), earlier], PATIENCE).await;
+    assert_eq!(client.policies(&verified_root(), |_| true, |_, _| {}).await.expect("both agree"), served);
+}
+
+#[tokio::test]
+async fn heads_are_read_one_shard_at_a_time() {
+    let heads = async |RawQuery(query): RawQuery| {
+        let shard =
+            query.and_then(|query| query.strip_prefix("shard=")?.parse().ok()).filter(|shard| *shard < 3);
+        let head =
+            shard.map(|shard| certified_head(&Head { shard: Shard::new(shard), ..head(8, Mode::Hold) }));
+        Json(json!({"heads": Vec::from_iter(head.map(|head| head.envelope().clone()))}))
+    };
+    let replica = || Router::new().route("/v1/heads", get(heads));
+    let client = client(vec![replica(), silent(), replica()], PATIENCE).await;
+    let mark = |shard| HeadMark { shard: Shard::new(shard), number: HeadNumber::new(8) };
+    for (marks, expected) in [(vec![mark(0), mark(2)], vec![0, 2]), (vec![], vec![0, 1, 2])] {
+        let heads = client.await_heads(&marks, &verified_root()).await.expect("they are served");
+        assert!(heads.iter().map(|head| head.document().shard).eq(expected.into_iter().map(Shard::new)));
     }
 }

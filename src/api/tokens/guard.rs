@@ -56,10 +56,15 @@ impl Access {
             path if DROPPED_PATHS.contains(&path) => Self::Telemetry(Protocol::Otlp),
             "/v1/heads" | "/v1/plans" => Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator]),
             "/v1/receipts" => Self::Needs(&[Scope::Agent]),
-            "/v1/status" | "/metrics" => Self::Needs(&[Scope::Read, Scope::Operator]),
-            "/v1/evidence" | "/v1/advice" | "/v1/outdated-agents" | "/v1/policies" | "/v1/series" => {
+            "/v1/status" | "/v1/status/summary" | "/v1/status/targets" | "/metrics" => {
                 Self::Needs(&[Scope::Read, Scope::Operator])
             }
+            "/v1/evidence"
+            | "/v1/advice"
+            | "/v1/outdated-agents"
+            | "/v1/policies"
+            | "/v1/policies/text"
+            | "/v1/series" => Self::Needs(&[Scope::Read, Scope::Operator]),
             path if path.starts_with("/v1/evidence/") || path.starts_with("/v1/bundles/") => {
                 Self::Needs(&[Scope::Read, Scope::Operator])
             }
@@ -311,6 +316,9 @@ mod tests {
             ("/v1/roots/1", &readers),
             ("/v1/receipts", &[Scope::Agent]),
             ("/v1/status", &[Scope::Operator, Scope::Read]),
+            ("/v1/status/summary", &[Scope::Operator, Scope::Read]),
+            ("/v1/status/targets", &[Scope::Operator, Scope::Read]),
+            ("/v1/policies/text", &[Scope::Operator, Scope::Read]),
             ("/metrics", &[Scope::Operator, Scope::Read]),
             ("/v1/evidence", &[Scope::Operator, Scope::Read]),
             ("/v1/policies", &[Scope::Operator, Scope::Read]),

@@ -139,8 +139,11 @@ impl Replicas {
         &self,
         is_awaited: impl Fn(&Overview) -> bool,
     ) -> Result<(Overview, Vec<StatusSnapshot>), Failure> {
-        let (overview, said) =
-            self.client.conduct(&self.root, is_awaited, progress(self.output)).await.map_err(failure)?;
+        let (overview, said) = self
+            .client
+            .conduct_summary(&self.root, is_awaited, progress(self.output))
+            .await
+            .map_err(failure)?;
         let too_old = || {
             Failure::refused(anyhow::anyhow!("this cluster goes by rules 1, which know no conduct"))
                 .next("begin an epoch with rules 2: `quorate cluster propose --help`")

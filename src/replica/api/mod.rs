@@ -136,7 +136,7 @@ async fn news<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> O
 
 /// An answer other than success.
 #[derive(Debug, PartialEq, Eq)]
-enum ApiError {
+pub(crate) enum ApiError {
     /// The request is malformed.
     BadRequest(String),
     /// The thing asked for does not exist.

@@ -1,15 +1,26 @@
-//! `GET /v1/policies`: which policies are in force, by whose signatures, and who has signed for others.
+//! `GET /v1/policies`: which policies are in force, by whose signatures, and who has signed for others. `/v1/policies/text` serves
+//! the same in pages.
 //!
 //! It is this replica's own word: whoever signs a change asks f+1 replicas, and the change names by digest what was seen.
 //! Invariant: the text that is served gives exactly the genesis with the policies in force.
 
-use axum::{Json, Router, extract::State, routing::get};
+use axum::{
+    Json, Router,
+    extract::{Query, State, rejection::QueryRejection},
+    routing::get,
+};
+use serde::Deserialize;
 use std::sync::Arc;
 
-use super::AgentApi;
-use quorate_api::{ServedPolicies, status::PoliciesStatus};
+use super::{AgentApi, ApiError};
+use quorate_api::{
+    ServedPolicies,
+    pages::{PoliciesPage, text_page},
+    status::PoliciesStatus,
+};
 use quorate_config::policy_text;
 use quorate_documents::genesis::Genesis;
+use quorate_types::Digest;
 
 /// A genesis with the policies in force, and its text, which is made once.
 #[derive(Clone, Debug)]
@@ -17,24 +28,57 @@ pub struct InForce {
     /// The genesis.
     pub genesis: Genesis,
     text: String,
+    text_digest: Digest,
 }
 
 impl InForce {
     /// This genesis.
     #[must_use]
     pub fn new(genesis: &Genesis) -> Arc<Self> {
-        Arc::new(Self { genesis: genesis.clone(), text: policy_text(genesis) })
+        let text = policy_text(genesis);
+        Arc::new(Self { genesis: genesis.clone(), text_digest: Digest::of(text.as_bytes()), text })
     }
 }
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/policies", get(answer))
+    Router::new().route("/v1/policies", get(answer)).route("/v1/policies/text", get(page))
 }
 
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::Description) {
     let operation = document.get("/v1/policies", "The policies in force, and who has signed for others");
     operation.json::<ServedPolicies>(200, "Their text is a policy file");
+    document
+        .get("/v1/policies/text", "The same as `/v1/policies`, with the text in pages")
+        .query::<Parameters>()
+        .json::<PoliciesPage>(200, "One page")
+        .refuses(&[(
+            400,
+            "A parameter is unknown or malformed, or no character of the text starts at the offset",
+        )]);
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct Parameters {
+    /// The byte at which the page starts: `next` of the previous page.
+    offset: Option<usize>,
+}
+
+async fn page(
+    State(api): State<AgentApi>,
+    query: Result<Query<Parameters>, QueryRejection>,
+) -> Result<Json<PoliciesPage>, ApiError> {
+    let offset = query?.offset.unwrap_or(0);
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let operations = Arc::clone(&api.operations.borrow());
+    let misplaced = || {
+        ApiError::BadRequest(format!("no character of the text starts at offset {offset}; start again at 0"))
+    };
+    let (text, next) = text_page(&in_force.text, offset).ok_or_else(misplaced)?;
+    let status = PoliciesStatus::new(&in_force.genesis, &operations, &api.members.operators);
+    Ok(Json(PoliciesPage { status, digest: in_force.text_digest, text: text.to_owned(), next }))
 }
 
 async fn answer(State(api): State<AgentApi>) -> Json<ServedPolicies> {
@@ -66,5 +110,13 @@ mod tests {
         assert_eq!(served.status.in_force, genesis.policies_digest());
         assert_eq!((served.status.count, served.status.owners_needed), (1, 3));
         assert!(served.status.signed_by.is_empty() && served.status.since_ms.is_none());
+
+        let (_, page) = replica.get("/v1/policies/text").await;
+        let digest = super::Digest::of(served.text.as_bytes());
+        assert_eq!(
+            page,
+            serde_json::json!({"status": served.status, "digest": digest, "text": served.text, "next": null})
+        );
+        assert_eq!(replica.get("/v1/policies/text?offset=99999").await.0, StatusCode::BAD_REQUEST);
     }
 }

@@ -1,0 +1,127 @@
+//! Reads status and policies through responses whose size does not depend on the fleet.
+//!
+//! Replicas of earlier releases lack those routes and refuse them, with 404 or with 403 for a token's scope. The client then reads their
+//! single large response instead.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use serde::de::DeserializeOwned;
+
+use super::{ANSWER_BYTES, ANSWER_TIMEOUT, Answers, Handed, OperatorClient, get};
+use crate::{
+    ServedPolicies,
+    pages::{PoliciesPage, TargetPage},
+    status::StatusSnapshot,
+};
+use quorate_runtime::{
+    edges::SharedEdge,
+    http::client::{Bounds, HttpAnswer, HttpClient},
+};
+use quorate_types::{Digest, TargetId};
+
+/// The limits for a response that covers the whole fleet. 20,000 targets that all 64 operators have stopped take about 300 MB.
+pub(super) const WHOLE_FLEET: Bounds =
+    Bounds { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
+
+const PAGE: Bounds = Bounds { timeout: ANSWER_TIMEOUT, body_bytes: ANSWER_BYTES };
+
+/// The most names in one query, which keeps the URL below 2,200 bytes.
+const NAMES_PER_QUERY: usize = 16;
+
+/// The part of a status that a caller needs. A replica of an earlier release always returns all of it.
+#[derive(Clone)]
+pub(super) enum StatusPart {
+    Summary,
+    /// The summary and these targets.
+    Named(Arc<BTreeSet<TargetId>>),
+    /// The summary and all targets.
+    Targets,
+    /// Everything, in one response.
+    Whole,
+}
+
+impl OperatorClient {
+    /// Polls every replica for a part of its status.
+    pub(super) fn ask_status(&self, part: StatusPart) -> Answers<StatusSnapshot> {
+        self.ask_with(move |reader| reader.status(part.clone()))
+    }
+}
+
+/// The requests that together read one result from one replica.
+pub(super) struct Reader {
+    client: HttpClient,
+    edge: SharedEdge,
+    url: String,
+    /// The total size of the responses so far. A faulty replica could serve pages forever.
+    read_bytes: usize,
+}
+
+impl Reader {
+    pub(super) const fn new(client: HttpClient, edge: SharedEdge, url: String) -> Self {
+        Self { client, edge, url, read_bytes: 0 }
+    }
+
+    pub(super) async fn get(&self, path: &str, bounds: Bounds) -> Result<HttpAnswer, Handed> {
+        get(&self.client, &self.edge, &self.url, &format!("{}{path}", self.url), bounds).await
+    }
+
+    async fn json<T: DeserializeOwned>(&mut self, path: &str, bounds: Bounds) -> Result<T, Handed> {
+        let body = self.get(path, bounds).await?.body;
+        self.read_bytes += body.len();
+        if self.read_bytes > WHOLE_FLEET.body_bytes {
+            let (url, most) = (&self.url, WHOLE_FLEET.body_bytes);
+            return Err(Handed::Refused(format!(
+                "{url}{path}: the pages have more than {most} bytes in total"
+            )));
+        }
+        serde_json::from_slice(&body).map_err(|error| {
+            Handed::Refused(format!("{}{path}: the response is malformed: {error}", self.url))
+        })
+    }
+
+    async fn status(mut self, part: StatusPart) -> Result<StatusSnapshot, Handed> {
+        let mut status: StatusSnapshot = match self.json("/v1/status/summary", PAGE).await {
+            Err(Handed::Refused(_)) => return self.json("/v1/status", WHOLE_FLEET).await,
+            summary => summary?,
+        };
+        match part {
+            StatusPart::Summary => {}
+            StatusPart::Named(names) => {
+                let names: Vec<&str> = names.iter().map(TargetId::as_str).collect();
+                for names in names.chunks(NAMES_PER_QUERY) {
+                    let path = format!("/v1/status/targets?names={}", names.join(","));
+                    status.targets.extend(self.json::<TargetPage>(&path, PAGE).await?.targets);
+                }
+            }
+            StatusPart::Targets => {
+                let mut query = Some(String::new());
+                while let Some(cursor) = query {
+                    let page: TargetPage = self.json(&format!("/v1/status/targets{cursor}"), PAGE).await?;
+                    status.targets.extend(page.targets);
+                    query = page.next.map(|after| format!("?after={after}"));
+                }
+            }
+            StatusPart::Whole => return self.json("/v1/status", WHOLE_FLEET).await,
+        }
+        Ok(status)
+    }
+
+    pub(super) async fn policies(mut self) -> Result<ServedPolicies, Handed> {
+        let mut page: PoliciesPage = match self.json("/v1/policies/text", PAGE).await {
+            Err(Handed::Refused(_)) => return self.json("/v1/policies", WHOLE_FLEET).await,
+            first => first?,
+        };
+        let mut text = std::mem::take(&mut page.text);
+        while let Some(offset) = page.next {
+            page = self.json(&format!("/v1/policies/text?offset={offset}"), PAGE).await?;
+            text += &page.text;
+        }
+        if Digest::of(text.as_bytes()) != page.digest {
+            return Err(Handed::Unanswered(format!(
+                "{}: the policies changed while they were read",
+                self.url
+            )));
+        }
+        Ok(ServedPolicies { status: page.status, text })
+    }
+}

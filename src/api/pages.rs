@@ -1,0 +1,107 @@
+//! Responses of bounded size, for data that grows with the fleet.
+//!
+//! A client reads the pages one after the other, so they can be from different moments. Lists are paged by name, which ensures that a
+//! change between two pages neither hides nor repeats another target.
+
+use serde::{Deserialize, Serialize};
+
+use crate::status::{PoliciesStatus, StatusSnapshot, TargetStatus};
+use quorate_types::{Digest, TargetId};
+
+/// The most targets on one page. A target's status usually has less than 1 KB, and 16 KB if every operator has stopped it.
+pub const PAGE_TARGETS: usize = 256;
+
+/// The most bytes of policy text on one page.
+pub const PAGE_TEXT_BYTES: usize = 1024 * 1024;
+
+/// One page of the targets' status.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TargetPage {
+    /// At most 256 targets, sorted by name.
+    pub targets: Vec<TargetStatus>,
+    /// The value of `after` for the next page; null on the last page.
+    pub next: Option<TargetId>,
+}
+
+/// One page of the policy file in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PoliciesPage {
+    /// The policies in force, and the signatures for others.
+    pub status: PoliciesStatus,
+    /// SHA-256 of the whole text. If the joined pages have another digest, the policies changed while they were read.
+    pub digest: Digest,
+    /// At most 1 MiB of the text.
+    pub text: String,
+    /// The value of `offset` for the next page; null on the last page.
+    pub next: Option<usize>,
+}
+
+/// Returns the first page of the items whose names sort after `after`, and the cursor of the next page.
+pub fn page_after<'a, T: Clone + 'a>(
+    items: impl Iterator<Item = &'a T>,
+    name: fn(&T) -> &TargetId,
+    after: Option<&TargetId>,
+) -> (Vec<T>, Option<TargetId>) {
+    let mut page: Vec<&T> = items.filter(|item| Some(name(item)) > after).collect();
+    let has_more = page.len() > PAGE_TARGETS;
+    // Targets are mostly in order already, and the stable sort is linear then.
+    page.sort_by_key(|item| name(item));
+    page.truncate(PAGE_TARGETS);
+    let next = page.last().filter(|_| has_more).map(|last| name(last).clone());
+    (page.into_iter().cloned().collect(), next)
+}
+
+/// Returns the page of `text` that starts at this byte, and the offset of the next page. Returns `None` if no character starts there.
+#[must_use]
+pub fn text_page(text: &str, offset: usize) -> Option<(&str, Option<usize>)> {
+    let rest = text.get(offset..)?;
+    let end = (0..=rest.len().min(PAGE_TEXT_BYTES)).rfind(|end| rest.is_char_boundary(*end))?;
+    Some((&rest[..end], (end < rest.len()).then_some(offset + end)))
+}
+
+impl StatusSnapshot {
+    /// Returns a copy in which the lists that grow with the fleet are empty: `targets`, `findings` and `hindered`.
+    #[must_use]
+    pub fn summary(&self) -> Self {
+        Self {
+            targets: Vec::new(),
+            findings: Vec::new(),
+            hindered: Vec::new(),
+            version: self.version.clone(),
+            replica: self.replica.clone(),
+            transfer: self.transfer.clone(),
+            peers: self.peers.clone(),
+            store: self.store.clone(),
+            refused: self.refused.clone(),
+            evidence: self.evidence.clone(),
+            policies: self.policies.clone(),
+            counters: self.counters.clone(),
+            sources: self.sources.clone(),
+            not_ready: self.not_ready.clone(),
+            alarms: self.alarms.clone(),
+            without: self.without.clone(),
+            edges: self.edges.clone(),
+            expires: self.expires.clone(),
+            conduct: self.conduct.clone(),
+            margin: self.margin.clone(),
+            vitals: self.vitals.clone(),
+            drill: self.drill.clone(),
+            ..*self
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PAGE_TEXT_BYTES, text_page};
+
+    #[test]
+    fn a_page_of_text_ends_between_characters() {
+        let text = "x".repeat(PAGE_TEXT_BYTES - 1) + "äb";
+        assert_eq!(text_page(&text, 0).map(|(_, next)| next), Some(Some(PAGE_TEXT_BYTES - 1)));
+        assert_eq!(text_page(&text, PAGE_TEXT_BYTES - 1), Some(("äb", None)));
+        assert_eq!([PAGE_TEXT_BYTES, usize::MAX].map(|offset| text_page(&text, offset)), [None; 2]);
+    }
+}
