@@ -7,6 +7,7 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
+use super::paged::WHOLE_FLEET;
 use crate::{Heads, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
@@ -20,7 +21,7 @@ use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, TargetId,
 
 /// An operator is waiting for the response, so a slower replica counts as down.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// A status has a few hundred bytes for each replica and target.
+/// The status of a relay or an agent has a few hundred bytes for each replica and target.
 const STATUS_BYTES: usize = 64 * 1024 * 1024;
 /// Enough for a million series.
 const SERIES_BYTES: usize = 256 * 1024 * 1024;
@@ -79,13 +80,21 @@ impl ReplicaClient {
 
     /// Fetches the replica's status.
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
-        self.status_as().await
+        // The status of a large fleet takes seconds. A small request first detects a replica that is down within the usual timeout.
+        // Any response will do, because earlier releases lack this route.
+        let probe = Bounds { timeout: TIMEOUT, body_bytes: super::ANSWER_BYTES };
+        self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
+        self.status_within(WHOLE_FLEET).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
     pub async fn status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
+        self.status_within(Bounds { timeout: TIMEOUT, body_bytes: STATUS_BYTES }).await
+    }
+
+    async fn status_within<T: DeserializeOwned>(&self, bounds: Bounds) -> Result<T, ReplicaClientError> {
         let path = "/v1/status";
-        let body = self.fetch(path, STATUS_BYTES, 200).await?;
+        let body = self.fetch(path, bounds, 200).await?;
         serde_json::from_slice(&body).map_err(|error| self.malformed(path, "not a status: ", &error))
     }
 
@@ -160,18 +169,18 @@ impl ReplicaClient {
 
     /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.
     pub async fn get(&self, path: &str, body_bytes: usize) -> Result<Vec<u8>, ReplicaClientError> {
-        self.fetch(path, body_bytes, 300).await
+        self.fetch(path, Bounds { timeout: TIMEOUT, body_bytes }, 300).await
     }
 
     /// Sends the request. An error quotes the first `quoted_chars` characters of the response.
     async fn fetch(
         &self,
         path: &str,
-        body_bytes: usize,
+        bounds: Bounds,
         quoted_chars: usize,
     ) -> Result<Vec<u8>, ReplicaClientError> {
         let address = format!("{}{path}", self.url);
-        let answer = self.client.get(&address, Bounds { timeout: TIMEOUT, body_bytes }).await?;
+        let answer = self.client.get(&address, bounds).await?;
         if answer.status.is_success() {
             return Ok(answer.body.to_vec());
         }

@@ -346,4 +346,17 @@ mod tests {
         let gone = record(line(Err("it does not answer".to_owned())));
         assert_eq!((&gone["ready"], &gone["error"]), (&false.into(), &"it does not answer".into()));
     }
+
+    #[test]
+    fn a_stopped_fleet_is_counted_and_not_listed() {
+        let mut status = snapshot();
+        let stopped = |number| quorate_api::status::TargetStatus {
+            target: quorate_types::TargetId::new(format!("dag/{number}")).expect("a valid name"),
+            mode: quorate_documents::head::Mode::Hold,
+            ..snapshot().targets.remove(0)
+        };
+        status.targets = (0..1_000).map(stopped).collect();
+        let text = Table(&[line(Ok(status))]).to_string();
+        assert!(text.contains("960 more targets in mode hold") && text.lines().count() < 60, "{text}");
+    }
 }

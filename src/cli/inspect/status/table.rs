@@ -243,6 +243,13 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
             all - targets.len()
         )?;
     }
+    let mut targets = Vec::from_iter(targets);
+    let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
+    if targets.len() > MAX_LISTED {
+        // A stop of the whole fleet must not hide the plans that wait for approval.
+        targets.sort_by_key(|(_, (target, _))| target.awaits.is_none());
+        targets.drain(MAX_LISTED..).for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
+    }
     for ((name, seq, _), (target, replicas)) in targets {
         let (only, mode) = (only(&replicas, lines), mode_of(target));
         if seq == 0 {
@@ -253,7 +260,9 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
         let digest = digest.get(..16).unwrap_or(&digest);
         writeln!(f, "target {name}: plan {seq} ({digest}), {mode}{only}")?;
     }
-    Ok(())
+    unlisted.into_iter().try_for_each(|(mode, count)| {
+        writeln!(f, "{count} more targets in mode {}; `-o jsonl` lists them", word(mode))
+    })
 }
 
 /// Which policies are in force and who signed for others, once for all replicas that say the same.
