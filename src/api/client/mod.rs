@@ -127,6 +127,27 @@ pub enum OperatorClientError {
     NoHead,
 }
 
+impl OperatorClientError {
+    /// Returns whether the request was refused because another request of the same key had a counter at least as high.
+    #[must_use]
+    pub fn is_old_counter(&self) -> bool {
+        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_old_counter(reason)))
+    }
+}
+
+impl Handed {
+    /// Returns whether this is a refusal as in [`OperatorClientError::is_old_counter`].
+    #[must_use]
+    pub fn is_old_counter(&self) -> bool {
+        matches!(self, Self::Refused(reason) if is_old_counter(reason))
+    }
+}
+
+/// Error responses have no code, so this matches the start of the message, which is the same in every release.
+fn is_old_counter(reason: &str) -> bool {
+    reason.starts_with("its counter ") && reason.contains(" is not above ")
+}
+
 fn others(said: &[String]) -> String {
     if said.is_empty() { String::new() } else { format!("; others said: {}", said.join("; ")) }
 }
@@ -188,6 +209,12 @@ impl OperatorClient {
     #[must_use]
     pub fn given(&self) -> usize {
         self.replicas.len()
+    }
+
+    /// Returns the time until this client gives up.
+    #[must_use]
+    pub fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
     }
 
     /// How many replicas must say the same: one of them is honest, if that many were given.

@@ -4,6 +4,8 @@
 //! It wires flags to the client and shows what it got. Invariant: success is said only of what is committed,
 //! and a mode only as a quorum's signed head shows it.
 
+mod signing;
+
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
@@ -15,7 +17,7 @@ use super::{
 use crate::{ClientFlags, ExitCode, Failure, output::Output};
 use quorate_api::{
     Outcome, ServedPolicies,
-    client::{AwaitingPlan, Committed, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot},
+    client::{AwaitingPlan, Handed, InForce, OperatorClient, OperatorClientError, ServedRoot},
     status::{StatusSnapshot, StopStatus},
 };
 use quorate_config::key_file::read_secret_key;
@@ -27,10 +29,9 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     conduct::{Motion, OpenMotion, Overview},
-    operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest, Selection},
+    operator_request::{OperatorAction, Selection},
 };
-use quorate_runtime::clock::wall_clock;
-use quorate_types::{Digest, HeadNumber, Height, Millis, SecretKey, Shard, TargetId, UnixMillis, Utc};
+use quorate_types::{Digest, HeadNumber, Height, SecretKey, Shard, TargetId, UnixMillis, Utc};
 
 /// Which replicas are asked, and how long.
 #[derive(Debug, clap::Args)]
@@ -91,13 +92,6 @@ impl TargetArguments {
         }
     }
 }
-
-/// How long a request may still be ordered: long enough for clocks that differ and a cluster that is slow, short enough
-/// that nobody gains by holding it back.
-const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
-
-/// How long a signature for other policies or a motion counts: operators of other owners have a working day to look at them.
-const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
 
 /// Replicas, and the root by which they are believed.
 pub(crate) struct Replicas {
@@ -163,24 +157,6 @@ impl Replicas {
     }
 }
 
-/// How far this machine's clock may be from the cluster's before a request is dated by the latter: agreed time moves once a window,
-/// and stands still while there is no telemetry.
-const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
-
-/// The time by which a request expires: this machine's, unless that is far from the replicas'.
-fn now_by(agreed: UnixMillis, wall: UnixMillis, output: Output) -> Result<UnixMillis, Failure> {
-    let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
-    if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
-        return Ok(wall);
-    }
-    let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
-    let seconds = by.as_millis() / 1000;
-    output.say(format_args!(
-        "this machine's clock is {seconds} s {way} the cluster's agreed time, which dates the request"
-    ))?;
-    Ok(agreed)
-}
-
 /// An operator before its replicas: with a key that the root names.
 pub(crate) struct Session {
     pub(crate) replicas: Replicas,
@@ -234,57 +210,6 @@ impl Session {
         }
         self.output.event(&Shown { asked, said_by, stops: &in_force.stops })?;
         Ok(in_force)
-    }
-
-    /// Signs the request, hands it to all replicas and waits until it is committed.
-    ///
-    /// # Errors
-    /// [`Failure`] with code 4 when it is refused, and 1 when nobody took it or it was not committed in time.
-    pub(crate) async fn commit(
-        &self,
-        request: OperatorAction,
-    ) -> Result<(OperatorRequest, Committed), Failure> {
-        let Replicas { client, root, .. } = &self.replicas;
-        let committee = root.committee();
-        let (newest, agreed) = client
-            .counter_and_time(self.key.public().id(), root, progress(self.output))
-            .await
-            .map_err(failure)?;
-        let now = now_by(agreed, wall_clock(), self.output)?;
-        let lifetime = match &request {
-            OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
-                REQUEST_LIFETIME
-            }
-            OperatorAction::ChangePolicies { .. } | OperatorAction::Conduct { .. } => POLICIES_LIFETIME,
-            OperatorAction::Stop { .. }
-            | OperatorAction::Resume { .. }
-            | OperatorAction::BindAgent { .. }
-            | OperatorAction::UnbindAgent { .. }
-            | OperatorAction::ChangeAgents { .. }
-            | OperatorAction::Approve { .. }
-            | OperatorAction::Reject { .. }
-            | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
-        };
-        let signed = OperatorRequest {
-            v: 1,
-            cluster: committee.cluster(),
-            epoch: committee.epoch(),
-            // An earlier request may have been signed where the clock was ahead.
-            counter: self.counter.unwrap_or_else(|| now.as_millis().max(newest.saturating_add(1))),
-            expires_at: now.plus(lifetime),
-            request,
-        };
-        let digest = Digest::of(&signed.to_bytes());
-        let envelope = signed.sign(&self.key);
-        let bytes = envelope.to_json().len();
-        if bytes > MAX_TARGET_CHANGE_BYTES {
-            let error = anyhow::anyhow!(
-                "the request has {bytes} bytes; replicas take at most {MAX_TARGET_CHANGE_BYTES}"
-            );
-            return Err(Failure::refused(error).next("change some of the targets first, and then the rest"));
-        }
-        let delivered = client.deliver(&envelope, digest, root, progress(self.output)).await;
-        Ok((signed, delivered.map_err(failure)?))
     }
 
     /// Signs a motion and waits until that is committed. Gives the request's digest, and the motion if it still lacks signatures.

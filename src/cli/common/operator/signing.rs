@@ -1,0 +1,218 @@
+//! Signs an operator's request and gets it committed.
+//!
+//! The counters of one key must rise along the log (FOLD-O2), so of several concurrent requests some are refused as old. Such a request
+//! had no effect and never can have one, so it is signed again with a higher counter. A counter from `--counter` is never replaced.
+
+use std::time::Duration;
+
+use super::{Replicas, Session, failure, progress};
+use crate::{Failure, output::Output};
+use quorate_api::client::{Committed, Handed};
+use quorate_knowledge::{
+    conduct::Motion,
+    operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest},
+};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, Envelope, Millis, UnixMillis};
+
+/// How long a request may still be ordered: long enough for clocks that differ and a cluster that is slow, short enough
+/// that nobody gains by holding it back.
+const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
+
+/// How long a signature for other policies or a motion counts: operators of other owners have a working day to look at them.
+const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
+
+/// The limit of the first backoff. It doubles with each refusal, up to [`MAX_BACKOFF`].
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Long enough to spread out hundreds of concurrent commands, and short enough for an emergency stop.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+impl Session {
+    /// Signs the request, sends it to all replicas and waits until it is committed.
+    ///
+    /// # Errors
+    /// [`Failure`] with code 4 when it is refused, and 1 when no replica accepted it or it was not committed in time.
+    pub(crate) async fn commit(
+        &self,
+        request: OperatorAction,
+    ) -> Result<(OperatorRequest, Committed), Failure> {
+        let Replicas { client, root, .. } = &self.replicas;
+        let may_retry = self.counter.is_none();
+        let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
+        loop {
+            let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
+            let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress(self.output));
+            let print_unless_retried = |replica: &str, response: &Handed| {
+                if !(may_retry && response.is_old_counter()) {
+                    print(replica, response);
+                }
+            };
+            match client.deliver(&envelope, digest, root, print_unless_retried).await {
+                Err(error) if may_retry && error.is_old_counter() && client.time_left() > backoff => {}
+                delivered => return Ok((signed, delivered.map_err(failure)?)),
+            }
+            // A closed output must not cancel a stop.
+            let _ = self.output.say("another request of this key was ordered first; signing again");
+            // Concurrent requests have different digests, which provides the jitter.
+            tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
+            (backoff, refused_counter) = (MAX_BACKOFF.min(backoff * 2), signed.counter);
+        }
+    }
+
+    /// Signs the request. Unless `--counter` was given, its counter is above the key's newest one and above `refused_counter`.
+    async fn sign(
+        &self,
+        request: OperatorAction,
+        refused_counter: u64,
+    ) -> Result<(OperatorRequest, Envelope), Failure> {
+        let Replicas { client, root, .. } = &self.replicas;
+        let committee = root.committee();
+        let (newest, agreed) = client
+            .counter_and_time(self.key.public().id(), root, progress(self.output))
+            .await
+            .map_err(failure)?;
+        let now = now_by(agreed, wall_clock(), self.output)?;
+        let lifetime = match &request {
+            OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
+                REQUEST_LIFETIME
+            }
+            OperatorAction::ChangePolicies { .. } | OperatorAction::Conduct { .. } => POLICIES_LIFETIME,
+            OperatorAction::Stop { .. }
+            | OperatorAction::Resume { .. }
+            | OperatorAction::BindAgent { .. }
+            | OperatorAction::UnbindAgent { .. }
+            | OperatorAction::ChangeAgents { .. }
+            | OperatorAction::Approve { .. }
+            | OperatorAction::Reject { .. }
+            | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
+        };
+        let signed = OperatorRequest {
+            v: 1,
+            cluster: committee.cluster(),
+            epoch: committee.epoch(),
+            // An earlier request may have been signed where the clock was ahead.
+            counter: self
+                .counter
+                .unwrap_or_else(|| now.as_millis().max(newest.max(refused_counter).saturating_add(1))),
+            expires_at: now.plus(lifetime),
+            request,
+        };
+        let envelope = signed.sign(&self.key);
+        let bytes = envelope.to_json().len();
+        if bytes > MAX_TARGET_CHANGE_BYTES {
+            let error = anyhow::anyhow!(
+                "the request has {bytes} bytes; replicas take at most {MAX_TARGET_CHANGE_BYTES}"
+            );
+            return Err(Failure::refused(error).next("change some of the targets first, and then the rest"));
+        }
+        Ok((signed, envelope))
+    }
+}
+
+/// How far this machine's clock may be from the cluster's before a request is dated by the latter: agreed time moves once a window,
+/// and stands still while there is no telemetry.
+const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
+
+/// The time by which a request expires: this machine's, unless that is far from the replicas'.
+fn now_by(agreed: UnixMillis, wall: UnixMillis, output: Output) -> Result<UnixMillis, Failure> {
+    let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
+    if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
+        return Ok(wall);
+    }
+    let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
+    let seconds = by.as_millis() / 1000;
+    output.say(format_args!(
+        "this machine's clock is {seconds} s {way} the cluster's agreed time, which dates the request"
+    ))?;
+    Ok(agreed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        sync::{Arc, Mutex},
+        time::Duration,
+    };
+
+    use axum::{
+        Json, Router,
+        extract::Path,
+        http::StatusCode,
+        routing::{get, post},
+    };
+    use serde_json::json;
+
+    use super::{Digest, Envelope, OperatorAction, OperatorRequest, Output, Replicas, Session};
+    use crate::ExitCode;
+    use quorate_api::{client::OperatorClient, testing::snapshot};
+    use quorate_documents::fixtures::{operator_keys, roots, verified_root};
+    use quorate_knowledge::{
+        log::refusal::OperatorRefusal,
+        operator_request::{All, Selection, StopMode},
+    };
+    use quorate_runtime::http::client::HttpClient;
+
+    const STOP: OperatorAction =
+        OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Hold };
+
+    /// Commits a stop at a replica that refuses it twice: on receipt, and then in the fold. Returns the counters that were sent.
+    async fn stop_against(why: &OperatorRefusal, counter: Option<u64>) -> (Result<(), ExitCode>, Vec<u64>) {
+        let counters = Arc::new(Mutex::new(Vec::new()));
+        let (sent, text) = (Arc::clone(&counters), why.to_string());
+        let receive = post(async move |Json(envelope): Json<Envelope>| {
+            let request: OperatorRequest =
+                serde_json::from_slice(envelope.unverified_body()).expect("a request");
+            let mut sent = sent.lock().expect("no panic");
+            sent.push(request.counter);
+            (
+                if sent.len() == 1 { StatusCode::CONFLICT } else { StatusCode::ACCEPTED },
+                Json(json!({"error": text})),
+            )
+        });
+        let (sent, reason, text) = (Arc::clone(&counters), why.as_str(), why.to_string());
+        let outcome = get(async move |Path(digest): Path<Digest>| {
+            match sent.lock().expect("no panic").len() {
+                0 | 1 => Err(StatusCode::NOT_FOUND),
+                2 => Ok(Json(
+                    json!({"digest": digest, "operator": "ana", "status": "refused", "reason": reason, "why": text}),
+                )),
+                _ => Ok(Json(
+                    json!({"digest": digest, "operator": "ana", "status": "committed", "request": STOP, "heads": []}),
+                )),
+            }
+        });
+        let routes = Router::new()
+            .route("/v1/status", get(Json(snapshot())))
+            .route("/v1/operator-requests", receive)
+            .route("/v1/operator-requests/{digest}", outcome);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        tokio::spawn(axum::serve(listener, routes).into_future());
+
+        let output = Output::new(crate::output::Format::Jsonl);
+        let client = OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60));
+        let replicas = Replicas { client, root: verified_root(), roots: roots(), served_by: None, output };
+        let session = Session { replicas, key: operator_keys()[0].clone(), counter, output };
+        let result = session.commit(STOP).await.map(drop).map_err(|failure| failure.code());
+        (result, counters.lock().expect("no panic").clone())
+    }
+
+    #[tokio::test]
+    async fn a_stop_that_another_request_overtook_is_signed_again_with_a_higher_counter() {
+        let (result, counters) = stop_against(&OperatorRefusal::OldCounter { got: 1, last: 2 }, None).await;
+        assert_eq!((result, counters.len()), (Ok(()), 3));
+        assert!(counters.is_sorted_by(|earlier, later| earlier < later), "{counters:?}");
+    }
+
+    #[tokio::test]
+    async fn a_given_counter_and_any_other_refusal_are_final() {
+        for (why, counter) in [
+            (OperatorRefusal::OldCounter { got: 1, last: 2 }, Some(1)),
+            (OperatorRefusal::CounterAhead { got: 2, most: 1 }, None),
+        ] {
+            let (result, counters) = stop_against(&why, counter).await;
+            assert_eq!((result, counters.len()), (Err(ExitCode::Refused), 1), "{why}");
+        }
+    }
+}
