@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::status::{PoliciesStatus, StatusSnapshot, TargetStatus};
+use quorate_knowledge::operator_request::target_list::TargetList;
 use quorate_types::{Digest, TargetId};
 
 /// The most targets on one page. A target's status usually has less than 1 KB, and 16 KB if every operator has stopped it.
@@ -36,6 +37,16 @@ pub struct PoliciesPage {
     pub text: String,
     /// The value of `offset` for the next page; null on the last page.
     pub next: Option<usize>,
+}
+
+/// One page of the entries that removed targets have left in the genesis.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RemovedPage {
+    /// At most 256 entries, sorted by name and encoded like the targets of a `change_policies` request.
+    pub targets: TargetList,
+    /// The value of `after` for the next page; null on the last page.
+    pub next: Option<TargetId>,
 }
 
 /// Returns the first page of the items whose names sort after `after`, and the cursor of the next page.

@@ -439,4 +439,17 @@ fn an_owner_narrows_its_target_alone_and_a_new_one_takes_enough_owners_and_its_o
     everywhere(&cluster, "the new target", |status| {
         status.targets.iter().any(|line| line.target.as_str() == "airflow/added")
     });
+
+    // The target is removed and added again. Only the third signature puts each change in force.
+    for (text, is_there) in [(&narrowed, false), (&wanted, true)] {
+        fs::write(&file, text).expect("the folder is ours");
+        for (operator, missing) in [(1, 2), (3, 1), (0, 0)] {
+            let progress =
+                told(&operate(&cluster, operator, &["policy", "apply", &file.display().to_string()]));
+            assert_eq!(progress["owners_missing"], missing, "{progress}");
+        }
+        everywhere(&cluster, "the change", |status| {
+            status.targets.iter().any(|line| line.target.as_str() == "airflow/added") == is_there
+        });
+    }
 }

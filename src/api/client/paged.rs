@@ -6,13 +6,15 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
-use super::{ANSWER_BYTES, ANSWER_TIMEOUT, Answers, Handed, OperatorClient, get};
+use super::{ANSWER_BYTES, ANSWER_TIMEOUT, Answers, Handed, OperatorClient, OperatorClientError, get};
 use crate::{
     ServedPolicies,
-    pages::{PoliciesPage, TargetPage},
+    pages::{PoliciesPage, RemovedPage, TargetPage},
     status::StatusSnapshot,
 };
+use quorate_documents::{policy::Target, root::VerifiedRoot};
 use quorate_runtime::{
     edges::SharedEdge,
     http::client::{Bounds, HttpAnswer, HttpClient},
@@ -41,6 +43,24 @@ pub(super) enum StatusPart {
 }
 
 impl OperatorClient {
+    /// Returns the entries that removed targets with these names have left in the genesis.
+    ///
+    /// It uses at most half of the remaining time, so that the caller can continue if too few replicas have this route.
+    ///
+    /// # Errors
+    /// [`OperatorClientError::NoAgreement`], also if the replicas are of an earlier release.
+    pub async fn removed_targets(
+        &self,
+        names: &BTreeSet<&TargetId>,
+        root: &VerifiedRoot,
+    ) -> Result<Vec<Target>, OperatorClientError> {
+        let client = Self { deadline: Instant::now() + self.time_left() / 2, ..self.clone() };
+        let named = |removed: &Vec<Target>| {
+            removed.iter().filter(|target| names.contains(&target.id)).cloned().collect()
+        };
+        Ok(client.agree(client.ask_with(Reader::removed_targets), root, |_, _| {}, named).await?.0)
+    }
+
     /// Polls every replica for a part of its status.
     pub(super) fn ask_status(&self, part: StatusPart) -> Answers<StatusSnapshot> {
         self.ask_with(move |reader| reader.status(part.clone()))
@@ -104,6 +124,16 @@ impl Reader {
             StatusPart::Whole => return self.json("/v1/status", WHOLE_FLEET).await,
         }
         Ok(status)
+    }
+
+    async fn removed_targets(mut self) -> Result<Vec<Target>, Handed> {
+        let (mut removed, mut query) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = query {
+            let page: RemovedPage = self.json(&format!("/v1/removed-targets{cursor}"), PAGE).await?;
+            removed.extend(page.targets.iter().cloned());
+            query = page.next.map(|after| format!("?after={after}"));
+        }
+        Ok(removed)
     }
 
     pub(super) async fn policies(mut self) -> Result<ServedPolicies, Handed> {

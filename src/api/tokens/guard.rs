@@ -64,6 +64,7 @@ impl Access {
             | "/v1/outdated-agents"
             | "/v1/policies"
             | "/v1/policies/text"
+            | "/v1/removed-targets"
             | "/v1/series" => Self::Needs(&[Scope::Read, Scope::Operator]),
             path if path.starts_with("/v1/evidence/") || path.starts_with("/v1/bundles/") => {
                 Self::Needs(&[Scope::Read, Scope::Operator])
@@ -323,6 +324,7 @@ mod tests {
             ("/v1/evidence", &[Scope::Operator, Scope::Read]),
             ("/v1/policies", &[Scope::Operator, Scope::Read]),
             ("/v1/outdated-agents", &[Scope::Operator, Scope::Read]),
+            ("/v1/removed-targets", &[Scope::Operator, Scope::Read]),
             ("/v1/series", &[Scope::Operator, Scope::Read]),
             ("/v1/advice", &[Scope::Operator, Scope::Read]),
             ("/v1/evidence/00", &[Scope::Operator, Scope::Read]),

@@ -99,7 +99,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             let file = PolicyFile::read(&file).map_err(Failure::configuration)?;
             let replicas = Replicas::open(replicas, output).await?;
             let served = replicas.policies(|_| true).await?;
-            let wanted = Wanted::new(&file, &served)?;
+            let wanted = Wanted::fetch(&file, &served, &replicas).await?;
             output.event(&PolicyProgress::new(&wanted, &served, &replicas.root))?;
             Ok(ExitCode::Done)
         }
@@ -114,7 +114,7 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
     let session = Session::open(arguments.operator, output).await?;
     let served = session.replicas.policies(|_| true).await?;
-    let wanted = Wanted::new(&file, &served)?;
+    let wanted = Wanted::fetch(&file, &served, &session.replicas).await?;
     if wanted.diff.is_empty() {
         output.event(&PolicyProgress::new(&wanted, &served, &session.replicas.root))?;
         return Ok(ExitCode::Done);
@@ -123,7 +123,13 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
     if let Some(coverage) = wanted.coverage() {
         output.say(coverage)?;
     }
-    session.commit(wanted.request()).await?;
+    session.commit(wanted.request()).await.map_err(|failure| {
+        if wanted.lacks_removed && failure.code() == ExitCode::Refused {
+            failure.next("if the file adds a target that was removed earlier, upgrade the replicas first")
+        } else {
+            failure
+        }
+    })?;
     let me = session.operator().map(|operator| operator.name.clone()).unwrap_or_default();
     // Replicas that have not folded the request yet say what was before.
     let before = served.text;
@@ -156,9 +162,33 @@ struct Wanted {
     /// By which signatures for the same are known.
     digest: Digest,
     diff: PolicyDiff,
+    /// Whether the file adds targets, and the replicas could not report which of them were removed earlier.
+    lacks_removed: bool,
 }
 
 impl Wanted {
+    /// Compares the file with what is served, including the entries of removed targets that the file adds again.
+    ///
+    /// The policy text omits these entries, but the digests of the change cover them (FOLD-O17).
+    async fn fetch(file: &PolicyFile, served: &ServedPolicies, replicas: &Replicas) -> Result<Self, Failure> {
+        let wanted = Self::new(file, served)?;
+        let Self { in_force, genesis, sources, times, .. } = &wanted;
+        let added: BTreeSet<_> = file.targets().filter(|id| in_force.target(id).is_none()).collect();
+        if added.is_empty() {
+            return Ok(wanted);
+        }
+        // Replicas of earlier releases cannot answer. A target with a new name can be added all the same.
+        let Ok(removed) = replicas.client.removed_targets(&added, &replicas.root).await else {
+            return Ok(Self { lacks_removed: true, ..wanted });
+        };
+        let entries = in_force.targets.iter().cloned().chain(removed).collect();
+        let before = Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone());
+        let targets = TargetChange::between(&before.targets, &genesis.targets);
+        let list = targets.as_ref().map(|change| &change.targets);
+        let digest = wanted_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
+        Ok(Self { targets, digest, ..wanted })
+    }
+
     /// Compares the file with what is served.
     ///
     /// # Errors
@@ -194,7 +224,7 @@ impl Wanted {
         let sources = SourceChange::between(&in_force.sources, &genesis.sources);
         let times = TimesChange::between(&in_force.parameters, &genesis.parameters);
         let digest = wanted_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
-        Ok(Self { targets, sources, times, digest, in_force, genesis, diff })
+        Ok(Self { targets, sources, times, digest, in_force, genesis, diff, lacks_removed: false })
     }
 
     /// What its templates would cover, if there is anything to say.

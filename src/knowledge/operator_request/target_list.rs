@@ -198,6 +198,12 @@ fn is_within(one: &Target, other: &Target) -> bool {
         && (one.mode == Mode::Shadow || other.mode == Mode::Act)
 }
 
+impl From<Vec<Target>> for TargetList {
+    fn from(targets: Vec<Target>) -> Self {
+        Self(targets)
+    }
+}
+
 impl From<TargetList> for String {
     fn from(list: TargetList) -> Self {
         STANDARD.encode(borsh::to_vec(&list.0).expect("writing to memory does not fail"))

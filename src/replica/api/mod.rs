@@ -16,6 +16,7 @@ mod plans;
 mod policies;
 mod receipts;
 mod refused;
+mod removed_targets;
 mod request_log;
 mod roots;
 mod series;
@@ -112,6 +113,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(operator_requests::router())
         .merge(outdated_agents::router())
         .merge(policies::router())
+        .merge(removed_targets::router())
         .merge(series::router())
         .merge(offences::router())
         .merge(conduct::router())

@@ -41,6 +41,7 @@ fn described() -> Value {
         api::plans::describe,
         api::policies::describe,
         api::receipts::describe,
+        api::removed_targets::describe,
         api::roots::describe,
         api::series::describe,
         health::describe,

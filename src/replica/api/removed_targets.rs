@@ -1,0 +1,51 @@
+//! `GET /v1/removed-targets`: the entries that removed targets have left in the genesis.
+//!
+//! The policy text omits them, but a request that adds such a target again must name the entry that it replaces (FOLD-O17).
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    extract::{Query, State, rejection::QueryRejection},
+    routing::get,
+};
+use serde::Deserialize;
+
+use super::{AgentApi, ApiError};
+use quorate_api::pages::{RemovedPage, page_after};
+use quorate_documents::policy::TargetKind;
+use quorate_types::TargetId;
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route("/v1/removed-targets", get(answer))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::Description) {
+    document
+        .get("/v1/removed-targets", "The entries that removed targets have left, in pages")
+        .query::<Parameters>()
+        .json::<RemovedPage>(200, "One page")
+        .refuses(&[(400, "A parameter is unknown or malformed")]);
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct Parameters {
+    /// Only targets whose names sort after this one: `next` of the previous page.
+    after: Option<String>,
+}
+
+async fn answer(
+    State(api): State<AgentApi>,
+    query: Result<Query<Parameters>, QueryRejection>,
+) -> Result<Json<RemovedPage>, ApiError> {
+    let Query(Parameters { after }) = query?;
+    let after =
+        after.map(TargetId::new).transpose().map_err(|error| ApiError::BadRequest(error.to_string()))?;
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let removed = in_force.genesis.targets.iter().filter(|target| target.kind == TargetKind::Removed);
+    let (targets, next) = page_after(removed, |target| &target.id, after.as_ref());
+    Ok(Json(RemovedPage { targets: targets.into(), next }))
+}
