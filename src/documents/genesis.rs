@@ -74,7 +74,8 @@ pub struct Genesis {
     pub rules: Rules,
     /// Times and bounds of the control cycle.
     pub parameters: Parameters,
-    /// Targets, each once: first those of the founding, sorted by name, then those that were added.
+    /// Targets, each once: first those of the founding, sorted by name, then those that were added. From rules 3 on, an added
+    /// target can also take the slot of a removed one.
     pub targets: Vec<Target>,
     /// The sources that belong to somebody, sorted by name, each once.
     pub sources: Vec<BoundSource>,

@@ -217,6 +217,8 @@ capabilities! {
     roots_change_parameters since 2;
     /// A replica loses no standing because a source sends it more series than the others, or nothing at all (MERGE-16).
     excuses_uneven_telemetry since 3;
+    /// A new target takes the slot of a removed one, and every added target starts without a plan (FOLD-F8, FOLD-F9).
+    reuses_target_slots since 3;
     /// Agents of earlier releases cannot follow these rules, so a cluster moves to them only on request.
     requires_upgraded_agents since 3;
 }

@@ -201,8 +201,15 @@
 //! - **FOLD-F6** When a target has other limits or goes into shadow, what was decided within the former ones is refused, and a plan that waits for approvals
 //!   waits no more (FOLD-G7). What is applied or may be applied stays. The plan that a policy would take back is forgotten.
 //! - **FOLD-F7** A target that was removed leaves its place empty: it has no line in heads and in snapshots, no policy may act on
-//!   it, and no request, plan or receipt may name it. If it is added again, it has its place back, nothing is known of it but its
-//!   newest plan, and that is on hold, as after a stop (FOLD-O6, FOLD-O7).
+//!   it, and no request, plan or receipt may name it. Under rules 2, if it is added again, it has its place back, nothing is known of
+//!   it but its newest plan, and that is on hold, as after a stop (FOLD-O6, FOLD-O7).
+//! - **FOLD-F8** From rules 3 on, new targets, sorted by name, first take the slots that earlier changes left empty, lowest first. A
+//!   target that is added again gets its own slot if that is still empty. So slots are only appended when none is empty, however many
+//!   names come and go. Shards are never dropped, so head numbers never restart.
+//! - **FOLD-F9** From rules 3 on, an added target has no plan, even if its name had plans before. A plan is refused unless its
+//!   sequence number is above the cycle in which the target was added (FOLD-O7), so it is above that of every earlier plan. Receipts
+//!   for earlier plans are refused (FOLD-A2). A target that gets its own slot back keeps its keys' receipt counters (FOLD-O12), and
+//!   only the key in the change is bound.
 //!
 //! # Epochs
 //!

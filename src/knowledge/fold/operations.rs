@@ -323,6 +323,13 @@ impl Operations {
         }
     }
 
+    /// FOLD-F9: the target was added in this control cycle. `is_returning` means that the slot was its own before.
+    pub(super) fn admit(&mut self, place: usize, target: &Target, cycle: CycleNumber, is_returning: bool) {
+        if let Some(permit) = self.permit(place) {
+            permit.admit(target, cycle, is_returning);
+        }
+    }
+
     /// FOLD-O6 and FOLD-G1: the next logged plan of the target may be applied, or waits for approvals.
     pub(super) fn plan_logged(&mut self, place: usize, consent: Option<Consent>) {
         if let Some(permit) = self.permit(place) {

@@ -79,6 +79,17 @@ impl Permit {
         *self = Self { mode, lifted: self.lifted, ..Self::first(target) };
     }
 
+    /// FOLD-F9.
+    pub(super) fn admit(&mut self, target: &Target, cycle: CycleNumber, is_returning: bool) {
+        let former = std::mem::replace(self, Self { lifted: cycle, ..Self::first(target) });
+        if is_returning {
+            let first = target.agent.id();
+            let (own, others): (Vec<_>, Vec<_>) = former.agents.into_iter().partition(|(id, _)| *id == first);
+            let kept = own.into_iter().chain(others.into_iter().take(MAX_KEYS_EVER_BOUND - 1));
+            self.agents.extend(kept.map(|(id, agent)| (id, AgentKey { bound: id == first, ..agent })));
+        }
+    }
+
     /// What agents may do with the newest plan.
     #[must_use]
     pub const fn mode(&self) -> Mode {

@@ -237,7 +237,8 @@ fn wanted_targets(change: &TargetChange, parties: Parties<'_>) -> Result<Vec<Tar
     if change.before != before {
         return Err(OperatorRefusal::OtherTargets { named: change.before, in_force: before });
     }
-    let targets = change.targets.targets(&genesis.targets).map_err(OperatorRefusal::BadTargets)?;
+    let targets =
+        change.targets.targets_under(genesis.rules, &genesis.targets).map_err(OperatorRefusal::BadTargets)?;
     let is_new = |target: &&Target| target.kind != TargetKind::Removed && genesis.place(&target.id).is_none();
     for target in targets.iter().filter(is_new) {
         let refused = |why: &str| Err(OperatorRefusal::BadTargets(format!("target {}: {why}", target.id)));

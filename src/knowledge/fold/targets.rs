@@ -94,6 +94,13 @@ impl Targets {
         record.newest.is_some()
     }
 
+    /// FOLD-F9: forgets everything about the slot's former target.
+    pub(super) fn reset(&mut self, place: usize, target: &Target) {
+        if let Some(record) = self.records.get_mut(place) {
+            *record = TargetRecord::first(target);
+        }
+    }
+
     /// Reads back what was written; checks it against the genesis and the committees of all epochs, the newest first.
     pub(super) fn restore<'a, R: io::Read, C: Iterator<Item = &'a Committee>>(
         reader: &mut R,

@@ -51,6 +51,7 @@ mod properties;
 mod readings;
 mod restore;
 mod selections;
+mod slots;
 mod targets;
 mod windows;
 

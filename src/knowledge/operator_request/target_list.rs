@@ -1,7 +1,7 @@
 //! The targets that an operator asks for beside policies, as its request carries them: those that are new, removed or have other
 //! limits, whole. All others stay as they are.
 //!
-//! It knows no operator and judges no limit by itself. Invariant: a target keeps its place, and it becomes another thing, another
+//! It knows no operator and judges no limit by itself. Invariant: a target keeps its place while it exists, and it becomes another thing, another
 //! owner's or another agent's only after it was removed.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -9,7 +9,10 @@ use borsh::BorshDeserialize as _;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_documents::policy::{Labels, Mode, Target, TargetKind};
+use quorate_documents::{
+    policy::{Labels, Mode, Target, TargetKind},
+    rules::Rules,
+};
 use quorate_types::{Digest, TargetId};
 
 /// Which targets take the place of which.
@@ -92,6 +95,24 @@ impl TargetList {
         }
         new.sort_unstable_by(|one, other| one.id.cmp(&other.id));
         wanted.append(&mut new);
+        Ok(wanted)
+    }
+
+    /// Returns the wanted targets like [`Self::targets`], but new ones take vacant slots first if the rules allow it (FOLD-F8).
+    ///
+    /// # Errors
+    /// Those of [`Self::targets`].
+    pub fn targets_under(&self, rules: Rules, in_force: &[Target]) -> Result<Vec<Target>, String> {
+        let mut wanted = self.targets(in_force)?;
+        if rules.reuses_target_slots() {
+            let mut new = wanted.split_off(in_force.len()).into_iter();
+            // A slot that this change vacates is not reused yet: the fold still has to settle its target's plan.
+            let vacant = wanted.iter_mut().zip(in_force).filter(|(slot, before)| {
+                slot.kind == TargetKind::Removed && before.kind == TargetKind::Removed
+            });
+            vacant.zip(&mut new).for_each(|((slot, _), target)| *slot = target);
+            wanted.extend(new);
+        }
         Ok(wanted)
     }
 

@@ -1,4 +1,4 @@
-//! Other policies, targets, sources and times in force (rules FOLD-F1 to FOLD-F7). Whether they may be, was decided before.
+//! Other policies, targets, sources and times in force (rules FOLD-F1 to FOLD-F9). Whether they may be, was decided before.
 
 use std::collections::BTreeMap;
 
@@ -36,12 +36,30 @@ impl State {
             let is_gone = target.kind == TargetKind::Removed;
             if is_gone && before.kind != TargetKind::Removed {
                 self.operations.remove_target(place, self.cycle); // FOLD-F7
-            } else if before.kind == TargetKind::Removed && !is_gone {
+            } else if before.kind == TargetKind::Removed
+                && !is_gone
+                && !self.genesis.rules.reuses_target_slots()
+            {
                 let has_plan = self.targets.begin_again(place, target);
                 self.operations.begin_again(place, target, has_plan); // FOLD-F7
             }
         }
+        if self.genesis.rules.reuses_target_slots() {
+            self.admit_targets(before);
+        }
         (names, limited)
+    }
+
+    /// FOLD-F9: resets the slot of every target that was just added.
+    fn admit_targets(&mut self, before: &[Target]) {
+        for (place, target) in self.genesis.present_targets() {
+            let former = before.get(place);
+            if former.is_none_or(|former| former.kind == TargetKind::Removed) {
+                let is_returning = former.is_some_and(|former| former.id == target.id);
+                self.targets.reset(place, target);
+                self.operations.admit(place, target, self.cycle, is_returning);
+            }
+        }
     }
 
     /// FOLD-F1 to FOLD-F6: these policies and targets are in force from now on.

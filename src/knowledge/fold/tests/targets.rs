@@ -21,7 +21,7 @@ const ANA: usize = 0;
 const BEA: usize = 1;
 
 /// What makes the targets in force these, and leaves the policies.
-fn change_targets(state: &State, edit: impl FnOnce(&mut Vec<Target>)) -> OperatorAction {
+pub(super) fn change_targets(state: &State, edit: impl FnOnce(&mut Vec<Target>)) -> OperatorAction {
     let Genesis { targets: before, policies, .. } = state.genesis();
     let mut wanted = before.clone();
     edit(&mut wanted);
@@ -125,7 +125,9 @@ fn others_however_many_do_not_widen_a_target_without_its_owner() {
 /// FOLD-F7.
 #[test]
 fn a_target_that_was_removed_leaves_its_place_empty_and_has_it_back() {
-    let mut replicas = Replicas::begun(4);
+    let under_rules_2 = || Replicas::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    let mut replicas = under_rules_2();
+    replicas.all_tick(BEGIN);
     let closed = replicas.full_window(100, &summary(&[("queue", 200)]));
     let first = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log(&first)), None);
@@ -149,7 +151,7 @@ fn a_target_that_was_removed_leaves_its_place_empty_and_has_it_back() {
     let lines: Vec<&str> = heads(&told)[0].targets.iter().map(|line| line.target.as_str()).collect();
     assert_eq!(lines, ["dag"]);
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
-    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("it was written");
+    let restored = under_rules_2().state.restored(&mut &bytes[..]).expect("it was written");
     assert_eq!(restored.root(), replicas.state.root());
 
     let back = change_targets(&replicas.state, |targets| targets[1] = genesis().targets[1].clone());

@@ -1,0 +1,96 @@
+//! Targets that are removed and added (rules FOLD-F8 and FOLD-F9).
+
+use super::{
+    operators::{ANA, BEA, stop},
+    policies::change,
+    targets::change_targets,
+    *,
+};
+use crate::operator_request::OperatorAction;
+use quorate_documents::{fixtures::operator_keys, head::SHARD_TARGETS};
+
+impl Replicas {
+    fn order_next(&mut self, operator: usize, request: OperatorAction) -> Applied {
+        let counter = self.state.operations().counter(operator_keys()[operator].public().id()) + 1;
+        self.order(operator, counter, request)
+    }
+
+    /// Both owners sign that the targets are `dag` and these pools. The policy for `pool` exists while that target does.
+    fn set_pools(&mut self, names: &[impl AsRef<str>]) {
+        let Genesis { targets, policies, .. } = genesis();
+        let pools = names.iter().map(|name| Target { id: target_id(name.as_ref()), ..targets[1].clone() });
+        let mut request =
+            change_targets(&self.state, |wanted| *wanted = pools.chain([targets[0].clone()]).collect());
+        let has_pool = names.iter().any(|name| name.as_ref() == "pool");
+        let with_policies = change(&self.state, &policies[usize::from(!has_pool)..]);
+        if let (
+            OperatorAction::ChangePolicies { policies, .. },
+            OperatorAction::ChangePolicies { policies: wanted, .. },
+        ) = (&mut request, with_policies)
+        {
+            *policies = wanted;
+        }
+        self.order_next(ANA, request.clone());
+        self.order_next(BEA, request);
+    }
+}
+
+#[test]
+fn endless_new_names_do_not_grow_the_state_or_restart_head_numbers() {
+    let mut replicas = Replicas::begun(4);
+    let (mut sizes, mut numbers) = (Vec::new(), BTreeMap::new());
+    let count = SHARD_TARGETS / 2 + 1;
+    for round in 0..6 {
+        let names: Vec<String> = (0..count).map(|number| format!("p{round}-{number:03}")).collect();
+        replicas.set_pools(&names);
+        for head in heads(&replicas.order_next(ANA, stop(&[&names[count - 1]]))) {
+            assert!(numbers.insert(head.shard, head.number) < Some(head.number));
+        }
+        sizes.push(borsh::object_length(&replicas.state).expect("in memory"));
+    }
+    assert_eq!((replicas.state.genesis().targets.len(), numbers.len()), (1 + 2 * count, 2));
+    assert_eq!(sizes[2..4], sizes[4..]);
+    let bytes = borsh::to_vec(&replicas.state).expect("in memory");
+    let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("it was written");
+    assert_eq!(restored.root(), replicas.state.root());
+}
+
+#[test]
+fn rules_2_never_reuse_a_slot() {
+    let mut replicas = Replicas::with(4, Genesis { rules: Rules::Two, ..genesis() });
+    ["a", "b", "c"].into_iter().for_each(|name| replicas.set_pools(&[name]));
+    assert_eq!(replicas.state.genesis().targets.len(), 5);
+}
+
+#[test]
+fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
+    // It returns to its own slot, to a new one, and to that of another target.
+    let rows: [(&[&[&str]], usize, u64); 3] = [
+        (&[&[], &["pool"]], 1, 5),
+        (&[&[], &["a"], &["a", "pool"]], 2, 0),
+        (&[&["a"], &["b"], &["pool"]], 2, 0),
+    ];
+    for (changes, slot, counter) in rows {
+        let mut replicas = Replicas::begun(4);
+        replicas.cycles_until(1);
+        let old = plan(&replicas.state, 1, Digest::ZERO, 1012);
+        assert_eq!(plan_refusal(&replicas.log(&old)), None);
+        replicas.answer(&receipt(&old, 5));
+        changes.iter().for_each(|names| replicas.set_pools(names));
+
+        assert_eq!(replicas.state.genesis().place(&old.target), Some(slot));
+        assert_eq!(replicas.state.newest_plans().count(), 0);
+        let permit = replicas.state.operations().target(slot).expect("it exists");
+        assert_eq!((permit.mode(), permit.receipt_counter(agent().public().id())), (Mode::Act, counter));
+        assert_eq!(plan_refusal(&replicas.log(&old)), Some(&PlanRefusal::BeforeResume));
+
+        let new = plan(&replicas.state, 2, Digest::ZERO, 1012);
+        assert_eq!(plan_refusal(&replicas.log(&new)), None);
+        let mut is_logged =
+            |receipt| matches!(replicas.answer(&receipt).changes[0], Change::ReceiptLogged { .. });
+        assert_eq!(
+            [receipt(&old, 5), receipt(&old, 6), receipt(&new, 6)].map(&mut is_logged),
+            [false, false, true]
+        );
+    }
+}
