@@ -529,6 +529,7 @@ mod expression;
 mod fallback;
 mod limit;
 mod proposal;
+mod screen;
 mod target;
 #[cfg(test)]
 mod tests;

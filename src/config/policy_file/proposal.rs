@@ -9,6 +9,7 @@ use std::{
 
 use super::{
     PolicyFile,
+    screen::{Candidate, Screen},
     text::{FileText, TargetText},
 };
 use crate::policy_text::text as quoted;
@@ -172,41 +173,72 @@ impl Listing {
             known.insert(listed);
         }
         new.retain(|id, _| in_scope(id) && !known.contains(id));
-        let (mut rows, mut kind) = (String::new(), SWITCH);
+        let has_pools = new.values().any(|(_, found)| matches!(found, Found::Slots(_)));
+        let destination = self.destination(source, if has_pools { POOL } else { SWITCH })?;
+        let (screen, mut rows) = (Screen::new(&file, destination.table), String::new());
         for (id, (values, found)) in new {
-            match *found {
-                Found::Unfit(why) => {
-                    proposal.passed_over.entry(why).or_default().push(id);
-                    continue;
-                }
-                Found::Slots(_) => kind = POOL,
-                Found::Running | Found::Paused => {}
+            let objection = match *found {
+                Found::Unfit(why) => Some(why),
+                Found::Slots(slots) => screen.objection(self.candidate(&id, values, Some(slots))),
+                Found::Running | Found::Paused => screen.objection(self.candidate(&id, values, None)),
+            };
+            if let Some(why) = objection {
+                proposal.passed_over.entry(why).or_default().push(id);
+            } else {
+                rows += &self.row(values, *found);
+                proposal.added.insert(id, *found);
             }
-            rows += &self.row(values, *found);
-            proposal.added.insert(id, *found);
         }
-        if let Some(place) = self.place_for_rows(source)? {
-            edits.push((place..place, rows));
-        } else if !rows.is_empty() {
-            let (id, end) = (self.pattern(), source.text.len());
-            let table = format!("id = \"{id}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n{more_keys}");
-            edits.push((end..end, format!("\n[[target]]\n{table}each = [{rows}\n]\n")));
-            proposal.table = Some(table);
+        match destination.position {
+            Position::InTable(offset) => edits.push((offset..offset, rows)),
+            Position::NewTable(_) if rows.is_empty() => {}
+            Position::NewTable(keys) => {
+                let (table, end) = (keys + more_keys, source.text.len());
+                edits.push((end..end, format!("\n[[target]]\n{table}each = [{rows}\n]\n")));
+                proposal.table = Some(table);
+            }
         }
         Ok(Proposal { text: edited(source.text, edits), ..proposal })
     }
 
-    /// Behind the bracket that opens the rows of the first table that fits.
-    fn place_for_rows(&self, source: Source<'_>) -> Result<Option<usize>, ConfigError> {
-        let tables = source.parse::<FileText>()?.target;
-        let lists = tables
-            .iter()
-            .filter(|table| self.fits(table.get_ref()))
-            .filter_map(|table| table.get_ref().each.as_ref());
-        let open =
-            lists.map(|list| list.span().start + 1).find(|open| !source.text[*open..].starts_with('['));
-        Ok(open.map(|open| end_of_line(source.text, open).unwrap_or(open)))
+    fn candidate(&self, id: &TargetId, values: &[String], slots: Option<u32>) -> Candidate {
+        let labels =
+            self.labels.iter().copied().zip(values.iter().cloned()).chain(self.needed_label(id, values));
+        let labels = labels.map(|(key, value)| (key.to_owned(), value)).collect::<BTreeMap<_, _>>().into();
+        Candidate { id: id.clone(), labels, slots, is_renamed: id.as_str() != self.name(values) }
     }
+
+    /// Returns the first table that fits, or else a new table of this kind.
+    fn destination(&self, source: Source<'_>, kind: &str) -> Result<Destination, ConfigError> {
+        for table in source.parse::<FileText>()?.target {
+            let table = table.into_inner();
+            let open = table.each.as_ref().map(|list| list.span().start + 1);
+            if let Some(open) =
+                open.filter(|open| self.fits(&table) && !source.text[*open..].starts_with('['))
+            {
+                let position = Position::InTable(end_of_line(source.text, open).unwrap_or(open));
+                return Ok(Destination { table, position });
+            }
+        }
+        let keys = format!("id = \"{}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n", self.pattern());
+        Ok(Destination {
+            table: Source { text: &keys, ..source }.parse()?,
+            position: Position::NewTable(keys),
+        })
+    }
+}
+
+/// The table that gets the new rows.
+struct Destination {
+    table: TargetText,
+    position: Position,
+}
+
+enum Position {
+    /// The offset in the file after the bracket that opens the table's rows.
+    InTable(usize),
+    /// The keys of a table that is appended to the file.
+    NewTable(String),
 }
 
 /// Where the line ends, if only a comment follows this place.
@@ -287,5 +319,41 @@ mod tests {
         let text = format!("{own}{TABLE}[{{d='a'}}]\n{policy}");
         let proposal = propose(&text, &[]);
         assert_eq!((proposal.passed_over.len(), proposal.text), (2, text));
+    }
+
+    #[test]
+    fn an_unusable_name_or_size_is_skipped_with_a_note() {
+        let fixed = "[[target]]\nid = 'pool/{p}'\npool = { min = 1, max = 9, max_step = 1 }\ncooldown = '1m'\nplans_per_hour = 4\n\
+            each = [{ p = 'old', id = 'pool/taken', initial = 2 }]";
+        let template = "[[policy]]\nname = 'grow'\nfor_each.target = 'pool/*'\nseries = { name = 's', attributes = { p = '{target.p}' } }\n\
+            statistic = 'last'\nwhen = { above = 3, until = 0 }\nthen = { add_slots = 2, cooldown = '1m', risk = 'low' }";
+        let long = "x".repeat(256);
+        let rows = [
+            ("", "tab\t", 3, "its name"),
+            ("", "delete\u{7f}", 3, "its name"),
+            ("", "", 3, "its name"),
+            ("", long.as_str(), 3, "its name"),
+            ("", "huge", 2_147_483_647, "its size"),
+            (fixed, "large", 10, "its size"),
+            (fixed, "taken", 3, "already has this `id`"),
+            (template, "small", 1, "`for_each`"),
+        ];
+        for (text, name, slots, expected) in rows {
+            let found = [(name, slots), ("good", 4)]
+                .map(|(name, slots)| (vec![name.to_owned()], Found::Slots(slots)));
+            let listing = Listing {
+                prefix: "pool".to_owned(),
+                labels: &["p"],
+                metric_label: None,
+                found: found.into(),
+            };
+            let proposal = listing.propose(Source { file: "f", text }, |_| true, "").expect(name);
+            PolicyFile::parse("f", &proposal.text).expect(name);
+            assert!(
+                proposal.added.keys().map(super::TargetId::as_str).eq(["pool/good"]),
+                "{name}: {proposal:?}"
+            );
+            assert!(proposal.passed_over.keys().any(|why| why.contains(expected)), "{name}: {proposal:?}");
+        }
     }
 }

@@ -63,7 +63,7 @@ fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<Target
 
 impl TargetText {
     /// What it is, with bounds that hold.
-    fn kind(&self, source: Source<'_>) -> Result<TargetKind, ConfigError> {
+    pub(super) fn kind(&self, source: Source<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_amount(pool, source)?, pool.span())),
             Some(_) => Err(source.error(pool.span(), "a pool counts slots; what has a `unit` is a `number`")),

@@ -108,18 +108,8 @@ impl Api {
 
     async fn dags(&self) -> anyhow::Result<Things> {
         let mut found = Things::new();
-        // Airflow calls a DAG stale when its file is gone, but also while that file has an error.
         for dag in self.airflow("dags", "order_by=dag_id&exclude_stale=false").await? {
-            let state = match (
-                field(&dag, "/is_stale")?,
-                field(&dag, "/has_import_errors")?,
-                field(&dag, "/is_paused")?,
-            ) {
-                (true, false, _) => continue,
-                (true, true, _) => Found::Unfit("not added, because Airflow cannot import its file"),
-                (false, _, true) => Found::Paused,
-                (false, _, false) => Found::Running,
-            };
+            let Some(state) = dag_state(&dag) else { continue };
             ensure!(found.insert(vec![field(&dag, "/dag_id")?], state).is_none(), CHANGED);
         }
         Ok(found)
@@ -199,6 +189,18 @@ impl Api {
     }
 }
 
+/// Returns the state of a DAG, or `None` if it is gone.
+fn dag_state(dag: &Value) -> Option<Found> {
+    // Airflow calls a DAG stale when its file is gone, but also while that file has an error.
+    Some(match ["is_stale", "has_import_errors", "is_paused"].map(|flag| dag[flag].as_bool()) {
+        [Some(true), Some(false), _] => return None,
+        [Some(true), Some(true), _] => Found::Unfit("not added, because Airflow cannot import its file"),
+        [Some(false), _, Some(true)] => Found::Paused,
+        [Some(false), _, Some(false)] => Found::Running,
+        _ => Found::Unfit("not added, because Airflow does not report its state"),
+    })
+}
+
 /// Returns a name as Airflow reports it in metrics, where each character other than `a-z A-Z 0-9 _ . -` becomes `_`.
 fn airflow_metric_name(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
@@ -219,9 +221,18 @@ fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<Things
     let mut found = Things::new();
     for item in items {
         let values = labels.iter().map(|label| field(item, label)).collect::<Result<_, _>>()?;
-        let slots = field::<Option<i64>>(item, slots)?.and_then(|slots| u32::try_from(slots).ok());
-        let state = slots
-            .map_or(Found::Unfit("not added, because it has no limit; set one in the engine"), Found::Slots);
+        let size = item.pointer(slots);
+        let state = match size.and_then(Value::as_u64).and_then(|size| u32::try_from(size).ok()) {
+            Some(size) => Found::Slots(size),
+            None if size
+                .is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative)) =>
+            {
+                Found::Unfit("not added, because it has no limit; set one in the engine")
+            }
+            None => {
+                Found::Unfit("not added, because its size is missing or not a whole number up to 4294967295")
+            }
+        };
         ensure!(found.insert(values, state).is_none(), CHANGED);
     }
     Ok(found)
@@ -229,7 +240,9 @@ fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<Things
 
 #[cfg(test)]
 mod tests {
-    use super::AIRFLOW_POOL_NAME;
+    use serde_json::json;
+
+    use super::{AIRFLOW_POOL_NAME, dag_state, pools};
     use quorate_config::{Found, Listing, MetricLabel, PolicyFile, Proposal};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::Source;
@@ -282,5 +295,17 @@ mod tests {
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].as_str().starts_with("airflow/pool/nightly_etl-"), "{reported:?}");
         assert_eq!((again.unchanged, &again.text), (2, &text));
+    }
+
+    #[test]
+    fn an_item_with_an_unusable_value_stays_in_the_list_so_that_it_is_not_removed() {
+        for size in [json!({}), json!({"slots": "many"}), json!({"slots": 1.5}), json!({"slots": u64::MAX})] {
+            let items = [json!({"name": "bad", "spec": size}), json!({"name": "good", "spec": {"slots": 2}})];
+            let found = Vec::from_iter(
+                pools(&items, &["/name"], "/spec/slots").expect("the list is whole").into_values(),
+            );
+            assert!(matches!(found[..], [Found::Unfit(_), Found::Slots(2)]), "{found:?}");
+        }
+        assert!(matches!(dag_state(&json!({"is_stale": false, "is_paused": null})), Some(Found::Unfit(_))));
     }
 }
