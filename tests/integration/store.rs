@@ -2,6 +2,7 @@
 
 mod budget;
 mod documents;
+mod expiry;
 mod pooler;
 mod reader;
 mod upkeep;

@@ -142,7 +142,7 @@ async fn is_next(
             true => Some(newest.digest),
             false => read_digest(connection, height).await?,
         };
-        // A height in a gap has no row.
+        // A height has no row if it is in a gap or has expired.
         return match stored {
             Some(stored) if stored != digest => diverged(height, stored, digest),
             Some(_) | None => Ok(false),

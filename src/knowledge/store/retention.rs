@@ -1,5 +1,5 @@
 //! Days of windows: made ahead of their first row, dropped when they are older than what is kept or the database is over
-//! its budget. Old heads and refusals go too.
+//! its budget. Old heads go too, and so do the rows of other tables outside the audit trail.
 //!
 //! A day is counted by agreed time, never by a clock, so that a database that is rebuilt from the journal ends
 //! with the same days. Invariant: nobody who reads or writes other days waits: a day is detached concurrently,
@@ -28,8 +28,8 @@ pub const AHEAD_DAYS: u32 = 1;
 /// How many tables one sweep drops at most, so that blocks wait for milliseconds, also after a long pause.
 const TABLES_PER_SWEEP: i64 = 8;
 
-/// How many refusals one sweep removes at most, for the same reason.
-const REFUSALS_PER_SWEEP: i64 = 10_000;
+/// The most rows that one sweep deletes from one table, for the same reason.
+const ROWS_PER_SWEEP: i64 = 10_000;
 
 /// How many heads one sweep removes at most; each may have 150 KB.
 const HEADS_PER_SWEEP: i64 = 500;
@@ -63,8 +63,8 @@ impl Writer {
     }
 
     /// Makes the partitions of the coming day, drops days that ended at least `keep_days` before the day of `now`, which
-    /// is agreed time, or else the oldest day if the budget asks for it. Removes old heads, and refusals that are older than
-    /// every window that is left.
+    /// is agreed time, or else the oldest day if the budget asks for it. Deletes old heads, and the refusals, conduct facts,
+    /// advice, window gaps, block headers and series that are older than every remaining window.
     ///
     /// # Errors
     /// [`ApplyError::Statement`] when the server refused, for one because somebody reads an old day for longer
@@ -83,9 +83,9 @@ impl Writer {
             let dropped = self.drop_before(oldest).await?.dropped;
             swept = Swept { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
-        let refusals = in_time(self.remove_refusals(oldest.plus(DAY))).await?;
-        swept.has_more |=
-            refusals == REFUSALS_PER_SWEEP.unsigned_abs() || heads == HEADS_PER_SWEEP.unsigned_abs();
+        let rows = in_time(self.remove_old_rows(oldest.plus(DAY))).await?;
+        let series = in_time(self.remove_unused_series()).await?;
+        swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads == HEADS_PER_SWEEP.unsigned_abs();
         Ok(swept)
     }
 
@@ -147,22 +147,59 @@ impl Writer {
         Ok(removed.rows_affected())
     }
 
-    /// Removes refusals that are older than the oldest window, if that is of the oldest day: in a younger database nothing is
-    /// old.
-    async fn remove_refusals(&mut self, oldest_day_ends: UnixMillis) -> Result<u64, StatementError> {
-        let removed = sqlx::query!(
-            "DELETE FROM refusals WHERE (height, ordinal) IN (
-                 SELECT height, ordinal FROM refusals
-                 WHERE height < (SELECT height FROM merged_windows WHERE start_at < from_unix_ms($1)
-                                 ORDER BY start_at LIMIT 1)
-                 ORDER BY height, ordinal LIMIT $2)",
+    /// Deletes rows of blocks below the oldest window, if that window is of the oldest day: in a younger database nothing is old.
+    /// Returns the largest number of rows deleted from one table.
+    async fn remove_old_rows(&mut self, oldest_day_ends: UnixMillis) -> Result<i64, StatementError> {
+        sqlx::query_scalar!(
+            r#"WITH oldest AS (
+                   SELECT height FROM merged_windows WHERE start_at < from_unix_ms($1) ORDER BY start_at LIMIT 1
+               ), old_refusals AS (
+                   DELETE FROM refusals WHERE (height, ordinal) IN (
+                       SELECT height, ordinal FROM refusals WHERE height < (TABLE oldest) ORDER BY 1, 2 LIMIT $2)
+                   RETURNING 1
+               ), old_facts AS (
+                   DELETE FROM conduct_facts WHERE (height, ordinal) IN (
+                       SELECT height, ordinal FROM conduct_facts WHERE height < (TABLE oldest) ORDER BY 1, 2 LIMIT $2)
+                   RETURNING 1
+               ), old_advice AS (
+                   DELETE FROM advice WHERE (height, ordinal) IN (
+                       SELECT height, ordinal FROM advice WHERE height < (TABLE oldest) ORDER BY 1, 2 LIMIT $2)
+                   RETURNING 1
+               ), old_gaps AS (
+                   DELETE FROM window_gaps WHERE cycle IN (
+                       SELECT cycle FROM window_gaps WHERE height < (TABLE oldest) ORDER BY 1 LIMIT $2)
+                   RETURNING 1
+               ), old_headers AS (
+                   DELETE FROM block_headers WHERE height IN (
+                       SELECT height FROM block_headers WHERE height < (TABLE oldest) ORDER BY 1 LIMIT $2)
+                   RETURNING 1
+               )
+               SELECT greatest((SELECT count(*) FROM old_refusals), (SELECT count(*) FROM old_facts),
+                               (SELECT count(*) FROM old_advice), (SELECT count(*) FROM old_gaps),
+                               (SELECT count(*) FROM old_headers)) AS "rows!""#,
             time_ms(oldest_day_ends),
-            REFUSALS_PER_SWEEP,
+            ROWS_PER_SWEEP,
+        )
+        .fetch_one(&mut self.connection)
+        .await
+        .map_err(StatementError::on("refusals, conduct_facts, advice, window_gaps or block_headers"))
+    }
+
+    /// Deletes series that no remaining window uses, and returns how many. It deletes none while there is a window that an earlier
+    /// program stored, because the series of that window are not marked.
+    async fn remove_unused_series(&mut self) -> Result<i64, StatementError> {
+        let removed = sqlx::query!(
+            "DELETE FROM series WHERE id IN (
+                 SELECT id FROM series
+                 WHERE coalesce(last_used, '-infinity') < (
+                     SELECT date_trunc('day', min(start_at), 'UTC') FROM merged_windows HAVING bool_and(marks_series))
+                 LIMIT $1)",
+            ROWS_PER_SWEEP,
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::on("refusals"))?;
-        Ok(removed.rows_affected())
+        .map_err(StatementError::on("series"))?;
+        Ok(removed.rows_affected().cast_signed())
     }
 
     /// Drops tables that an earlier sweep has detached, or half detached, and no more: blocks may need their days,

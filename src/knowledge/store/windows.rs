@@ -51,8 +51,9 @@ pub(crate) async fn insert_window(
     let missed = (!missed.is_empty()).then(|| serde_json::to_string(&missed).expect("names are valid JSON"));
     sqlx::query!(
         "INSERT INTO merged_windows
-             (start_at, window_index, cycle, closed_at, finality, reporters, partial_reporters, missed_sources, height)
-         VALUES (from_unix_ms($1), $2, $3, from_unix_ms($4), $5, $6, $7, $8::text::jsonb, $9)",
+             (start_at, window_index, cycle, closed_at, finality, reporters, partial_reporters, missed_sources, height,
+              marks_series)
+         VALUES (from_unix_ms($1), $2, $3, from_unix_ms($4), $5, $6, $7, $8::text::jsonb, $9, true)",
         start_ms,
         counter("merged_windows", "window_index", closed.window.index())?,
         counter("merged_windows", "cycle", closed.cycle.number())?,
@@ -127,7 +128,7 @@ async fn insert_values(
     let keyed: Vec<(Digest, &SeriesKey)> = series.keys().map(|key| (Digest::of_value(key), key)).collect();
     let mut ids = Vec::with_capacity(keyed.len());
     for keys in keyed.chunks(ROWS_PER_STATEMENT) {
-        ids.extend(series_ids(connection, keys).await?);
+        ids.extend(series_ids(connection, start_ms, keys).await?);
     }
     let values = ids.into_iter().zip(series.values()).flat_map(|(id, statistics)| {
         statistics.iter().map(move |(statistic, interval)| (id, *statistic, interval))
@@ -177,17 +178,28 @@ async fn insert_value_rows(
 }
 
 /// The identifiers of these series, in their order; those that no window has had yet are added. Names are long and nearly always
-/// known, so only digests are sent to ask.
+/// known, so only digests are sent to ask. Each series is marked as used on the window's day, which writes its row once a day.
 async fn series_ids(
     connection: &mut PgConnection,
+    start_ms: i64,
     keys: &[(Digest, &SeriesKey)],
 ) -> Result<Vec<i64>, ApplyError> {
     let digests: Vec<Vec<u8>> = keys.iter().map(|(digest, _)| digest.as_bytes().to_vec()).collect();
     loop {
         let ids = sqlx::query_scalar!(
-            "SELECT (SELECT id FROM series s WHERE s.digest = k.digest)
-             FROM UNNEST($1::bytea[]) WITH ORDINALITY AS k (digest, position) ORDER BY position",
+            "WITH known AS MATERIALIZED (
+                 SELECT k.position, s.id, s.last_used
+                 FROM UNNEST($1::bytea[]) WITH ORDINALITY AS k (digest, position)
+                 LEFT JOIN LATERAL (SELECT id, last_used FROM series WHERE digest = k.digest LIMIT 1) AS s ON true
+             ), marked AS (
+                 UPDATE series SET last_used = date_trunc('day', from_unix_ms($2), 'UTC')
+                 WHERE id = ANY (ARRAY(
+                     SELECT id FROM known WHERE id IS NOT NULL
+                         AND (last_used IS NULL OR last_used < date_trunc('day', from_unix_ms($2), 'UTC'))))
+             )
+             SELECT id AS \"id?\" FROM known ORDER BY position",
             &digests,
+            start_ms,
         )
         .fetch_all(&mut *connection)
         .await
