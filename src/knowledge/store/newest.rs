@@ -11,6 +11,9 @@ use crate::{
 /// The most plans of all targets together: they are verified while the replica starts.
 const PLANS: i64 = 256;
 
+/// The most bytes of bundles, unless the newest alone is larger. One bundle can have 32 MiB.
+const BUNDLE_BYTES: i64 = 8 * 1024 * 1024;
+
 /// Documents as they were stored, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewestDocuments {
@@ -21,7 +24,7 @@ pub struct NewestDocuments {
 }
 
 impl Writer {
-    /// The newest plans, and at most so many of the newest evidence bundles.
+    /// The newest plans, and at most so many of the newest evidence bundles, within 8 MiB.
     ///
     /// # Errors
     /// [`ApplyError`] when the server refuses or does not answer.
@@ -39,8 +42,12 @@ impl Writer {
         .await
         .map_err(StatementError::on("plans"))?;
         let mut bundles = sqlx::query_scalar!(
-            "SELECT bundle FROM evidence_bundles ORDER BY height DESC, digest LIMIT $1",
-            bundles
+            "SELECT bundle FROM evidence_bundles JOIN (
+                 SELECT digest, row_number() OVER newest AS rank, sum(octet_length(bundle)) OVER newest AS bytes
+                 FROM evidence_bundles WINDOW newest AS (ORDER BY height DESC, digest)) AS sized USING (digest)
+             WHERE rank <= $1 AND (rank = 1 OR bytes <= $2) ORDER BY rank",
+            bundles,
+            BUNDLE_BYTES,
         )
         .fetch_all(&mut self.connection)
         .await
