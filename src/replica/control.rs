@@ -337,7 +337,8 @@ impl Control {
                 if !self.replaying && !self.consensus.borrow().is_behind() {
                     self.metrics.plan_took(since_close(plan.document().seq));
                 }
-            } else if let Change::PoliciesChanged(_) = change {
+            } else if let Change::PoliciesChanged(change) = change {
+                self.metrics.drop_removed(&change.targets, state.genesis());
                 self.windows.follow(state);
                 self.gate.retime(state.genesis());
                 self.board.retime(state.genesis());

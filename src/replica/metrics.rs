@@ -40,11 +40,11 @@ use quorate_api::{
     },
 };
 use quorate_consensus_io::task::ConsensusStatus;
-use quorate_documents::{finding::Symptom, head::Mode};
+use quorate_documents::{finding::Symptom, genesis::Genesis, head::Mode, policy::TargetKind};
 use quorate_ingest::{door::DoorCounters, task::MonitorCounters};
 use quorate_knowledge::log::change::{Change, Effect};
 use quorate_runtime::edges::encode_edges;
-use quorate_types::Millis;
+use quorate_types::{Millis, TargetId};
 
 /// From a fast replay's cycle to one that waited for its deadline, in seconds.
 const SECONDS: [f64; 11] = [0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
@@ -121,6 +121,14 @@ impl Metrics {
             roots_refused: Family::default(),
             malformed_commands: Counter::default(),
             plan_seconds: Histogram::new(SECONDS),
+        }
+    }
+
+    /// Drops the series of those `changed` targets that `genesis` no longer has.
+    pub(crate) fn drop_removed(&self, changed: &[TargetId], genesis: &Genesis) {
+        let is_removed = |id: &&TargetId| genesis.target(id).is_none_or(|it| it.kind == TargetKind::Removed);
+        for target in changed.iter().filter(is_removed) {
+            self.receipts_lost.remove(&Of { target: target.as_str().to_owned() });
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) struct Replica {
 }
 
 /// The fixture's target, which belongs to owner-0, and a policy without an action.
-fn genesis() -> Genesis {
+pub(crate) fn genesis() -> Genesis {
     let target = Target {
         id: target(),
         kind: TargetKind::Pool { initial: 3, min: 1, max: 12, max_step: 4 },

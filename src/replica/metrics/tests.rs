@@ -154,3 +154,16 @@ async fn counters_count_changes_and_gauges_show_the_status_of_the_moment() {
     }
     assert!(text.ends_with("# EOF\n"));
 }
+
+#[test]
+fn a_removed_target_loses_its_series() {
+    let (metrics, mut genesis) = (Metrics::new(), crate::api::testing::genesis());
+    let changed = [genesis.targets[0].id.clone()];
+    let labels = Of { target: changed[0].to_string() };
+    drop(metrics.receipts_lost.get_or_create(&labels));
+    metrics.drop_removed(&changed, &genesis);
+    assert!(metrics.receipts_lost.get(&labels).is_some());
+    genesis.targets[0].kind = quorate_documents::policy::TargetKind::Removed;
+    metrics.drop_removed(&changed, &genesis);
+    assert!(metrics.receipts_lost.get(&labels).is_none());
+}
