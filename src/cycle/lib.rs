@@ -484,6 +484,7 @@ impl Cycle {
             Change::PoliciesChanged(change) => {
                 self.analyzer.change_policies(&change.ran, self.state.genesis());
                 self.collector.expect(self.state.genesis().policies.len());
+                self.drop_removed_seals();
                 findings
             }
             Change::EvidenceLogged(_) => {
@@ -581,6 +582,17 @@ impl Cycle {
             self.outputs.push_back(Output::Endorse(endorsement));
             self.take(said);
         }
+    }
+
+    fn drop_removed_seals(&mut self) {
+        let state = &self.state;
+        let present: BTreeSet<&str> =
+            state.genesis().present_targets().map(|(_, it)| it.id.as_str()).collect();
+        self.seals.drop_removed(state.cycle().number(), |kind, name| match kind {
+            SubjectKind::Plan => !present.contains(name),
+            SubjectKind::Advice => !state.has_policy(name),
+            SubjectKind::Head => false,
+        });
     }
 
     fn seal(&mut self, seal: Seal) {

@@ -13,6 +13,9 @@ use quorate_types::{ConductCounts, Digest, WindowIndex};
 /// is superseded by the next one. What is older is never signed again, whatever it says.
 const MAX_SUBJECTS_PER_NAME: usize = 16;
 
+/// The name under which the highest number of all dropped names of a kind is kept. No target or policy has an empty name.
+const DROPPED_NAMES: &str = "";
+
 /// One thing that was signed.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Seal {
@@ -80,6 +83,10 @@ impl Numbers {
         }
     }
 
+    fn newest(&self) -> Option<u64> {
+        self.endorsed.last_key_value().map(|(number, _)| *number).max(self.forgotten)
+    }
+
     fn known(&self, number: u64) -> Known {
         match self.endorsed.get(&number) {
             Some(digest) => Known::Endorsed(*digest),
@@ -112,7 +119,26 @@ impl Seals {
 
     pub(crate) fn endorsed(&self, subject: &Subject) -> Known {
         let of_name = self.endorsed.get(&(subject.kind, subject.of.clone()));
-        of_name.map_or(Known::New, |numbers| numbers.known(subject.number))
+        match of_name.map_or(Known::New, |numbers| numbers.known(subject.number)) {
+            Known::New => {
+                let dropped = self.endorsed.get(&(subject.kind, DROPPED_NAMES.to_owned()));
+                dropped.map_or(Known::New, |dropped| dropped.known(subject.number))
+            }
+            known @ (Known::Endorsed(_) | Known::Forgotten) => known,
+        }
+    }
+
+    /// Drops the seals of removed targets and policies whose numbers are all below `below`. One high-water mark per kind replaces
+    /// them, so nothing up to their newest number is signed again, even if a name returns.
+    pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
+        let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut Numbers| {
+            name != DROPPED_NAMES && numbers.newest() < Some(below) && is_removed(*kind, name)
+        };
+        let dropped: Vec<_> = self.endorsed.extract_if(.., is_obsolete).collect();
+        for ((kind, _), numbers) in dropped {
+            let mark = self.endorsed.entry((kind, DROPPED_NAMES.to_owned())).or_default();
+            mark.forgotten = mark.forgotten.max(numbers.newest());
+        }
     }
 
     /// Everything that must be known again after a restart, in an order in which it can be kept.
@@ -200,6 +226,22 @@ mod tests {
                 assert_eq!(known(of, number), expected, "{of} {number}");
             }
         }
+    }
+
+    #[test]
+    fn removed_names_leave_one_mark_and_their_numbers_are_never_signed_again() {
+        let mut seals = Seals::default();
+        (1..=100).for_each(|number| seals.keep(signed(&format!("removed-{number}"), number)));
+        seals.keep(signed("pool", 5));
+        seals.drop_removed(100, |_, name| name != "pool");
+        assert_eq!(seals.all().len(), 3, "the mark, the pool, and the name that was signed in this cycle");
+        let mut restarted = Seals::default();
+        seals.all().into_iter().for_each(|seal| restarted.keep(seal));
+        restarted.keep(signed("removed-7", 101));
+        let known = |of, number| restarted.endorsed(&subject(of, number));
+        assert_eq!([known("removed-7", 7), known("removed-99", 99)], [Known::Forgotten; 2]);
+        assert_eq!([known("removed-7", 102), known("new", 100)], [Known::New; 2]);
+        assert!(matches!(known("pool", 5), Known::Endorsed(_)));
     }
 
     #[test]
