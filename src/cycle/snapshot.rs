@@ -5,11 +5,11 @@
 //! Invariant: a cycle that was restored does with every later command what the one does that gave the bytes.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use crate::Cycle;
 use quorate_analyze::Analyzer;
-use quorate_consensus::{Snapshot, SnapshotId, SnapshotTooLarge};
+use quorate_consensus::{Snapshot, SnapshotId, SnapshotTooLarge, limits::SNAPSHOT_CHUNK_BYTES};
 use quorate_documents::root::VerifiedRoot;
 use quorate_knowledge::fold::{RestoreError, State};
 use quorate_types::Digest;
@@ -51,8 +51,17 @@ impl Cycle {
     ///
     /// # Errors
     /// [`SnapshotTooLarge`].
+    ///
+    /// # Panics
+    /// Never: writing to memory does not fail.
     pub fn snapshot_in_chunks(&self) -> Result<Snapshot, SnapshotTooLarge> {
-        in_chunks(&self.end(), &self.state_bytes())
+        let end = self.end();
+        let mut writer = ChunkWriter::default();
+        writer.chunks.extend((!end.is_empty()).then(|| end.into()));
+        borsh::to_writer(&mut writer, &(&self.state, &self.analyzer))
+            .expect("writing to memory does not fail");
+        writer.finish_chunk();
+        Snapshot::of_chunks(writer.chunks)
     }
 
     /// The root of the snapshot: what a checkpoint certifies of it, and equal where equal logs were folded.
@@ -111,6 +120,37 @@ impl Cycle {
     }
 }
 
+/// A writer that cuts its input as [`Snapshot::of`] does, so that a large state is never in memory twice.
+#[derive(Default)]
+struct ChunkWriter {
+    chunks: Vec<Arc<[u8]>>,
+    current: Vec<u8>,
+}
+
+impl ChunkWriter {
+    fn finish_chunk(&mut self) {
+        if !self.current.is_empty() {
+            self.chunks.push(self.current.as_slice().into());
+            self.current.clear();
+        }
+    }
+}
+
+impl io::Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(SNAPSHOT_CHUNK_BYTES - self.current.len());
+        self.current.extend_from_slice(&bytes[..taken]);
+        if self.current.len() == SNAPSHOT_CHUNK_BYTES {
+            self.finish_chunk();
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// A state in chunks. What stands before it at an epoch's end has one of its own.
 fn in_chunks(end: &[u8], state: &[u8]) -> Result<Snapshot, SnapshotTooLarge> {
     let state = Snapshot::of(state)?;
@@ -123,4 +163,22 @@ fn in_chunks(end: &[u8], state: &[u8]) -> Result<Snapshot, SnapshotTooLarge> {
 /// The chunk that the ended state of a snapshot begins with, if it is one.
 pub(crate) fn end_chunk(snapshot: &Snapshot) -> Option<&Arc<[u8]>> {
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&END))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::{ChunkWriter, SNAPSHOT_CHUNK_BYTES, Snapshot};
+
+    #[test]
+    fn a_streamed_state_has_the_same_chunks_as_one_that_is_cut_afterwards() {
+        for length in [1, SNAPSHOT_CHUNK_BYTES, 2 * SNAPSHOT_CHUNK_BYTES + 7] {
+            let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
+            let mut writer = ChunkWriter::default();
+            bytes.chunks(100_003).for_each(|part| writer.write_all(part).expect("it is in memory"));
+            writer.finish_chunk();
+            assert!(writer.chunks == Snapshot::of(&bytes).expect("it is small").chunks(), "{length} bytes");
+        }
+    }
 }

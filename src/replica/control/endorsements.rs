@@ -116,6 +116,9 @@ impl Endorsements {
     }
 }
 
+/// Encodes a seal without spare capacity. `borsh::to_vec` reserves 1 KiB, and a checkpoint holds 17 notes per target.
 fn note(seal: &Seal) -> Vec<u8> {
-    borsh::to_vec(seal).expect("writing to memory does not fail")
+    let mut note = Vec::with_capacity(borsh::object_length(seal).expect("counting bytes does not fail"));
+    borsh::to_writer(&mut note, seal).expect("writing to memory does not fail");
+    note
 }
