@@ -176,8 +176,8 @@ struct Open {
     digest: Digest,
     signatures: BTreeMap<ReplicaIndex, Signature>,
     contradicted_by: BTreeMap<ReplicaIndex, Digest>,
-    /// The first endorsement of each peer, with its valid pledge.
-    pledged: BTreeMap<ReplicaIndex, Endorsement>,
+    /// The first endorsement of each peer, with its valid pledge. Boxed, because a map node reserves space for eleven values.
+    pledged: BTreeMap<ReplicaIndex, Box<Endorsement>>,
     certified: bool,
 }
 
@@ -185,7 +185,7 @@ impl Open {
     /// Takes this replica's own endorsement.
     fn endorse(&mut self, own: Endorsement) {
         self.signatures.insert(own.signer, own.signature);
-        self.pledged.insert(own.signer, own);
+        self.pledged.insert(own.signer, Box::new(own));
     }
 }
 
@@ -389,7 +389,7 @@ impl Collector {
         // Heads of the past are not derived again, and those to come are superseded within a slot.
         let decided = |(subject, _): &(Subject, Open)| subject.kind.is_decided();
         let open = std::mem::take(&mut self.open).into_iter().filter(decided);
-        let pledged = open.flat_map(|(_, open)| open.pledged.into_values());
+        let pledged = open.flat_map(|(_, open)| open.pledged.into_values().map(|boxed| *boxed));
         let told = std::mem::take(&mut self.told).into_values().flat_map(BTreeMap::into_values);
         (self.numbers, self.open_of_kind) = (BTreeMap::new(), [0; 3]);
         self.settled_cycle = cycle;
@@ -420,7 +420,7 @@ impl Collector {
     /// The signer's first endorsement for the subject that is still known.
     fn known(&self, endorsement: &Endorsement) -> Option<&Endorsement> {
         let Endorsement { subject, signer, .. } = endorsement;
-        let open = self.open.get(subject).and_then(|open| open.pledged.get(signer));
+        let open = self.open.get(subject).and_then(|open| open.pledged.get(signer)).map(Box::as_ref);
         let early = || self.early.get(&(*signer, subject.kind)).and_then(|early| early.get(subject));
         let told = || self.told.get(signer).and_then(|told| told.get(subject));
         open.or_else(early).or_else(told)
@@ -530,14 +530,14 @@ impl Collector {
         newest(SubjectKind::Plan)
             .chain(newest(SubjectKind::Head))
             .chain(newest(SubjectKind::Advice))
-            .filter_map(|(_, open)| open.pledged.get(&self.me).cloned())
+            .filter_map(|(_, open)| open.pledged.get(&self.me).map(|own| Endorsement::clone(own)))
             .collect()
     }
 
     fn count(&mut self, endorsement: Endorsement) -> Result<Vec<Certification>, EndorsementError> {
         let Some(open) = self.open.get_mut(&endorsement.subject) else { return Ok(Vec::new()) };
         let signer = endorsement.signer;
-        open.pledged.entry(signer).or_insert_with(|| endorsement.clone());
+        open.pledged.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
         if endorsement.digest != open.digest {
             if open.contradicted_by.insert(signer, endorsement.digest).is_some() {
                 return Ok(Vec::new());
@@ -571,13 +571,11 @@ impl Collector {
             return None;
         }
         open.certified = true;
-        // What is certified is certified once: only the own signature is ever needed again, for a peer that comes back.
-        let own = open.signatures.get(&self.me).copied();
+        // Only this replica's endorsement is needed again, for a peer that reconnects, and `pledged` has it.
         let signatures: Vec<(KeyId, Signature)> = std::mem::take(&mut open.signatures)
             .into_iter()
             .filter_map(|(signer, signature)| self.committee.key(signer).map(|key| (key.id(), signature)))
             .collect();
-        open.signatures.extend(own.map(|signature| (self.me, signature)));
         let envelope = Envelope::new(&open.document_type, std::mem::take(&mut open.body), signatures);
         Some(Certification::Certified { subject: subject.clone(), envelope })
     }
