@@ -23,6 +23,18 @@ pub struct Plans {
     pub plans: Vec<Envelope>,
 }
 
+/// A page of one target's plans, oldest first.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "Plans"))]
+pub struct PlanPage {
+    /// The signed plans, not yet verified.
+    #[cfg_attr(feature = "schema", schemars(description = ""))]
+    pub plans: Vec<Envelope>,
+    /// Why plans are missing from the requested range. Absent if none are, and always absent if the request has `after`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<String>,
+}
+
 /// What is served of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -3,7 +3,7 @@
 //! elsewhere.
 //!
 //! Invariant: only verified documents are in it, and what this replica derived plans from itself; neither a shard's head
-//! nor a target's newest plan ever goes back.
+//! nor a target's newest plan ever goes back. History is evicted to stay within [`FEED_BYTES`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -12,13 +12,13 @@ use std::{
 
 use quorate_documents::{
     advice::Advice,
-    certified::Certified,
+    certified::{Certified, QuorumDocument},
     head::Head,
     plan::Plan,
     policy::Policy,
     root::{Roots, VerifiedRoot},
 };
-use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Shard, TargetId};
+use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, Shard, Signature, TargetId};
 
 /// The header in which an agent names its target when it asks for heads, so that replicas notice when nobody does. It lets nobody in.
 pub const TARGET_HEADER: &str = "quorate-target";
@@ -34,14 +34,18 @@ pub const HEADS_HEADER: &str = "quorate-heads-after";
 /// would leave a running agent behind.
 pub const RULES_HEADER: &str = "quorate-rules";
 
+/// The memory budget for plans, evidence bundles, heads and advice, except for each target's newest plan. It holds the full history
+/// of about 80 targets. Older plans are evicted first, then older bundles. Heads, the plans that they name, advice and the newest
+/// bundle count towards the budget but are never evicted.
+pub const FEED_BYTES: usize = 16 * 1024 * 1024;
+
 /// How many cycles' evidence bundles are kept. Older ones are in the knowledge base.
 pub const BUNDLES_KEPT: usize = 64;
 
 /// The most bytes of them, the newest one aside: a bundle of a hundred targets and policies has some 100 KiB.
 pub const BUNDLE_BYTES_KEPT: usize = 8 * 1024 * 1024;
 
-/// How many logged plans are kept for each target. An agent acts on the newest alone; the rest is for people
-/// who look at what happened. At a typical 3 KiB a plan this is some 200 KiB a target.
+/// The most plans of one target in the feed, so that a busy target cannot use up [`FEED_BYTES`].
 pub const PLANS_KEPT_PER_TARGET: usize = 64;
 
 /// How many plans one answer carries, so that an answer stays under 2 MiB even with the largest plans.
@@ -52,11 +56,16 @@ pub const PLANS_PER_ANSWER: usize = 16;
 pub struct Feed {
     roots: Roots,
     heads: BTreeMap<Shard, Arc<Certified<Head>>>,
-    plans: BTreeMap<TargetId, VecDeque<Arc<Certified<Plan>>>>,
+    plans: BTreeMap<TargetId, TargetPlans>,
+    /// The targets with an evictable plan, ordered by the cycle in which that plan was superseded.
+    evictable: BTreeSet<(CycleNumber, TargetId)>,
     /// The newest advice of each policy in shadow, by its name.
     advice: BTreeMap<String, Arc<Certified<Advice>>>,
     /// The newest evidence bundles by their digests, oldest first.
     bundles: VecDeque<(Digest, Arc<[u8]>)>,
+    /// The estimated size of everything that counts towards the budget.
+    bytes: usize,
+    budget_bytes: usize,
 }
 
 /// What a replica served before its restart, oldest first.
@@ -78,8 +87,16 @@ impl Feed {
     /// A feed with these roots, for these targets.
     #[must_use]
     pub fn of(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
-        let plans = targets.into_iter().map(|target| (target, VecDeque::new())).collect();
-        Self { roots, heads: BTreeMap::new(), plans, advice: BTreeMap::new(), bundles: VecDeque::new() }
+        Self {
+            roots,
+            heads: BTreeMap::new(),
+            plans: targets.into_iter().map(|target| (target, TargetPlans::default())).collect(),
+            evictable: BTreeSet::new(),
+            advice: BTreeMap::new(),
+            bundles: VecDeque::new(),
+            bytes: 0,
+            budget_bytes: FEED_BYTES,
+        }
     }
 
     /// Serves the plans of these targets, too.
@@ -89,15 +106,34 @@ impl Feed {
         }
     }
 
+    /// Serves exactly these targets, and drops the plans of all others.
+    pub fn set_targets(&mut self, targets: BTreeSet<TargetId>) {
+        let removed: Vec<_> =
+            self.plans.keys().filter(|target| !targets.contains(*target)).cloned().collect();
+        for target in removed {
+            self.edit_plans(&target, |plans| plans.kept.clear());
+            self.plans.remove(&target);
+        }
+        self.know(targets);
+    }
+
     /// Takes up what the plans of a cycle were derived from, by the digest that they name.
     pub fn keep_bundle(&mut self, bundle: Arc<[u8]>) {
         let digest = Digest::of(&bundle);
+        self.bytes -= self.bundle_bytes();
         self.bundles.retain(|(kept, _)| *kept != digest);
         self.bundles.push_back((digest, bundle));
-        let mut bytes: usize = self.bundles.iter().map(|(_, bundle)| bundle.len()).sum();
-        while self.bundles.len() > 1 && (self.bundles.len() > BUNDLES_KEPT || bytes > BUNDLE_BYTES_KEPT) {
-            bytes -= self.bundles.pop_front().map_or(0, |(_, oldest)| oldest.len());
+        while self.bundles.len() > 1
+            && (self.bundles.len() > BUNDLES_KEPT || self.bundle_bytes() > BUNDLE_BYTES_KEPT)
+        {
+            self.bundles.pop_front();
         }
+        self.bytes += self.bundle_bytes();
+        self.evict();
+    }
+
+    fn bundle_bytes(&self) -> usize {
+        self.bundles.iter().map(|(_, bundle)| bundle.len()).sum()
     }
 
     /// The evidence bundle with this digest, if it is one of the newest.
@@ -109,42 +145,61 @@ impl Feed {
     /// Takes up a logged plan. Returns whether it changed anything: a plan for an unknown target, or one that
     /// is not newer than the target's newest, does not.
     pub fn log_plan(&mut self, plan: Certified<Plan>) -> bool {
-        let Some(kept) = self.plans.get_mut(&plan.document().target) else { return false };
-        if kept.back().is_some_and(|newest| newest.document().seq >= plan.document().seq) {
-            return false;
+        let Plan { target, seq, .. } = plan.document();
+        let is_newer = |plans: &TargetPlans| plans.kept.back().is_none_or(|it| it.document().seq < *seq);
+        let is_new = self.plans.get(target).is_some_and(is_newer);
+        if is_new {
+            self.insert_plan(Arc::new(plan));
         }
-        if kept.len() == PLANS_KEPT_PER_TARGET {
-            kept.pop_front();
+        is_new
+    }
+
+    /// Adds a plan in sequence order, unless the feed already has it or does not serve its target.
+    pub fn insert_plan(&mut self, plan: Arc<Certified<Plan>>) {
+        let target = plan.document().target.clone();
+        self.edit_plans(&target, |plans| plans.insert(plan));
+        self.evict();
+    }
+
+    /// Changes a target's plans, and keeps the byte count and the eviction order in step.
+    fn edit_plans(&mut self, target: &TargetId, edit: impl FnOnce(&mut TargetPlans)) {
+        let Some(plans) = self.plans.get_mut(target) else { return };
+        if let Some(cycle) = plans.superseded_in() {
+            self.evictable.remove(&(cycle, target.clone()));
         }
-        kept.push_back(Arc::new(plan));
-        true
+        self.bytes -= plans.older_bytes();
+        edit(plans);
+        self.bytes += plans.older_bytes();
+        self.evictable.extend(plans.superseded_in().map(|cycle| (cycle, target.clone())));
+    }
+
+    /// Drops history until the feed fits its budget, or only current documents are left.
+    fn evict(&mut self) {
+        while self.bytes > self.budget_bytes {
+            if let Some((_, target)) = self.evictable.pop_first() {
+                self.edit_plans(&target, TargetPlans::evict);
+            } else if self.bundles.len() > 1 {
+                self.bytes -= self.bundles.pop_front().map_or(0, |(_, oldest)| oldest.len());
+            } else {
+                break;
+            }
+        }
     }
 
     /// Begins the plans anew with each target's newest one, as a checkpoint gave them: what was served before may
     /// not be what was logged.
     pub fn restart_plans(&mut self, newest: impl IntoIterator<Item = Arc<Certified<Plan>>>) {
-        self.plans.values_mut().for_each(VecDeque::clear);
-        for plan in newest {
-            if let Some(kept) = self.plans.get_mut(&plan.document().target) {
-                kept.push_back(plan);
-            }
+        let targets: Vec<_> = self.plans.keys().cloned().collect();
+        for target in targets {
+            self.edit_plans(&target, |plans| plans.kept.clear());
         }
+        newest.into_iter().for_each(|plan| self.insert_plan(plan));
     }
 
     /// Takes up what was served before a restart, oldest first, beside the newest plans that the state gave back.
     pub fn recall(&mut self, documents: Recalled) {
         documents.bundles.into_iter().for_each(|bundle| self.keep_bundle(bundle));
-        for plan in documents.plans {
-            let Some(kept) = self.plans.get_mut(&plan.document().target) else { continue };
-            let seq = plan.document().seq;
-            let place = kept.partition_point(|kept| kept.document().seq < seq);
-            if kept.get(place).is_none_or(|kept| kept.document().seq != seq) {
-                kept.insert(place, Arc::new(plan));
-            }
-            if kept.len() > PLANS_KEPT_PER_TARGET {
-                kept.pop_front();
-            }
-        }
+        documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
     }
 
     /// Takes up a head. Returns whether it changed anything: one that is not newer than its shard's newest
@@ -155,7 +210,14 @@ impl Feed {
         if self.heads.get(&shard).is_some_and(|newest| rank(newest.document()) >= rank(head.document())) {
             return false;
         }
-        self.heads.insert(shard, Arc::new(head));
+        for entry in &head.document().targets {
+            if self.plans.get(&entry.target).is_some_and(|plans| plans.named != entry.seq) {
+                self.edit_plans(&entry.target, |plans| plans.named = entry.seq);
+            }
+        }
+        self.bytes += estimate_bytes(&head);
+        self.bytes -= self.heads.insert(shard, Arc::new(head)).map_or(0, |old| estimate_bytes(&old));
+        self.evict();
         true
     }
 
@@ -163,19 +225,29 @@ impl Feed {
     pub fn publish_advice(&mut self, policy: &str, advice: Certified<Advice>) {
         let cycle = |advice: &Certified<Advice>| advice.document().plan().seq;
         if self.advice.get(policy).is_none_or(|newest| cycle(newest) < cycle(&advice)) {
-            self.advice.insert(policy.to_owned(), Arc::new(advice));
+            self.bytes += estimate_bytes(&advice);
+            let replaced = self.advice.insert(policy.to_owned(), Arc::new(advice));
+            self.bytes -= replaced.map_or(0, |old| estimate_bytes(&old));
+            self.evict();
         }
     }
 
     /// These policies are in force: what others advised is advice no more.
     pub fn keep_advice_of(&mut self, in_force: &[Policy]) {
         let in_force: BTreeSet<Digest> = in_force.iter().map(Digest::of_value).collect();
-        self.advice.retain(|_, advice| in_force.contains(&advice.document().plan().policy));
+        let outdated = self.advice.extract_if(.., |_, it| !in_force.contains(&it.document().plan().policy));
+        self.bytes -= outdated.map(|(_, advice)| estimate_bytes(&advice)).sum::<usize>();
     }
 
     /// The newest advice of each policy in shadow, in the order of their names.
     pub fn advice(&self) -> impl Iterator<Item = (&str, &Certified<Advice>)> {
         self.advice.iter().map(|(policy, advice)| (policy.as_str(), &**advice))
+    }
+
+    /// Returns the roots of all epochs.
+    #[must_use]
+    pub const fn roots(&self) -> &Roots {
+        &self.roots
     }
 
     /// The root in force.
@@ -210,18 +282,77 @@ impl Feed {
     /// `None` when there is no such target.
     #[must_use]
     pub fn plans_after(&self, target: &TargetId, after: CycleNumber) -> Option<Vec<Arc<Certified<Plan>>>> {
-        let newer = self.plans.get(target)?.iter().filter(|plan| plan.document().seq > after);
+        let newer = self.plans(target)?.iter().filter(|plan| plan.document().seq > after);
         Some(newer.take(PLANS_PER_ANSWER).cloned().collect())
     }
+
+    /// Returns a target's plans that are in memory, oldest first, or `None` if there is no such target.
+    #[must_use]
+    pub fn plans(&self, target: &TargetId) -> Option<&VecDeque<Arc<Certified<Plan>>>> {
+        self.plans.get(target).map(|plans| &plans.kept)
+    }
+}
+
+/// One target's plans in memory.
+#[derive(Clone, Debug, Default)]
+struct TargetPlans {
+    /// Oldest first.
+    kept: VecDeque<Arc<Certified<Plan>>>,
+    /// The plan that the served head names. A head is certified after its plans are logged, so this may be a superseded plan.
+    named: CycleNumber,
+}
+
+impl TargetPlans {
+    fn insert(&mut self, plan: Arc<Certified<Plan>>) {
+        if let Err(index) = self.kept.binary_search_by_key(&plan.document().seq, |it| it.document().seq) {
+            self.kept.insert(index, plan);
+        }
+        if self.kept.len() > PLANS_KEPT_PER_TARGET {
+            self.evict();
+        }
+    }
+
+    fn evict(&mut self) {
+        if let Some(index) = self.next_to_evict() {
+            self.kept.remove(index);
+        }
+    }
+
+    fn next_to_evict(&self) -> Option<usize> {
+        self.older().position(|plan| plan.document().seq != self.named)
+    }
+
+    /// Returns the cycle in which the next plan to evict was superseded. Its own age is no guide: an agent may still want the
+    /// month-old plan that was replaced a second ago.
+    fn superseded_in(&self) -> Option<CycleNumber> {
+        self.kept.get(self.next_to_evict()? + 1).map(|successor| successor.document().seq)
+    }
+
+    fn older(&self) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
+        self.kept.iter().take(self.kept.len().saturating_sub(1))
+    }
+
+    fn older_bytes(&self) -> usize {
+        self.older().map(|plan| estimate_bytes(plan)).sum()
+    }
+}
+
+/// Estimates a document's memory. The body counts twice, because it is held both as signed bytes and parsed.
+fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
+    let signatures = document.signers().len() * (2 * size_of::<KeyId>() + size_of::<Signature>());
+    size_of::<Certified<T>>() + 2 * document.envelope().unverified_body().len() + signatures
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use super::{BUNDLE_BYTES_KEPT, BUNDLES_KEPT, Feed, PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, Recalled};
+    use super::{
+        BUNDLE_BYTES_KEPT, BUNDLES_KEPT, Feed, PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER, Recalled,
+        estimate_bytes,
+    };
     use quorate_documents::{
-        fixtures::{certified_head, certified_plan, head, plan, target, verified_root},
+        fixtures::{certified_head, certified_plan, head, head_of, plan, target, verified_root},
         head::Mode,
         plan::Plan,
     };
@@ -267,6 +398,68 @@ mod tests {
             let newest: Vec<usize> = (count - expected..count).collect();
             assert_eq!(kept.collect::<Vec<_>>(), newest, "{count} of {bytes} bytes");
         }
+    }
+
+    fn plan_of(target: &TargetId, seq: u64) -> Plan {
+        Plan { target: target.clone(), seq: CycleNumber::new(seq), ..plan() }
+    }
+
+    fn kept(feed: &Feed, target: &TargetId) -> Vec<u64> {
+        feed.plans(target).into_iter().flatten().map(|plan| plan.document().seq.number()).collect()
+    }
+
+    /// Returns a feed for three targets whose budget holds two older plans.
+    fn small_feed() -> (Feed, [TargetId; 3]) {
+        let targets = ["a", "b", "c"].map(|name| TargetId::new(name).expect("a valid name"));
+        let budget_bytes = 2 * estimate_bytes(&certified_plan(&plan_of(&targets[0], 10)));
+        (Feed { budget_bytes, ..Feed::new(verified_root(), targets.clone()) }, targets)
+    }
+
+    #[test]
+    fn all_targets_share_one_budget_and_the_plan_superseded_first_is_evicted_first() {
+        let (mut feed, [a, b, c]) = small_feed();
+        for (target, seq) in [(&a, 10), (&b, 11), (&b, 12), (&c, 13), (&c, 14), (&a, 15)] {
+            assert!(feed.log_plan(certified_plan(&plan_of(target, seq))));
+            assert!(feed.bytes <= feed.budget_bytes);
+        }
+        assert_eq!([&a, &b, &c].map(|it| kept(&feed, it)), [vec![10, 15], vec![12], vec![13, 14]]);
+    }
+
+    #[test]
+    fn bundles_count_towards_the_budget_and_the_newest_documents_always_stay() {
+        let (mut feed, [a, ..]) = small_feed();
+        for seq in [10, 11] {
+            feed.log_plan(certified_plan(&plan_of(&a, seq)));
+        }
+        let bundles = [1, 2].map(|byte| vec![byte; feed.budget_bytes + 1]);
+        bundles.iter().for_each(|bundle| feed.keep_bundle(bundle.as_slice().into()));
+        assert_eq!(kept(&feed, &a), [11]);
+        assert_eq!(bundles.map(|bundle| feed.bundle(Digest::of(&bundle)).is_some()), [false, true]);
+    }
+
+    #[test]
+    fn the_plan_that_the_served_head_names_is_not_evicted() {
+        let mut feed = Feed { budget_bytes: 0, ..feed() };
+        let plans = [10, 11, 12].map(|seq| plan_of(&target(), seq));
+        feed.log_plan(certified_plan(&plans[0]));
+        feed.publish_head(certified_head(&head_of(1, Mode::Act, &plans[0])));
+        plans[1..].iter().for_each(|plan| assert!(feed.log_plan(certified_plan(plan))));
+        assert_eq!(numbers(&feed, 9), [10, 12]);
+        let newer = certified_head(&head_of(2, Mode::Act, &plans[2]));
+        feed.publish_head(newer.clone());
+        assert_eq!((numbers(&feed, 9), feed.bytes), (vec![12], estimate_bytes(&newer)));
+    }
+
+    #[test]
+    fn a_removed_target_leaves_nothing_behind() {
+        let (mut feed, [a, b, _]) = small_feed();
+        for (target, seq) in [(&a, 10), (&a, 11), (&b, 12)] {
+            feed.log_plan(certified_plan(&plan_of(target, seq)));
+        }
+        feed.set_targets([b.clone()].into());
+        assert_eq!((feed.plans.len(), feed.evictable.len(), feed.bytes), (1, 0, 0));
+        assert_eq!(kept(&feed, &b), [12]);
+        assert!(!feed.log_plan(certified_plan(&plan_of(&a, 13))));
     }
 
     #[test]

@@ -327,7 +327,7 @@ impl Control {
         let (now, state) = (clock::wall_clock(), self.cycle.state());
         let Folded { block, changes, .. } = &folded;
         self.published.changed(changes, state);
-        self.feed.changed(changes);
+        self.feed.changed(changes, state);
         self.times.changed(changes, now);
         let since_close = |cycle| self.times.since_close(cycle, now);
         for change in changes {

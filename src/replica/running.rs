@@ -8,7 +8,7 @@
 //!
 //! Each task owns what it changes; the others hold handles. Invariant: when one of them ends unasked, [`Running::over`] says why.
 
-use axum::Router;
+use axum::{Extension, Router};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::{
@@ -49,7 +49,7 @@ use quorate_ingest::{door::DoorCounters, lineage::Lineage, origins::SharedOrigin
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{Monitor, MonitorParameters};
 use quorate_runtime::{causes::with_causes, clock, http::server, telemetry::CycleTracer};
-use quorate_store::{NewestDocuments, StoreIdentity, Writer};
+use quorate_store::{ArchiveReader, NewestDocuments, StoreIdentity, Writer};
 use quorate_types::{Height, View};
 
 const LOG_TARGET: &str = "quorate::replica::running";
@@ -186,7 +186,11 @@ impl Running {
         };
         let edges = store.as_ref().map(|store: &StoreEnds| store.edge.clone()).into_iter();
         let outside = Outside::new(edges.chain(lasting.tracer.edge()), &agent_api, &entrance, &member.root);
-        let router = routes(drilled(lasting.door.clone(), troubled), agent_api, &lasting.metrics, sources);
+        let mut router =
+            routes(drilled(lasting.door.clone(), troubled), agent_api, &lasting.metrics, sources);
+        if let Some(url) = &config.database {
+            router = router.layer(Extension(Arc::new(ArchiveReader::new(url.reveal()))));
+        }
         let server = tokio::spawn(entrance.serve(http_listener, router, stopping.clone()));
 
         let surroundings = Surroundings {

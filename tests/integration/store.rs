@@ -1,5 +1,6 @@
 //! The store against a real Postgres: what is stored exactly once, what comes back, what is refused.
 
+mod archive;
 mod budget;
 mod documents;
 mod expiry;

@@ -13,7 +13,7 @@ mod roots;
 mod single;
 
 pub use roots::Surroundings;
-pub use single::{ReplicaClient, ReplicaClientError};
+pub use single::{PlanHistory, ReplicaClient, ReplicaClientError};
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::paged::WHOLE_FLEET;
-use crate::{Heads, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
+use crate::{Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
     plan::Plan,
@@ -37,6 +37,15 @@ const UNEXPECTED: &str = "not what was asked for: ";
 pub struct ReplicaClient {
     client: HttpClient,
     url: String,
+}
+
+/// The newest plans of one target.
+#[derive(Clone, Debug, Default)]
+pub struct PlanHistory {
+    /// The plans, oldest first.
+    pub plans: VecDeque<Envelope>,
+    /// Why some of the requested plans are missing, if any are.
+    pub unavailable: Option<String>,
 }
 
 /// A failed request of a [`ReplicaClient`].
@@ -104,12 +113,53 @@ impl ReplicaClient {
         Ok(heads)
     }
 
-    /// Fetches the newest `limit` plans of a target, oldest first.
-    pub async fn plans(
+    /// Fetches the newest `limit` plans of a target.
+    pub async fn plans(&self, target: &TargetId, limit: usize) -> Result<PlanHistory, ReplicaClientError> {
+        let PlanHistory { mut plans, unavailable } = match self.page_backwards(target, limit).await {
+            // Earlier releases reject the parameter `before`.
+            Err(ReplicaClientError::Status { status: StatusCode::BAD_REQUEST, .. }) => {
+                PlanHistory { plans: self.page_forwards(target).await?, unavailable: None }
+            }
+            history => history?,
+        };
+        plans.drain(..plans.len().saturating_sub(limit));
+        // The `prev` links show whether the requested plans are complete, whatever the replica reports.
+        let mut expected = (plans.len() < limit).then_some(Digest::ZERO);
+        let mut is_complete = true;
+        for envelope in &plans {
+            let prev = self.parse_plan(envelope)?.prev;
+            is_complete &= expected.is_none_or(|expected| prev == expected);
+            expected = Some(Digest::of(envelope.unverified_body()));
+        }
+        let reason = || unavailable.unwrap_or_else(|| "the replica does not serve them".to_owned());
+        Ok(PlanHistory { plans, unavailable: (!is_complete).then(reason) })
+    }
+
+    /// Fetches pages from the newest plan back, until there are at least `limit` plans or no more.
+    async fn page_backwards(
         &self,
         target: &TargetId,
         limit: usize,
-    ) -> Result<VecDeque<Envelope>, ReplicaClientError> {
+    ) -> Result<PlanHistory, ReplicaClientError> {
+        let (mut history, mut before) = (PlanHistory::default(), CycleNumber::new(u64::MAX));
+        while history.plans.len() < limit {
+            let path = format!("/v1/plans?target={target}&before={before}");
+            let PlanPage { plans, unavailable } =
+                self.json(&path, PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES, UNEXPECTED).await?;
+            history.unavailable = history.unavailable.or(unavailable);
+            let Some(oldest) = plans.first() else { break };
+            before = self.parse_plan(oldest)?.seq;
+            let is_last = plans.len() < PLANS_PER_ANSWER;
+            plans.into_iter().rev().for_each(|plan| history.plans.push_front(plan));
+            if is_last {
+                break;
+            }
+        }
+        Ok(history)
+    }
+
+    /// Fetches all plans that a replica of an earlier release serves.
+    async fn page_forwards(&self, target: &TargetId) -> Result<VecDeque<Envelope>, ReplicaClientError> {
         let mut found = VecDeque::new();
         let mut after = CycleNumber::ZERO;
         // An honest replica keeps no more pages than this, and a faulty one could serve pages forever.
@@ -117,12 +167,15 @@ impl ReplicaClient {
             let path = format!("/v1/plans?target={target}&after={after}");
             let Plans { plans } = self.json(&path, PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES, UNEXPECTED).await?;
             let Some(last) = plans.last() else { break };
-            let last = from_strict_json::<Plan>(last.unverified_body());
-            after = last.map_err(|error| self.malformed(&path, "not plans: ", &error))?.seq;
+            after = self.parse_plan(last)?.seq;
             found.extend(plans);
-            found.drain(..found.len().saturating_sub(limit));
         }
         Ok(found)
+    }
+
+    fn parse_plan(&self, envelope: &Envelope) -> Result<Plan, ReplicaClientError> {
+        from_strict_json(envelope.unverified_body())
+            .map_err(|error| self.malformed("/v1/plans", "not plans: ", &error))
     }
 
     /// Fetches the newest advice of every policy in shadow mode.

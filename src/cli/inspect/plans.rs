@@ -16,7 +16,7 @@ use crate::{
     output::Output,
 };
 use quorate_api::{
-    client::ReplicaClient,
+    client::{PlanHistory, ReplicaClient},
     status::{AwaitedApprovals, StopStatus, TargetStatus},
 };
 use quorate_documents::{
@@ -38,6 +38,9 @@ Examples:
 Each target's plans, oldest first, and before them its mode as the newest head shows it: act (agents may apply the \
 newest plan), hold (they apply nothing new) or revoked (the newest plan is withdrawn). Who stopped a target is the \
 replica's word; `quorate status` shows it for all replicas.
+
+Older plans come from the replica's database. If it cannot serve them, a line reports that they are unavailable (the \
+event plans_unavailable with -o jsonl).
 
 Without --root nothing is verified: a replica could show what it likes. `quorate verify` checks one plan.
 
@@ -87,7 +90,11 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
         }
-        for envelope in replica.plans(target, arguments.limit.into()).await? {
+        let PlanHistory { plans, unavailable } = replica.plans(target, arguments.limit.into()).await?;
+        if let Some(reason) = unavailable {
+            output.event(&UnavailableLine { target, reason })?;
+        }
+        for envelope in plans {
             let line = Line::of(envelope, root.as_ref())?;
             if line.plan.target != *target {
                 return Err(Failure::refused(anyhow::anyhow!(
@@ -118,11 +125,11 @@ async fn heads(replica: &ReplicaClient, root: Option<&VerifiedRoot>) -> Result<V
     heads.into_iter().map(head).collect()
 }
 
-/// Every plan that a replica serves, as it serves them.
+/// Fetches the newest [`PLANS_KEPT_PER_TARGET`] plans of every target.
 pub(crate) async fn served(replica: &ReplicaClient) -> Result<Vec<Envelope>, Failure> {
     let mut all = Vec::new();
     for status in replica.status().await?.targets.iter().filter(|status| status.seq > CycleNumber::ZERO) {
-        all.extend(replica.plans(&status.target, PLANS_KEPT_PER_TARGET).await?);
+        all.extend(replica.plans(&status.target, PLANS_KEPT_PER_TARGET).await?.plans);
     }
     Ok(all)
 }
@@ -173,6 +180,20 @@ impl fmt::Display for TargetLine<'_> {
         }
         awaits
             .map_or(Ok(()), |awaits| write!(f, ", its newest plan waits for approvals: {}", Awaited(awaits)))
+    }
+}
+
+/// A notice that a target's list of plans is incomplete.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "plans_unavailable")]
+struct UnavailableLine<'a> {
+    target: &'a TargetId,
+    reason: String,
+}
+
+impl fmt::Display for UnavailableLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "  {}: older plans are unavailable: {}", self.target, self.reason)
     }
 }
 
@@ -245,7 +266,7 @@ impl fmt::Display for Line {
 mod tests {
     use super::{Arguments, Line, TargetLine, run};
     use crate::{ClientFlags, ExitCode, output::Output};
-    use axum::{Json, Router, extract::RawQuery, routing::get};
+    use axum::{Json, Router, extract::RawQuery, http::StatusCode, routing::get};
     use quorate_api::{
         status::{StatusSnapshot, StopStatus, TargetStatus},
         testing::snapshot,
@@ -334,13 +355,14 @@ mod tests {
         replica
     }
 
-    /// A replica that serves one plan after any number, whatever was asked.
+    /// A replica of an earlier release that serves one plan after any number.
     #[tokio::test]
     async fn a_replica_that_never_ends_is_left() {
         let serve_plans = |RawQuery(query): RawQuery| async move {
-            let after = query.unwrap_or_default().rsplit_once("after=").and_then(|(_, n)| n.parse().ok());
-            let next = Plan { seq: CycleNumber::new(after.unwrap_or(0) + 1), ..plan() };
-            Json(serde_json::json!({"plans": [certified_plan(&next).envelope()]}))
+            let after =
+                query.unwrap_or_default().rsplit_once("after=").and_then(|(_, n)| n.parse::<u64>().ok());
+            let next = Plan { seq: CycleNumber::new(after.ok_or(StatusCode::BAD_REQUEST)? + 1), ..plan() };
+            Ok::<_, StatusCode>(Json(serde_json::json!({"plans": [certified_plan(&next).envelope()]})))
         };
         let newest =
             serde_json::to_value(certified_head(&head(7, Mode::Act)).envelope()).expect("it is JSON");

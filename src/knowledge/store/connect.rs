@@ -41,7 +41,7 @@ const SERVER_VERSION_MIN: i32 = 140_000;
 /// A machine that vanished holds the database for half a minute, not for two hours. Statements touch few rows, whatever the planner
 /// expects: compiling them took a sixth of a busy machine. These are statements and not parameters of the connection, because
 /// poolers refuse the latter.
-const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
+pub(crate) const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
     SET lock_timeout = '5s';
     SET statement_timeout = '10s';
     SET idle_in_transaction_session_timeout = '60s';

@@ -2,8 +2,11 @@
 //!
 //! The answer is what this replica derived its own plans from. Whoever asked hashes it: nothing here needs to be believed.
 
+use std::sync::Arc;
+
 use axum::{
-    Router,
+    Extension, Router,
+    body::Bytes,
     extract::{Path, State, rejection::PathRejection},
     http::header,
     response::{IntoResponse, Response},
@@ -11,6 +14,8 @@ use axum::{
 };
 
 use super::{AgentApi, ApiError};
+use quorate_runtime::causes::with_causes;
+use quorate_store::ArchiveReader;
 use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -27,18 +32,30 @@ pub(super) fn describe(document: &mut super::Description) {
             "The bundle, whose SHA-256 is the digest",
             serde_json::json!({"application/octet-stream": {}}),
         )
-        .refuses(&[(400, "The digest is malformed"), (404, "Not among this replica's newest plans")]);
+        .refuses(&[
+            (400, "The digest is malformed"),
+            (404, "The bundle is not in memory and cannot be read from the database"),
+        ]);
 }
 
 async fn bundle(
     State(api): State<AgentApi>,
+    archive: Option<Extension<Arc<ArchiveReader>>>,
     path: Result<Path<Digest>, PathRejection>,
 ) -> Result<Response, ApiError> {
     let Path(digest) = path?;
-    let found = api.feed.borrow().bundle(digest).map(|bundle| bundle.to_vec());
-    let bundle = found.ok_or_else(|| {
+    let in_memory = api.feed.borrow().bundle(digest).cloned();
+    let found = match (in_memory, archive) {
+        (Some(bundle), _) => Ok(Bytes::from_owner(bundle)),
+        (None, Some(Extension(archive))) => match archive.bundle(digest).await {
+            Ok(stored) => stored.map(Bytes::from).ok_or_else(|| "its database does not have it".to_owned()),
+            Err(error) => Err(format!("cannot read its database: {}", with_causes(&error))),
+        },
+        (None, None) => Err("it has no database".to_owned()),
+    };
+    let bundle = found.map_err(|reason| {
         ApiError::NotFound(format!(
-            "no evidence {digest} is among those of this replica's newest plans; older ones are in its database, table \
+            "evidence bundle {digest} is unavailable on this replica ({reason}); ask a replica that has it in the table \
              evidence_bundles"
         ))
     })?;

@@ -1,15 +1,27 @@
-//! `GET /v1/plans`: a target's logged plans.
+//! `GET /v1/plans`: a target's logged plans, from the feed and, for older ones, from the database.
+//!
+//! Invariant: a response never omits plans from its range silently. Each plan names its predecessor in `prev`, so any gap shows.
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     extract::{Query, State, rejection::QueryRejection},
+    response::{IntoResponse, Response},
     routing::get,
 };
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError, news};
-use quorate_api::Plans;
-use quorate_types::{CycleNumber, TargetId};
+use quorate_api::PlanPage;
+use quorate_documents::{certified::Certified, plan::Plan};
+use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
+use quorate_runtime::causes::with_causes;
+use quorate_store::ArchiveReader;
+use quorate_types::{CycleNumber, Digest, TargetId};
+
+/// Marks a response with missing plans. Agents reject unknown fields in the body, so for them this is the only sign.
+const UNAVAILABLE_HEADER: &str = "quorate-plans-unavailable";
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route("/v1/plans", get(plans))
@@ -19,8 +31,13 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::Description) {
     document
         .get("/v1/plans", "A target's logged plans")
+        .note(
+            "Without `before`, the range is the newest 64 plans, and a page has the oldest 16 of them above `after`. With \
+             `before`, a page has the newest 16 plans below it. Older plans come from the database. If plans of the range \
+             may be missing, the response has the header `quorate-plans-unavailable: true`.",
+        )
         .query::<Parameters>()
-        .json::<Plans>(200, "The plans, oldest first; none without news. Ask again after the last for more")
+        .json::<PlanPage>(200, "The plans, oldest first; none without news. Ask again after the last for more")
         .refuses(&[(400, "A parameter is missing, unknown or malformed"), (404, "There is no such target")]);
 }
 
@@ -32,27 +49,121 @@ struct Parameters {
     target: TargetId,
     /// Only plans above this sequence number.
     after: Option<u64>,
+    /// Only the newest plans below this sequence number.
+    before: Option<u64>,
     /// How many seconds to wait for one, at most 30.
     wait: Option<u64>,
 }
 
+/// A target's plans by sequence number.
+type KnownPlans = BTreeMap<CycleNumber, Arc<Certified<Plan>>>;
+
 async fn plans(
     State(api): State<AgentApi>,
+    archive: Option<Extension<Arc<ArchiveReader>>>,
     query: Result<Query<Parameters>, QueryRejection>,
-) -> Result<Json<Plans>, ApiError> {
-    let Query(Parameters { target, after, wait }) = query?;
-    let after = CycleNumber::new(after.unwrap_or(0));
+) -> Result<Response, ApiError> {
+    let Query(Parameters { target, after, before, wait }) = query?;
+    let range = PlanRange::new(after, before);
     // An unknown target is news of its own kind: nobody needs to wait for it.
-    let found = news(&api, wait, |feed| match feed.plans_after(&target, after) {
-        Some(plans) if plans.is_empty() => None,
-        answer @ (Some(_) | None) => Some(answer),
+    let found = news(&api, wait, |feed| {
+        let Some(plans) = feed.plans(&target) else { return Some(None) };
+        let has_news = plans.back().is_some_and(|newest| newest.document().seq > range.after);
+        has_news.then(|| Some(plans.iter().map(|plan| (plan.document().seq, Arc::clone(plan))).collect()))
     });
-    let plans = match found.await {
-        None => Vec::new(),
-        Some(Some(plans)) => plans,
-        Some(None) => return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str()))),
+    let Some(in_memory): Option<Option<KnownPlans>> = found.await else {
+        return Ok(Json(PlanPage { plans: Vec::new(), unavailable: None }).into_response());
     };
-    Ok(Json(Plans { plans: plans.iter().map(|plan| plan.envelope().clone()).collect() }))
+    let is_present = in_memory.is_some();
+    let mut known = in_memory.unwrap_or_default();
+    let mut reason = None;
+    if let Some(wanted) = known.get(&range.after.next()).filter(|_| before.is_none() && after.is_some())
+        && !range.is_covered_by(&known)
+    {
+        // An agent asks for the plan that its head names, and must not wait for the database.
+        let plans = vec![wanted.envelope().clone()];
+        return Ok(Json(PlanPage { plans, unavailable: None }).into_response());
+    }
+    if !range.is_covered_by(&known) {
+        let read = match archive {
+            Some(Extension(archive)) => read_older(&api, &archive, &target, range, &mut known).await,
+            None => Err("this replica has no database".to_owned()),
+        };
+        let lacking = || "this replica's database does not have them; ask another replica".to_owned();
+        reason = (!range.is_covered_by(&known)).then(|| read.err().unwrap_or_else(lacking));
+    }
+    if !is_present && known.is_empty() {
+        return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
+    }
+    let plans = range.page(&known).map(|plan| plan.envelope().clone()).collect();
+    let header = reason.as_ref().map(|_| [(UNAVAILABLE_HEADER, "true")]);
+    Ok((header, Json(PlanPage { plans, unavailable: reason.filter(|_| after.is_none()) })).into_response())
+}
+
+/// Adds the stored plans of `range` to `known`. Rows are verified, because anyone with access to the database can change them.
+async fn read_older(
+    api: &AgentApi,
+    archive: &ArchiveReader,
+    target: &TargetId,
+    range: PlanRange,
+    known: &mut KnownPlans,
+) -> Result<(), String> {
+    // After a restart the database can be ahead of the feed.
+    let before = known.last_key_value().map_or(range.before, |(newest, _)| range.before.min(*newest));
+    let rows = archive.plans(target, before, range.limit + 1).await;
+    let rows =
+        rows.map_err(|error| format!("cannot read this replica's database: {}", with_causes(&error)))?;
+    let roots = api.feed.borrow().roots().clone();
+    let verified =
+        rows.iter().filter_map(|row| Certified::<Plan>::verify_of_any(row, roots.committees()).ok());
+    for plan in verified.filter(|plan| plan.document().target == *target) {
+        known.entry(plan.document().seq).or_insert_with(|| Arc::new(plan));
+    }
+    Ok(())
+}
+
+/// The newest `limit` plans strictly between two sequence numbers.
+#[derive(Clone, Copy)]
+struct PlanRange {
+    after: CycleNumber,
+    before: CycleNumber,
+    limit: usize,
+}
+
+impl PlanRange {
+    fn new(after: Option<u64>, before: Option<u64>) -> Self {
+        Self {
+            after: CycleNumber::new(after.unwrap_or(0)),
+            before: CycleNumber::new(before.unwrap_or(u64::MAX)),
+            // Released clients page forwards five times at most and take the last plan for the newest.
+            limit: if before.is_some() { PLANS_PER_ANSWER } else { PLANS_KEPT_PER_TARGET },
+        }
+    }
+
+    /// Returns the oldest known plans of the range that fit in one response.
+    fn page(self, known: &KnownPlans) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
+        let newest_first = known.range(..self.before).rev().take_while(|(seq, _)| **seq > self.after);
+        let plans: Vec<_> = newest_first.take(self.limit).map(|(_, plan)| plan).collect();
+        plans.into_iter().rev().take(PLANS_PER_ANSWER)
+    }
+
+    /// Returns whether `known`, which ends with the target's newest plan, has every plan of the range.
+    fn is_covered_by(self, known: &KnownPlans) -> bool {
+        let mut older = known.range(..self.before).rev().map(|(_, plan)| plan);
+        let successor = known.range(self.before..).next().map(|(_, plan)| plan);
+        let Some(mut plan) = successor.or_else(|| older.next()) else { return false };
+        for _ in usize::from(successor.is_none())..self.limit {
+            let Plan { seq, prev, .. } = plan.document();
+            if *prev == Digest::ZERO || *seq <= self.after.next() {
+                return true;
+            }
+            match older.next() {
+                Some(predecessor) if predecessor.digest() == *prev => plan = predecessor,
+                Some(_) | None => return false,
+            }
+        }
+        true
+    }
 }
 
 #[cfg(test)]
@@ -65,13 +176,13 @@ mod tests {
         fixtures::{certified_plan, plan},
         plan::Plan,
     };
-    use quorate_types::CycleNumber;
+    use quorate_types::{CycleNumber, Digest};
 
     #[tokio::test]
     async fn logged_plans_are_served_oldest_first_above_a_number() {
         let replica = Replica::new();
-        let (first, second) = (plan(), Plan { seq: CycleNumber::new(40), ..plan() });
-        let (first, second) = (certified_plan(&first), certified_plan(&second));
+        let first = certified_plan(&Plan { prev: Digest::ZERO, ..plan() });
+        let second = certified_plan(&Plan { seq: CycleNumber::new(40), prev: first.digest(), ..plan() });
         replica.change(|feed| {
             assert!(feed.log_plan(first.clone()));
             assert!(feed.log_plan(second.clone()));
@@ -86,9 +197,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn without_a_database_missing_plans_are_reported_but_agents_get_the_released_format() {
+        let replica = Replica::new();
+        let newest = certified_plan(&Plan { prev: Digest::of(b"evicted"), ..plan() });
+        replica.change(|feed| assert!(feed.log_plan(newest.clone())));
+        let reason = "this replica has no database";
+        for (query, expected) in [
+            ("", json!({"plans": [newest.envelope()], "unavailable": reason})),
+            ("&before=37", json!({"plans": [], "unavailable": reason})),
+            ("&after=36&wait=30", json!({"plans": [newest.envelope()]})),
+            ("&after=0", json!({"plans": [newest.envelope()]})),
+        ] {
+            let response = replica.get(&format!("/v1/plans?target=extract_pool{query}")).await;
+            assert_eq!(response, (StatusCode::OK, expected), "{query}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_waiting_request_is_answered_when_a_plan_is_logged() {
         let replica = Replica::new();
-        let logged = certified_plan(&plan());
+        let logged = certified_plan(&Plan { prev: Digest::ZERO, ..plan() });
         let log = async {
             tokio::task::yield_now().await;
             replica.change(|feed| assert!(feed.log_plan(logged.clone())));

@@ -2,12 +2,13 @@
 //!
 //! It verifies and chooses nothing. Invariant: whoever is served sees each block's plans at once.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
 
 use quorate_documents::{advice::Advice, certified::Certified, head::Head};
 use quorate_execute::feed::{Feed, Recalled};
 use quorate_knowledge::{fold::State, log::change::Change};
+use quorate_types::TargetId;
 
 pub(super) struct Served(watch::Sender<Arc<Feed>>);
 
@@ -20,7 +21,7 @@ impl Served {
     /// The state is one that was read back.
     pub(super) fn restored(&self, state: &State) {
         self.publish(|feed| {
-            feed.know(state.genesis().targets.iter().map(|target| target.id.clone()));
+            feed.set_targets(present_targets(state));
             feed.restart_plans(state.newest_plans().cloned());
             feed.keep_advice_of(&state.genesis().policies);
         });
@@ -31,19 +32,22 @@ impl Served {
         self.publish(|feed| feed.recall(documents));
     }
 
-    /// Takes the plans that a block logged.
-    pub(super) fn changed(&self, changes: &[Change]) {
-        if !changes.iter().any(|change| matches!(change, Change::PlanLogged(_) | Change::PoliciesChanged(_)))
-        {
+    /// Applies a block's changes. `state` is the state after that block.
+    pub(super) fn changed(&self, changes: &[Change], state: &State) {
+        let is_reconfigured = changes.iter().any(|change| matches!(change, Change::PoliciesChanged(_)));
+        if !is_reconfigured && !changes.iter().any(|change| matches!(change, Change::PlanLogged(_))) {
             return;
         }
         self.publish(|feed| {
+            if is_reconfigured {
+                feed.set_targets(present_targets(state));
+                // The head of a target that was added again can name a plan from before its removal.
+                state.newest_plans().for_each(|plan| feed.insert_plan(Arc::clone(plan)));
+                feed.keep_advice_of(&state.genesis().policies);
+            }
             for change in changes {
                 if let Change::PlanLogged(plan) = change {
-                    feed.log_plan(Certified::clone(plan));
-                } else if let Change::PoliciesChanged(change) = change {
-                    feed.know(change.targets.iter().cloned());
-                    feed.keep_advice_of(&change.after);
+                    feed.insert_plan(Arc::new(Certified::clone(plan)));
                 }
             }
         });
@@ -68,4 +72,8 @@ impl Served {
     fn publish(&self, change: impl FnOnce(&mut Feed)) {
         self.0.send_modify(|feed| change(Arc::make_mut(feed)));
     }
+}
+
+fn present_targets(state: &State) -> BTreeSet<TargetId> {
+    state.genesis().present_targets().map(|(_, target)| target.id.clone()).collect()
 }

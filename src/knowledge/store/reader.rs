@@ -1,0 +1,140 @@
+//! Reads plans and evidence bundles that a replica no longer holds in memory.
+//!
+//! It uses a connection of its own, so requests never delay the writer. Invariant: at most one query runs at a time, and no caller
+//! waits longer than [`READ_TIMEOUT`].
+
+use sqlx::{ConnectOptions as _, PgConnection};
+use std::{fmt, time::Duration};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, timeout_at},
+};
+
+use crate::{
+    connect::{SESSION_SETTINGS, connect_options},
+    error::{ConnectError, StatementError},
+    values::column_i64,
+};
+use quorate_types::{CycleNumber, Digest, TargetId};
+
+/// Clients give a replica 3 s, and must still get the documents that are in memory.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long reads fail at once after a timeout. Listing a fleet would otherwise wait for the timeout once per target.
+const BACKOFF: Duration = Duration::from_secs(5);
+
+/// A read-only client of a replica's database. It connects on first use.
+pub struct ArchiveReader {
+    url: String,
+    session: Mutex<Session>,
+}
+
+#[derive(Default)]
+struct Session {
+    connection: Option<PgConnection>,
+    timed_out_at: Option<Instant>,
+}
+
+/// One query. Each returns a single column of bytes.
+#[derive(Clone, Copy)]
+enum Query<'a> {
+    Plans { target: &'a TargetId, before: CycleNumber, limit: usize },
+    Bundle(Digest),
+}
+
+impl ArchiveReader {
+    /// Creates a reader for the database at `url`.
+    #[must_use]
+    pub fn new(url: &str) -> Self {
+        Self { url: url.to_owned(), session: Mutex::default() }
+    }
+
+    /// Reads up to `limit` plan envelopes of a target, newest first. They start with the oldest plan at or above `before`, if
+    /// there is one, so that the caller can follow the `prev` links from there.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn plans(
+        &self,
+        target: &TargetId,
+        before: CycleNumber,
+        limit: usize,
+    ) -> Result<Vec<Vec<u8>>, ConnectError> {
+        self.read(Query::Plans { target, before, limit }).await
+    }
+
+    /// Reads the evidence bundle with this digest, if it is stored.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
+        Ok(self.read(Query::Bundle(digest)).await?.pop())
+    }
+
+    async fn read(&self, query: Query<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
+        let (deadline, timed_out) = (Instant::now() + READ_TIMEOUT, || ConnectError::TimedOut(READ_TIMEOUT));
+        let mut session = timeout_at(deadline, self.session.lock()).await.map_err(|_| timed_out())?;
+        if session.timed_out_at.is_some_and(|at| at.elapsed() < BACKOFF) {
+            return Err(timed_out());
+        }
+        // The connection leaves the session while it is in use, so a cancelled request closes it.
+        let Ok(result) = timeout_at(deadline, self.run(session.connection.take(), query)).await else {
+            session.timed_out_at = Some(Instant::now());
+            return Err(timed_out());
+        };
+        let (connection, rows) = result?;
+        session.connection = Some(connection);
+        Ok(rows)
+    }
+
+    async fn run(
+        &self,
+        idle: Option<PgConnection>,
+        query: Query<'_>,
+    ) -> Result<(PgConnection, Vec<Vec<u8>>), ConnectError> {
+        // The server may have closed an idle connection, so a failure on it gets a second try.
+        if let Some(mut connection) = idle
+            && let Ok(rows) = query.fetch(&mut connection).await
+        {
+            return Ok((connection, rows));
+        }
+        let options = connect_options(&self.url)?.application_name("quorate archive reader");
+        let mut connection = options.connect().await.map_err(ConnectError::connecting)?;
+        sqlx::raw_sql(SESSION_SETTINGS).execute(&mut connection).await.map_err(ConnectError::connecting)?;
+        let rows = query.fetch(&mut connection).await?;
+        Ok((connection, rows))
+    }
+}
+
+/// Omits the URL, which may contain a password.
+impl fmt::Debug for ArchiveReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ArchiveReader").finish_non_exhaustive()
+    }
+}
+
+impl Query<'_> {
+    async fn fetch(self, connection: &mut PgConnection) -> Result<Vec<Vec<u8>>, StatementError> {
+        match self {
+            Self::Plans { target, before, limit } => sqlx::query_scalar!(
+                "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest
+                 WHERE p.target = $1
+                     AND p.seq <= coalesce((SELECT min(seq) FROM plans WHERE target = $1 AND seq >= $2), $2)
+                 ORDER BY p.seq DESC LIMIT $3",
+                target.as_str(),
+                column_i64(before.number()),
+                i64::try_from(limit).unwrap_or(i64::MAX),
+            )
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::on("plans")),
+            Self::Bundle(digest) => sqlx::query_scalar!(
+                "SELECT bundle FROM evidence_bundles WHERE digest = $1",
+                digest.as_bytes().as_slice(),
+            )
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::on("evidence_bundles")),
+        }
+    }
+}
