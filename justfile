@@ -170,7 +170,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet postgres-versions kafka packages upgrade peers; do
+    for step in docs sim-hours whole-loop models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet bench-history postgres-versions kafka packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted: a step is a recipe with its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -185,6 +185,10 @@ fuzz-seeds:
 # What one committee carries: the table of docs/scale.md
 bench-fleet *flags:
     cargo run --locked --release -- bench fleet {{flags}}
+
+# A replica's memory after 100 plans for each of 5,000 targets; docs/scale.md has the method
+bench-history *flags:
+    cargo run --locked --release -- bench history {{flags}}
 
 # Scores the detectors on Microsoft's Cloud Monitoring Dataset; docs/detectors.md says where to get it
 detectors-on-services directory:

@@ -11,6 +11,7 @@ pub mod evidence;
 pub mod fleet;
 mod folder;
 pub mod footprint;
+pub mod history;
 pub mod ingest;
 pub mod lineage;
 pub mod paced;

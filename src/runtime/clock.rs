@@ -2,7 +2,12 @@
 //!
 //! Invariant: [`Stopwatch`] never goes back, whatever happens to the wall clock.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use quorate_types::{Millis, UnixMillis};
+
+/// The sum of all calls to [`skip_ahead`], in milliseconds.
+static SKIPPED_MS: AtomicU64 = AtomicU64::new(0);
 
 /// The machine's wall clock; 0 when it stands before 1970.
 #[must_use]
@@ -10,6 +15,12 @@ use quorate_types::{Millis, UnixMillis};
 pub fn wall_clock() -> UnixMillis {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     UnixMillis::new(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        .plus(Millis::new(SKIPPED_MS.load(Ordering::Relaxed)))
+}
+
+/// Moves this process's wall clock forward, so that a benchmark can skip idle time. `clippy.toml` forbids other callers.
+pub fn skip_ahead(duration: Millis) {
+    SKIPPED_MS.fetch_add(duration.as_millis(), Ordering::Relaxed);
 }
 
 /// Measures time on the monotonic clock.

@@ -13,11 +13,11 @@ use quorate_types::{Digest, PublicKey};
 pub(super) const CALM: i64 = 1;
 
 /// One for which a pool gets a slot more.
-pub(super) const HIGH: i64 = 100;
+pub(crate) const HIGH: i64 = 100;
 
 /// What a fleet consists of.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shape {
+pub(crate) struct Shape {
     /// Targets with an instance of each policy: `bench/pool/p00000` and so on.
     pub(super) pools: usize,
     /// Targets without any.
@@ -26,12 +26,12 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    pub(super) const fn of(pools: usize) -> Self {
+    pub(crate) const fn of(pools: usize) -> Self {
         Self { pools, spare: 0, policies: 1 }
     }
 
     /// Its policy file, with default times and one agent for all targets.
-    pub(super) fn policy_file(self, agent: &PublicKey) -> String {
+    pub(crate) fn policy_file(self, agent: &PublicKey) -> String {
         let agent = Digest::from_bytes(agent.to_bytes());
         let targets = |(kind, count): (&str, usize)| {
             let each: Vec<String> = (0..count).map(|pool| format!("{{ pool = {:?} }}", name(pool))).collect();
@@ -40,7 +40,7 @@ impl Shape {
                 r#"
 [[target]]
 id = "bench/{kind}/{{pool}}"
-pool = {{ initial = 1, min = 1, max = 100, max_step = 1 }}
+pool = {{ initial = 1, min = 1, max = 10000, max_step = 1 }}
 cooldown = "10m"
 plans_per_hour = 4
 agent = "{agent}"
@@ -76,7 +76,7 @@ pub(super) fn name(pool: usize) -> String {
 }
 
 /// So many series for each of these pools, all with this backlog.
-pub(super) fn backlogs(pools: impl Iterator<Item = usize>, queues: usize, backlog: i64) -> Bodies {
+pub(crate) fn backlogs(pools: impl Iterator<Item = usize>, queues: usize, backlog: i64) -> Bodies {
     gauges(pools, queues, || Value::AsInt(backlog))
 }
 

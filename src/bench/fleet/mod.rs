@@ -4,7 +4,7 @@
 
 mod agent;
 mod cluster;
-mod load;
+pub(crate) mod load;
 mod postgres;
 mod replicas;
 

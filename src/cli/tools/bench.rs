@@ -12,8 +12,8 @@ use crate::{
     output::{Format, Output},
 };
 use quorate_bench::{
-    Quantiles, TemporaryFolder, consensus, cycle, detectors, edges, evidence, fleet, footprint, ingest,
-    lineage, paced,
+    Quantiles, TemporaryFolder, consensus, cycle, detectors, edges, evidence, fleet, footprint, history,
+    ingest, lineage, paced,
 };
 use quorate_runtime::lifecycle::asked_to_end;
 use quorate_types::Protocol;
@@ -25,6 +25,7 @@ Examples:
   quorate bench ingest
   quorate bench detectors
   quorate bench fleet --rows rest,plans
+  quorate bench history --targets 500
 
 Figures depend on everything else that the machine does: measure when it is quiet, and a release build.";
 
@@ -47,6 +48,7 @@ enum What {
     /// Processors and memory of a whole cluster with 10,000 series a window
     Memory(FootprintArguments),
     Fleet(FleetArguments),
+    History(HistoryArguments),
     /// The novelty detector over clean series: time a sample, bytes of state, false alarms
     Detectors,
     /// What it costs to decide whether something may be tried, and to note how it ended
@@ -168,6 +170,26 @@ struct FleetArguments {
     cluster: ClusterArguments,
 }
 
+/// Measure a replica's memory while every target gets many plans and receipts
+#[derive(Debug, clap::Args)]
+struct HistoryArguments {
+    /// The number of targets
+    #[arg(long, value_name = "COUNT", default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(1..=5_000))]
+    targets: u16,
+    /// The number of plans for each target
+    #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=5_000))]
+    plans: u16,
+    /// Run without Postgres, which is faster but leaves out the replica's write queue
+    #[arg(long)]
+    no_database: bool,
+    /// The first of the replica's two ports
+    #[arg(long, value_name = "PORT", default_value_t = 7900)]
+    base_port: u16,
+    /// The parent directory for the replica's temporary files
+    #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
+    dir: PathBuf,
+}
+
 /// A private cluster like that of `quorate dev`
 #[derive(Debug, clap::Args)]
 struct ClusterArguments {
@@ -216,6 +238,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         What::Idle(arguments) => measure_footprint(arguments, false, output).await,
         What::Memory(arguments) => measure_footprint(arguments, true, output).await,
         What::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await,
+        What::History(arguments) => Box::pin(measure_history(arguments, output)).await,
         What::Detectors => measure_detectors(output),
         What::Evidence => {
             output.event(&evidence::measure())?;
@@ -397,6 +420,30 @@ async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<Exit
         }
     };
     fleet::measure(&setting, show).await.map_err(Failure::failed)?;
+    shown?;
+    Ok(ExitCode::Done)
+}
+
+async fn measure_history(arguments: HistoryArguments, output: Output) -> Result<ExitCode, Failure> {
+    let HistoryArguments { targets, plans, no_database, base_port, dir } = arguments;
+    let directory = TemporaryFolder::new(&dir).map_err(Failure::failed)?;
+    let setting = history::HistorySetting {
+        directory: directory.path().to_owned(),
+        base_port,
+        targets: targets.into(),
+        plans,
+        has_database: !no_database,
+    };
+    let mut shown = Ok(());
+    let show = |figures: history::HistoryFigures| {
+        if shown.is_ok() {
+            shown = output.event(&figures);
+        }
+    };
+    tokio::select! {
+        measured = history::measure(&setting, show) => measured.map_err(Failure::failed)?,
+        () = asked_to_end() => return Err(Failure::failed(anyhow::anyhow!("the benchmark was interrupted"))),
+    }
     shown?;
     Ok(ExitCode::Done)
 }

@@ -1,0 +1,389 @@
+//! The memory of a replica after every target of a fleet has had many plans.
+//!
+//! A complete replica, the only member of its committee, runs in this process. The driver posts telemetry and receipts over HTTP, and
+//! skips the wall clock ahead by a quarter of an hour after each round, so a day passes in minutes. Invariant: a round ends only when
+//! every target's plan and receipt are logged and stored.
+
+use std::{fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use axum::http::StatusCode;
+use serde::Serialize;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    Usage, UsageError,
+    fleet::load::{HIGH, Shape, backlogs},
+    ingest::{self, Bodies},
+};
+use quorate_api::{
+    client::{ReplicaClient, ReplicaClientError},
+    status::StatusSnapshot,
+};
+use quorate_config::{
+    PolicyFile, ReplicaConfig, ReplicaFlags, Speed,
+    founding::{Founding, FoundingError, ReplicaPlace, found},
+};
+use quorate_dev::postgres::{EnsureDatabaseError, PostgresError, PrivatePostgres};
+use quorate_documents::{
+    plan::DesiredState,
+    receipt::{Outcome, RECEIPT_TYPE, Receipt},
+};
+use quorate_replica::{Membership, Replica, ReplicaError, ReplicaEvent};
+use quorate_runtime::{
+    clock::{self, Stopwatch, wall_clock},
+    config_file::ConfigError,
+    http::client::{Bounds, HttpClient, HttpError},
+    telemetry::CycleTracer,
+};
+use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, WindowIndex, pae};
+
+const WINDOW: Millis = Millis::new(500);
+
+/// Appended to the fleet's policy file. The backlog never falls, so judged plans would be rolled back. Short windows keep rounds short,
+/// and a short deadline limits how many empty windows the replica reports after a skip.
+const SETTINGS: &str = r#"judged = false
+
+[cycle]
+window = "500ms"
+grace = "200ms"
+settle = "100ms"
+deadline = "3s"
+activation_limit = "120s"
+head_slot = "10s"
+stale_after = "30s"
+longest_hold = "500ms"
+"#;
+
+/// The simulated time between rounds. It is the fastest pace that the targets' `plans_per_hour = 4` allows.
+const ROUND_INTERVAL: Millis = Millis::from_secs(15 * 60);
+
+/// How long before a window's start a skip ends. The monitor treats a skip as a suspension, which must not reach into the window.
+const SKIP_MARGIN: Millis = Millis::new(150);
+
+/// How long the driver waits for plans before it posts the backlog again.
+const REPOST_AFTER: Duration = Duration::from_secs(5);
+
+const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// How many receipts are in flight at once.
+const CONNECTIONS: usize = 32;
+
+const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
+
+/// The size of a run.
+#[derive(Clone, Debug)]
+pub struct HistorySetting {
+    /// An empty directory for the replica.
+    pub directory: PathBuf,
+    /// The replica's peer port. Its HTTP port is the next one.
+    pub base_port: u16,
+    /// The number of targets, each with an instance of one policy.
+    pub targets: usize,
+    /// The number of plans for each target.
+    pub plans: u16,
+    /// Whether the replica has a private Postgres.
+    pub has_database: bool,
+}
+
+/// The process's memory after a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct HistoryFigures {
+    /// The number of targets.
+    pub targets: usize,
+    /// The logged plans of each target so far, each with a receipt.
+    pub plans: u16,
+    /// The resident memory now.
+    pub resident_bytes: u64,
+    /// The highest resident memory since the start.
+    pub peak_bytes: u64,
+    /// The real time since the start.
+    pub elapsed_ms: u64,
+}
+
+/// A failed run.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// The policy file or the replica's configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The cluster's files cannot be written.
+    #[error(transparent)]
+    Founding(#[from] FoundingError),
+    /// Postgres does not start or stop.
+    #[error(transparent)]
+    Postgres(#[from] PostgresError),
+    /// The database cannot be created.
+    #[error(transparent)]
+    Database(#[from] EnsureDatabaseError),
+    /// The replica failed.
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    /// A receipt cannot be sent.
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    /// The plans cannot be read back.
+    #[error(transparent)]
+    Client(#[from] ReplicaClientError),
+    /// `/proc` cannot be read.
+    #[error(transparent)]
+    Usage(#[from] UsageError),
+    /// The replica did not do the work that was to be measured.
+    #[error("the run is incomplete: {0}")]
+    Incomplete(String),
+}
+
+/// Runs all rounds and calls `show` after each. It moves the clock of the whole process, so nothing else may run in it.
+///
+/// # Errors
+/// [`HistoryError`].
+pub async fn measure(setting: &HistorySetting, show: impl FnMut(HistoryFigures)) -> Result<(), HistoryError> {
+    let agent = SecretKey::from_seed(&[7; 32]);
+    let (mut flags, cluster) = create_cluster(setting, &agent)?;
+    let mut postgres = None;
+    if setting.has_database {
+        let server = postgres.insert(PrivatePostgres::temporary().await?);
+        server.ensure_database("history").await?;
+        flags.database_url = Some(server.url("history"));
+    }
+    let config = ReplicaConfig::resolve(flags)?;
+    let member = Membership::read(&config)?;
+    let mut replica = Box::pin(Replica::start(&config, member, CycleTracer::off())).await?;
+    let driver = Driver {
+        url: format!("http://{}", config.http),
+        client: HttpClient::new(),
+        agent: Arc::new(agent),
+        cluster,
+        status: replica.status.clone(),
+        round: watch::Sender::default(),
+    };
+    let record = |event| {
+        driver.round.send_if_modified(|round| round.record(event, setting.targets));
+        Ok::<_, HistoryError>(())
+    };
+    let result = tokio::select! {
+        result = Box::pin(driver.run(setting, show)) => result,
+        ended = Box::pin(replica.watch(record, std::future::pending())) => match ended? {
+            Some(error) => Err(error.into()),
+            None => Err(HistoryError::Incomplete("the replica stopped".to_owned())),
+        },
+    };
+    replica.stop().await;
+    if let Some(postgres) = postgres {
+        postgres.stop().await?;
+    }
+    result
+}
+
+fn create_cluster(
+    setting: &HistorySetting,
+    agent: &SecretKey,
+) -> Result<(ReplicaFlags, Digest), HistoryError> {
+    let policies = Shape::of(setting.targets).policy_file(&agent.public()) + SETTINGS;
+    let address = |offset| SocketAddr::from(([127, 0, 0, 1], setting.base_port.saturating_add(offset)));
+    let (layout, root, _) = found(&Founding {
+        folder: setting.directory.clone(),
+        policies: PolicyFile::parse("policy.toml", &policies)?,
+        speed: Speed::REAL_TIME,
+        replicas: vec![ReplicaPlace { peer: address(0), http: address(1), database_url_file: None }],
+        now: wall_clock(),
+    })?;
+    let flags = ReplicaFlags { config: Some(layout.replica_config(0)), ..ReplicaFlags::default() };
+    Ok((flags, root.committee().cluster()))
+}
+
+/// The engine and the agent of all targets.
+struct Driver {
+    url: String,
+    client: HttpClient,
+    agent: Arc<SecretKey>,
+    cluster: Digest,
+    status: watch::Receiver<StatusSnapshot>,
+    round: watch::Sender<Round>,
+}
+
+/// The replica's progress in the current round.
+#[derive(Default)]
+struct Round {
+    derived: usize,
+    logged: Vec<(TargetId, CycleNumber, Digest)>,
+    receipts: usize,
+}
+
+impl Round {
+    /// Counts an event, and returns whether it completes a stage.
+    fn record(&mut self, event: ReplicaEvent, targets: usize) -> bool {
+        if let ReplicaEvent::PlanDerived { .. } = event {
+            self.derived += 1;
+            self.derived == targets
+        } else if let ReplicaEvent::PlanLogged { target, cycle, digest, .. } = event {
+            self.logged.push((target, cycle, digest));
+            self.logged.len() == targets
+        } else if let ReplicaEvent::ReceiptLogged { .. } = event {
+            self.receipts += 1;
+            self.receipts == targets
+        } else {
+            false
+        }
+    }
+}
+
+impl Driver {
+    async fn run(
+        &self,
+        setting: &HistorySetting,
+        mut show: impl FnMut(HistoryFigures),
+    ) -> Result<(), HistoryError> {
+        let (targets, stopwatch) = (setting.targets, Stopwatch::start());
+        let mut bodies = backlogs(0..targets, 1, HIGH);
+        for plans in 1..=setting.plans {
+            self.round.send_replace(Round::default());
+            skip_to_next_round();
+            timeout(ROUND_TIMEOUT, self.run_round(setting, &mut bodies, plans)).await.map_err(|_| {
+                let Round { logged, receipts, .. } = &*self.round.borrow();
+                HistoryError::Incomplete(format!(
+                    "round {plans} timed out with {} plans and {receipts} receipts of {targets}; use a release build or fewer --targets",
+                    logged.len()
+                ))
+            })??;
+            let Usage { resident_bytes, peak_bytes, .. } = Usage::of(std::process::id())?;
+            show(HistoryFigures {
+                targets,
+                plans,
+                resident_bytes,
+                peak_bytes,
+                elapsed_ms: stopwatch.elapsed().as_millis(),
+            });
+        }
+        if setting.has_database { self.check_served(setting.plans.into()).await } else { Ok(()) }
+    }
+
+    async fn run_round(
+        &self,
+        setting: &HistorySetting,
+        bodies: &mut Bodies,
+        number: u16,
+    ) -> Result<(), HistoryError> {
+        let (targets, mut round) = (setting.targets, self.round.subscribe());
+        loop {
+            self.post_backlogs(bodies).await;
+            if timeout(REPOST_AFTER, round.wait_for(|round| round.derived >= targets)).await.is_ok() {
+                break;
+            }
+        }
+        drop(round.wait_for(|round| round.logged.len() >= targets).await);
+        let logged = round.borrow().logged.clone();
+        let mut senders = JoinSet::new();
+        for plans in logged.chunks(targets.div_ceil(CONNECTIONS)) {
+            let receipts = plans.iter().map(|plan| self.receipt(plan, number)).collect();
+            let url = format!("{}/v1/receipts", self.url);
+            senders.spawn(send_receipts(self.client.clone(), url, Arc::clone(&self.agent), receipts));
+        }
+        senders.join_all().await.into_iter().collect::<Result<(), _>>()?;
+        drop(round.wait_for(|round| round.receipts >= targets).await);
+        if setting.has_database {
+            let (height, mut status) = (self.status.borrow().height, self.status.clone());
+            drop(status.wait_for(|status| status.store.applied_height >= height).await);
+        }
+        Ok(())
+    }
+
+    /// Posts every target's backlog at the start of a window, and tries again until the replica has accepted all of it.
+    async fn post_backlogs(&self, bodies: &mut Bodies) {
+        let url = format!("{}/v1/metrics", self.url);
+        // The monitor rejects points until it has caught up with a skip. This point matches no target.
+        let mut probe = backlogs(usize::MAX - 1..usize::MAX, 1, 0);
+        loop {
+            while ingest::post(&self.client, &url, probe.at(0, wall_clock())).await.is_err() {
+                sleep(Duration::from_millis(10)).await;
+            }
+            let start = WindowIndex::containing(wall_clock(), WINDOW).close(WINDOW);
+            sleep(Duration::from_millis(start.since(wall_clock()).as_millis())).await;
+            let mut is_accepted = true;
+            for request in 0..bodies.requests() {
+                is_accepted &= ingest::post(&self.client, &url, bodies.at(request, start)).await.is_ok();
+            }
+            if is_accepted {
+                return;
+            }
+        }
+    }
+
+    /// Builds the receipt for a target's plan of round `number`. Each plan adds one slot.
+    fn receipt(&self, (target, seq, plan): &(TargetId, CycleNumber, Digest), number: u16) -> Receipt {
+        Receipt {
+            v: 1,
+            cluster: self.cluster,
+            target: target.clone(),
+            seq: *seq,
+            plan: *plan,
+            outcome: Outcome::Applied {},
+            before: DesiredState::Slots { slots: number.into() },
+            after: DesiredState::Slots { slots: u32::from(number) + 1 },
+            at: wall_clock(),
+            counter: number.into(),
+            refused_documents: 0,
+            lost_receipts: 0,
+        }
+    }
+
+    /// Checks that the replica still serves all plans of one target, so that memory was not saved by losing them.
+    async fn check_served(&self, plans: usize) -> Result<(), HistoryError> {
+        let Some((target, ..)) = self.round.borrow().logged.first().cloned() else { return Ok(()) };
+        let history = ReplicaClient::new(self.client.clone(), &self.url).plans(&target, plans + 1).await?;
+        if history.plans.len() == plans && history.unavailable.is_none() {
+            return Ok(());
+        }
+        let served = history.plans.len();
+        Err(HistoryError::Incomplete(format!("the replica serves {served} plans of {target}, not {plans}")))
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this benchmark owns its process")]
+fn skip_to_next_round() {
+    let now = wall_clock();
+    let window = WindowIndex::containing(now.plus(ROUND_INTERVAL).plus(SKIP_MARGIN), WINDOW).next();
+    clock::skip_ahead(window.start(WINDOW).minus(SKIP_MARGIN).since(now));
+}
+
+async fn send_receipts(
+    client: HttpClient,
+    url: String,
+    key: Arc<SecretKey>,
+    receipts: Vec<Receipt>,
+) -> Result<(), HistoryError> {
+    for receipt in receipts {
+        let body = receipt.to_bytes();
+        let signature = key.sign(&pae(RECEIPT_TYPE, &body));
+        let envelope = Envelope::new(RECEIPT_TYPE, body, vec![(key.public().id(), signature)]).to_json();
+        loop {
+            let response = client.post(&url, "application/json", envelope.clone(), BOUNDS).await?;
+            match response.status {
+                // A conflict means that an earlier attempt was logged.
+                StatusCode::ACCEPTED | StatusCode::CONFLICT => break,
+                StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
+                    sleep(Duration::from_millis(20)).await;
+                }
+                status => {
+                    return Err(HistoryError::Incomplete(format!("a receipt was rejected with {status}")));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+impl fmt::Display for HistoryFigures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { targets, plans, resident_bytes, peak_bytes, elapsed_ms } = self;
+        let (resident, peak) = (resident_bytes / 1_000_000, peak_bytes / 1_000_000);
+        write!(
+            f,
+            "{targets} targets, {plans} plans each: {resident} MB resident, peak {peak} MB, after {} s",
+            elapsed_ms / 1000
+        )
+    }
+}
