@@ -3,10 +3,14 @@
 //! Workers that export less often than once a window rarely do so together. A sum of the window's samples would then cover only some of
 //! them. So the monitor measures each series' export interval, and reports the others as [`Awaited`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{intake::Unseen, point::MetricKind, series::Entry, share::Kinds};
 use quorate_documents::observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary};
+use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 /// The resource attribute that turns a series' key into one for its unseen siblings, which the same selectors name.
@@ -25,8 +29,6 @@ pub(crate) struct Cadence {
     value: Quantity,
     /// Whether its last sample only set a cumulative baseline, so that its increase is unknown.
     is_partial: bool,
-    /// Whether this was its first sample since a policy began to read it. Its siblings may not have exported since.
-    is_newly_read: bool,
     /// The last two distances between its windows' newest samples, newest first.
     gaps: [Option<Millis>; 2],
 }
@@ -35,7 +37,6 @@ impl Cadence {
     /// Returns the cadence after a window whose newest sample has this time.
     pub(crate) fn after(
         before: Option<Self>,
-        was_passed_over: bool,
         time: UnixMillis,
         summary: &SeriesSummary,
         window: Millis,
@@ -53,7 +54,6 @@ impl Cadence {
             time,
             value,
             is_partial: summary.is_partial(),
-            is_newly_read: was_passed_over && before.is_none() && gap.is_none(),
             gaps: [gap, before.and_then(|before| before.gaps[0])],
         }
     }
@@ -100,6 +100,10 @@ pub(crate) struct Rounds {
     others: UnixMillis,
     /// Only the sources with a recent loss of their own.
     sources: BTreeMap<SourceId, UnixMillis>,
+    /// That of the newest closed window.
+    selection: Option<Arc<SeriesSelection>>,
+    /// The selectors that were added recently, and since when all that they name is kept.
+    added: Vec<(UnixMillis, Arc<SeriesSelection>)>,
 }
 
 /// The series of one metric that had a sample in a window, and the others.
@@ -107,13 +111,36 @@ pub(crate) struct Rounds {
 struct Metric<'a> {
     /// The longest export interval among the series with a sample.
     interval: Option<Millis>,
-    has_samples: bool,
+    sampled: Vec<&'a SeriesKey>,
     others: Vec<(&'a Entry, &'a Cadence)>,
 }
 
 impl Rounds {
     pub(crate) const fn new(started_at: UnixMillis) -> Self {
-        Self { all: started_at, others: started_at, sources: BTreeMap::new() }
+        Self {
+            all: started_at,
+            others: started_at,
+            sources: BTreeMap::new(),
+            selection: None,
+            added: Vec::new(),
+        }
+    }
+
+    /// Records the selection of a window that closes.
+    pub(crate) fn note_selection(
+        &mut self,
+        selection: &Arc<SeriesSelection>,
+        window: WindowIndex,
+        length: Millis,
+    ) {
+        let start = window.start(length);
+        self.added.retain(|(since, _)| start.since(*since) < longest_interval(length));
+        let before = self.selection.replace(Arc::clone(selection));
+        if let Some(before) = before.filter(|before| before.digest() != selection.digest()) {
+            let added =
+                selection.selectors().iter().filter(|it| before.selectors().binary_search(it).is_err());
+            self.added.push((start, Arc::new(SeriesSelection::new(added))));
+        }
     }
 
     /// Records the losses of a closed window.
@@ -143,17 +170,17 @@ impl Rounds {
         for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
             let metric = metrics.entry((&entry.key.source, &entry.key.name)).or_default();
             if cadence.time >= start {
-                (metric.has_samples, metric.interval) = (true, metric.interval.max(cadence.shortest()));
-                awaited.extend(cadence.is_newly_read.then(|| unseen_like((*entry.key).clone(), SIBLINGS)));
+                metric.interval = metric.interval.max(cadence.shortest());
+                metric.sampled.push(&entry.key);
             } else {
                 metric.others.push((entry, cadence));
             }
         }
-        let sampled = metrics.iter().filter(|(_, metric)| metric.has_samples);
+        let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
         for ((source, name), metric) in
-            metrics.into_iter().filter(|((_, name), it)| it.has_samples || pooled.contains(name))
+            metrics.into_iter().filter(|((_, name), it)| !it.sampled.is_empty() || pooled.contains(name))
         {
             let mut interval = metric.interval;
             for (entry, cadence) in metric.others {
@@ -166,10 +193,17 @@ impl Rounds {
             }
             let losses =
                 self.sources.get(source).into_iter().chain((!has_quota(source)).then_some(&self.others));
-            let whole = end.since(losses.fold(self.all, |newest, lost| newest.max(*lost)));
             // A sixteenth is left for the jitter of the exporter's timer.
-            if whole.times(16) < interval.unwrap_or(longest_interval(length)).times(15) {
+            let is_recent = |since: UnixMillis| {
+                end.since(since).times(16) < interval.unwrap_or(longest_interval(length)).times(15)
+            };
+            if is_recent(losses.fold(self.all, |newest, lost| newest.max(*lost))) {
                 awaited.extend([unseen(source, name)]);
+            }
+            // A new selector may name siblings that have not exported since. Only what it names becomes a bound.
+            for (_, added) in self.added.iter().filter(|(since, _)| is_recent(*since)) {
+                let named = metric.sampled.iter().filter(|key| added.names(key));
+                awaited.extend(named.map(|key| unseen_like((*key).clone(), SIBLINGS)));
             }
         }
         awaited

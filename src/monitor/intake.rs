@@ -495,6 +495,7 @@ impl Monitor {
             // What only another window wants has only some of its samples here, and others at each replica.
             kinds.retain(|(key, _), _| selection.has(key));
             heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
+            self.rounds.note_selection(selection, window, self.parameters.window);
             let entries = self.shares().flat_map(Share::entries);
             awaited = self.rounds.awaited(
                 entries,

@@ -74,8 +74,6 @@ pub(crate) struct Entry {
     pub(crate) forgotten: UnixNanos,
     /// Boxed, because each point looks up its entry and only a closing window needs this.
     pub(crate) cadence: Option<Box<Cadence>>,
-    /// Whether it arrived before any policy or target read it.
-    was_passed_over: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -175,7 +173,6 @@ impl SeriesIndex {
             last_sample: point.sample.time.to_millis(),
             forgotten: UnixNanos::ZERO,
             cadence: None,
-            was_passed_over: false,
         }))
     }
 
@@ -225,13 +222,7 @@ impl SeriesIndex {
         window: Millis,
     ) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
-            let cadence = Cadence::after(
-                entry.cadence.as_deref().copied(),
-                entry.was_passed_over,
-                time,
-                summary,
-                window,
-            );
+            let cadence = Cadence::after(entry.cadence.as_deref().copied(), time, summary, window);
             **entry.cadence.get_or_insert_with(|| Box::new(cadence)) = cadence;
         }
     }
@@ -252,14 +243,6 @@ impl SeriesIndex {
             let source = self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |s| s.forgotten);
             entry.forgotten.max(source)
         })
-    }
-
-    /// Notes that samples of this series were passed over until this time.
-    pub(crate) fn note_passed_over(&mut self, id: SeriesId, until: UnixNanos) {
-        self.forget_stream(id, until);
-        if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
-            entry.was_passed_over = true;
-        }
     }
 
     /// Notes that a stream of this series is no longer kept.

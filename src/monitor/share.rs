@@ -104,7 +104,7 @@ impl Share {
         }
         let series = self.index.add(point, key)?;
         if let Some(passed) = self.unselected.remove(point, source) {
-            self.index.note_passed_over(series, UnixNanos::from_millis(passed.plus(Millis::new(1))));
+            self.index.forget_stream(series, UnixNanos::from_millis(passed.plus(Millis::new(1))));
         }
         Ok(Some(series))
     }

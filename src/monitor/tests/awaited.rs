@@ -176,3 +176,29 @@ fn a_new_selector_makes_only_its_own_first_value_a_bound() {
     assert_eq!(awaited_keys(&mut monitor, 102, &both), ["a new"]);
     assert_eq!(awaited_keys(&mut monitor, 112, &both), [""; 0]);
 }
+
+#[test]
+fn a_wider_selector_awaits_the_workers_that_were_not_read() {
+    let mut monitor = monitor(Rules::Three, 100);
+    let SeriesKey { source, name, .. } = series("pollers");
+    let worker = |nth: u64| [("worker".to_owned(), AttributeValue::Integer(nth.cast_signed()))].into();
+    let narrow = Selector { source: Some(source), name, attributes: worker(0) };
+    monitor.select(Arc::new(SeriesSelection::new([&narrow])));
+    let mut bounded = Vec::new();
+    for offset in 0..17 {
+        if offset == 11 {
+            let wide = Selector { attributes: Attributes::new(), ..narrow.clone() };
+            monitor.select(Arc::new(SeriesSelection::new([&narrow, &wide])));
+        }
+        if offset % 3 < 2 {
+            let (second, mut batch) = (offset * 10 + 2, Batch::default());
+            batch.push(&SeriesKey { attributes: worker(offset % 3), ..series("pollers") }, gauge(second));
+            monitor.ingest(&batch, STARTED_AT.plus(Millis::from_secs(second)));
+        }
+        let closed = monitor.close(window(offset)).expect("it is open");
+        let is_bound =
+            closed.summary.series.values().any(|it| *it == SeriesSummary::Awaited(Awaited::Unseen));
+        bounded.extend((offset > 9 && is_bound).then_some(offset));
+    }
+    assert_eq!(bounded, [12]);
+}
