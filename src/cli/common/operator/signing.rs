@@ -1,7 +1,8 @@
 //! Signs an operator's request and gets it committed.
 //!
 //! The counters of one key must rise along the log (FOLD-O2), so of several concurrent requests some are refused as old. Such a request
-//! had no effect and never can have one, so it is signed again with a higher counter. A counter from `--counter` is never replaced.
+//! had no effect and never can have one, so a stop or a resume is signed again with a higher counter. Other requests are not, because the one that
+//! overtook them may have been meant to cancel them. A counter from `--counter` is never replaced.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ impl Session {
         request: OperatorAction,
     ) -> Result<(OperatorRequest, Committed), Failure> {
         let Replicas { client, root, .. } = &self.replicas;
-        let may_retry = self.counter.is_none();
+        let may_retry = self.counter.is_none()
+            && matches!(request, OperatorAction::Stop { .. } | OperatorAction::Resume { .. });
         let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
