@@ -4,7 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
 
 use crate::{ExitCode, exit::Failure};
 use quorate_api::{
@@ -14,20 +20,30 @@ use quorate_api::{
 use quorate_runtime::{causes::with_causes, edges::EdgeStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
+/// How long the other replicas are awaited at least, once most have answered. A stalled one must not hide the status.
+const GRACE: Duration = Duration::from_secs(5);
+
 pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<Vec<Line>, Failure> {
-    let ask_one = |url: &String| {
-        let (replica, url) = (ReplicaClient::new(client.clone(), url), url.clone());
-        tokio::spawn(async move {
-            let said = replica.status().await.map_err(|error| with_causes(&error));
-            Line { url, said }
-        })
-    };
-    let asked: Vec<_> = replicas.iter().map(ask_one).collect();
+    let mut asked = JoinSet::new();
     let mut lines = Vec::new();
-    for task in asked {
-        lines.push(task.await.map_err(Failure::failed)?);
+    for (nth, url) in replicas.iter().enumerate() {
+        let replica = ReplicaClient::new(client.clone(), url);
+        asked.spawn(async move { (nth, replica.status().await.map_err(|error| with_causes(&error))) });
+        lines.push(Line { url: url.clone(), said: Err("it answers much later than the others".to_owned()) });
     }
-    Ok(lines)
+    let (began, mut deadline) = (Instant::now(), None);
+    loop {
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, asked.join_next()).await.unwrap_or(None),
+            None => asked.join_next().await,
+        };
+        let Some(next) = next else { return Ok(lines) };
+        let (nth, said) = next.map_err(Failure::failed)?;
+        lines[nth].said = said;
+        if lines.iter().filter(|line| line.said.is_ok()).count() * 2 > lines.len() {
+            deadline.get_or_insert_with(|| Instant::now() + began.elapsed().max(GRACE));
+        }
+    }
 }
 
 /// What a relay or an agent says of its edges.
