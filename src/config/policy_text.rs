@@ -328,6 +328,7 @@ fn change_text(change: Change, kind: Option<&TargetKind>) -> String {
         Change::Notify => "notify = true".to_owned(),
         Change::Pause => "pause = true".to_owned(),
         Change::Resume => "resume = true".to_owned(),
+        Change::ResumeManualPause => "resume = true\nundo_manual_pause = true".to_owned(),
         Change::Retry => "retry = true".to_owned(),
         Change::Scale => "scale = true".to_owned(),
     }

@@ -211,6 +211,8 @@ pub fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
         }],
         log_size: 1,
         log_root: Digest::of(b"log"),
+        roster: None,
+        stale_after: None,
     }
 }
 

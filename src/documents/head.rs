@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Shard, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Millis, Shard, TargetId, UnixMillis};
 
 /// The DSSE type of a head.
 pub const HEAD_TYPE: &str = "application/vnd.quorate.head.v1+json";
@@ -76,6 +76,14 @@ pub struct Head {
     pub log_size: u64,
     /// RFC 9162 tree head over the logged plans' bodies.
     pub log_root: Digest,
+    /// SHA-256 of the shard's [`Roster`](crate::roster::Roster) (rules 3).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[borsh(skip)]
+    pub roster: Option<Digest>,
+    /// For how many milliseconds the head's number may stand still before agents treat it as stale (rules 3).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[borsh(skip)]
+    pub stale_after: Option<Millis>,
 }
 
 impl Head {

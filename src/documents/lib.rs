@@ -17,4 +17,6 @@ pub mod policy;
 pub mod reading;
 pub mod receipt;
 pub mod root;
+pub mod roster;
 pub mod rules;
+pub mod state_report;

@@ -67,6 +67,19 @@ pub enum DesiredState {
 }
 
 impl DesiredState {
+    /// Returns whether a target stays in such a state, so that it can be read without a plan. A retry or a notice is an event.
+    #[must_use]
+    pub const fn is_lasting(self) -> bool {
+        match self {
+            Self::Slots { .. }
+            | Self::Number { .. }
+            | Self::Chosen { .. }
+            | Self::Paused {}
+            | Self::Running {} => true,
+            Self::Retried { .. } | Self::Untold {} | Self::Told { .. } => false,
+        }
+    }
+
     /// What moves by steps: a pool's slots, a number's value.
     #[must_use]
     pub const fn amount(self) -> Option<u32> {

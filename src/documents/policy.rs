@@ -15,6 +15,7 @@ use crate::{
     observation::Attributes,
     plan::{DesiredState, Limits, OnStale},
     policy::expression::Expression,
+    rules::Rules,
 };
 use quorate_types::{Millis, PublicKey, Quantity, Sensitivity, ShortName, SourceId, TargetId, UnixMillis};
 
@@ -361,6 +362,8 @@ pub enum Change {
     Choose(ShortName),
     /// Tells people of the symptom, once.
     Notify,
+    /// Like `Resume`, but also if a person has paused the target (rules 3).
+    ResumeManualPause,
 }
 
 /// How many operators must approve a policy's plans before agents may apply them (rules FOLD-G1 to FOLD-G6).
@@ -451,6 +454,8 @@ pub enum IfWorse {
     Rollback,
     /// It stays: taking it back would do more harm, or operators want to look first.
     Keep,
+    /// Like `Rollback`, but also for a pause, which otherwise stays (rules 3).
+    Resume,
 }
 
 /// What a policy's plans are judged by.
@@ -569,6 +574,21 @@ impl Policy {
             | Condition::Expression { .. } => Vec::new(),
         };
         read.chain(added_up).collect()
+    }
+
+    /// Returns the setting in it that needs newer rules than these, if there is one.
+    #[must_use]
+    pub fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
+        let acts = |is: fn(&Action) -> bool| self.action.as_ref().is_some_and(is);
+        if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition() {
+            Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
+        } else if acts(|action| action.change == Change::ResumeManualPause) && !rules.observes_targets() {
+            Some("`undo_manual_pause` needs rules 3: see docs/upgrade.md")
+        } else if acts(|action| action.controls.if_worse == IfWorse::Resume) && !rules.protects_pauses() {
+            Some("`if_worse = \"resume\"` needs rules 3: see docs/upgrade.md")
+        } else {
+            None
+        }
     }
 
     /// Whether its plans are judged by whether its symptom ends.

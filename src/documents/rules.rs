@@ -72,7 +72,7 @@ impl Rules {
         match self {
             Self::One => 10,
             Self::Two => 17,
-            Self::Three => 18,
+            Self::Three => 19,
         }
     }
 
@@ -190,6 +190,19 @@ capabilities! {
     has_inactivity_condition since 3;
     /// After a window of which nothing is known, an absence is found again only once the silence is long enough again (ANA-A5).
     absence_is_proven_again since 3;
+
+    // Targets
+
+    /// Agents report their targets' states, and planning respects manual changes (FOLD-S1 to FOLD-S6).
+    observes_targets since 3;
+    /// A plan that no agent answers counts as changing until it is put on hold, and its target backs off (FOLD-S7, FOLD-S8).
+    withdraws_unanswered_plans since 3;
+    /// A template stops when its plans fail or are undone on several targets (FOLD-S9).
+    halts_templates since 3;
+    /// A pause is not judged worse for events, and is rolled back only if its policy says so (FOLD-E11, PLAN-15).
+    protects_pauses since 3;
+    /// Heads carry `stale_after` and the digest of their shard's roster (FOLD-H4).
+    heads_carry_rosters since 3;
 
     // The fold
 

@@ -135,7 +135,11 @@ fn check_change(
                        (of tasks), `choose` (of a choice) and `notify = true` (of a notice)";
         return Err(source.error(whole, message));
     };
-    Ok((change, span))
+    match then.undo_manual_pause.as_ref().filter(|undo| *undo.get_ref()) {
+        None => Ok((change, span)),
+        Some(_) if change == Change::Resume => Ok((Change::ResumeManualPause, span)),
+        Some(undo) => Err(source.error(undo.span(), "`undo_manual_pause` needs `resume = true`")),
+    }
 }
 
 /// Why the target cannot be changed so.
@@ -174,7 +178,7 @@ fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) ->
         }
         (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
         | (Change::Scale, TargetKind::Pool { .. })
-        | (Change::Pause | Change::Resume, TargetKind::Switch { .. })
+        | (Change::Pause | Change::Resume | Change::ResumeManualPause, TargetKind::Switch { .. })
         | (Change::Retry, TargetKind::Tasks { .. })
         | (Change::Choose(_), TargetKind::Choice { .. })
         | (Change::Notify, TargetKind::Notice) => None,

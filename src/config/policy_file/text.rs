@@ -251,6 +251,7 @@ pub(super) struct ThenText {
     pub(super) notify: Option<Spanned<bool>>,
     pub(super) pause: Option<Spanned<bool>>,
     pub(super) resume: Option<Spanned<bool>>,
+    pub(super) undo_manual_pause: Option<Spanned<bool>>,
     pub(super) retry: Option<Spanned<bool>>,
     pub(super) scale: Option<Spanned<bool>>,
     pub(super) cooldown: Spanned<SpanText>,

@@ -7,8 +7,8 @@ use super::{
 use crate::{
     plan::{Measure, OnStale},
     policy::{
-        Action, Approvals, Change, Combine, Condition, Controls, Detection, Direction, Indicator, Policy,
-        Side, Statistic, TargetKind, split_instance_name,
+        Action, Approvals, Change, Combine, Condition, Controls, Detection, Direction, IfWorse, Indicator,
+        Policy, Side, Statistic, TargetKind, split_instance_name,
     },
     rules::Rules,
 };
@@ -79,7 +79,9 @@ impl Change {
             Self::AddSlots(_) | Self::SetSlots(_) | Self::Scale => {
                 TargetKind::Pool { initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
             }
-            Self::Pause | Self::Resume => TargetKind::Switch { initially_paused: false },
+            Self::Pause | Self::Resume | Self::ResumeManualPause => {
+                TargetKind::Switch { initially_paused: false }
+            }
             Self::Retry => TargetKind::Tasks { most: 1, within: REMEMBERED },
             Self::Choose(initial) => {
                 let other = if let Some(Self::Choose(other)) = fallback { other } else { initial };
@@ -369,8 +371,8 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
         return Err("this cluster has rules 1, which know no `for_each` and no `over`");
     }
-    if matches!(policy.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition() {
-        return Err("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`");
+    if let Some(why) = policy.newer_setting(rules) {
+        return Err(why);
     }
     if is_newer && !rules.has_tunable_detectors() {
         return Err("this cluster has rules 1, which know no `outlier`, `frozen` or `sensitivity`");
@@ -477,9 +479,10 @@ pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
             Err("a policy that finds silence has no fallback: missing input is what it acts on")
         }
         (_, Change::SetSlots(_) | Change::Pause | Change::Resume | Change::Choose(_)) => Ok(()),
-        (_, Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify) => {
-            Err("a fallback says a state: set_slots, set, choose, pause or resume")
-        }
+        (
+            _,
+            Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify | Change::ResumeManualPause,
+        ) => Err("a fallback says a state: set_slots, set, choose, pause or resume"),
     }
 }
 
@@ -492,6 +495,9 @@ fn check_action(action: &Action, kind: &TargetKind) -> Result<(), &'static str> 
     }
     if action.verify_within == Millis::ZERO {
         return Err("verify_within must be more than 0");
+    }
+    if action.controls.if_worse == IfWorse::Resume && action.change != Change::Pause {
+        return Err("`if_worse = \"resume\"` is only for policies that pause");
     }
     check_controls(&action.controls, kind)?;
     if let Some(fallback) = action.controls.fallback {
@@ -521,7 +527,7 @@ fn check_change(change: Change, on_stale: OnStale, kind: &TargetKind) -> Result<
         }
         (Change::AddSlots(_) | Change::SetSlots(_), TargetKind::Pool { .. } | TargetKind::Number { .. })
         | (Change::Scale, TargetKind::Pool { .. })
-        | (Change::Pause | Change::Resume, TargetKind::Switch { .. })
+        | (Change::Pause | Change::Resume | Change::ResumeManualPause, TargetKind::Switch { .. })
         | (Change::Retry, TargetKind::Tasks { .. })
         | (Change::Choose(_), TargetKind::Choice { .. })
         | (Change::Notify, TargetKind::Notice) => Ok(()),
@@ -529,7 +535,7 @@ fn check_change(change: Change, on_stale: OnStale, kind: &TargetKind) -> Result<
             Err("only a pool or a number is added to or set, and the target is neither")
         }
         (Change::Scale, _) => Err("only a pool is scaled, and the target is none"),
-        (Change::Pause | Change::Resume, _) => {
+        (Change::Pause | Change::Resume | Change::ResumeManualPause, _) => {
             Err("only a switch is paused or resumed, and the target is none")
         }
         (Change::Retry, _) => Err("only tasks are retried, and the target has none"),

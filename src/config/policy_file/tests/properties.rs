@@ -50,7 +50,12 @@ fn fitting(controls: Controls, change: Change) -> Controls {
             Controls { max_step, ..controls }
         }
         Change::SetSlots(_) | Change::Scale => controls,
-        Change::Pause | Change::Resume | Change::Retry | Change::Choose(_) | Change::Notify => {
+        Change::Pause
+        | Change::Resume
+        | Change::ResumeManualPause
+        | Change::Retry
+        | Change::Choose(_)
+        | Change::Notify => {
             let Controls { mode, plans_per_hour, changing_milli, judged, if_worse, .. } = controls;
             Controls { mode, plans_per_hour, changing_milli, judged, if_worse, ..Controls::ACTING }
         }
@@ -74,7 +79,7 @@ fn any_action() -> impl Strategy<Value = Action> {
         .prop_map(|(change, cooldown, expiry, (risk, approvals), on_stale, within, controls)| Action {
             target: TargetId::new(match change {
                 Change::AddSlots(_) | Change::SetSlots(_) | Change::Scale => "pool",
-                Change::Pause | Change::Resume => "switch",
+                Change::Pause | Change::Resume | Change::ResumeManualPause => "switch",
                 Change::Retry => "tasks",
                 Change::Choose(_) => "version",
                 Change::Notify => "people",
