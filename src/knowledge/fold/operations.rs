@@ -45,6 +45,9 @@ pub struct Operations {
     /// Copies share them: the API gets one after every block with a plan or a receipt.
     targets: Vec<Arc<Permit>>,
     policies: PolicySignatures,
+    /// The places of the targets that wait for a resume without being stopped (FOLD-S10). It follows from the rest of the state.
+    #[borsh(skip)]
+    pub(super) resumable: BTreeSet<usize>,
 }
 
 /// What follows from a request that takes effect, beyond what operators have ordered.
@@ -74,8 +77,8 @@ pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Res
     let OperatorAction::ChangePolicies { policies, targets, sources, times, .. } = action else {
         return Ok(());
     };
-    if !policies.is_of(rules) {
-        return Err(OperatorRefusal::NotVerified("`inactive` needs rules 3".to_owned()));
+    if let Some(why) = policies.newer_setting(rules) {
+        return Err(OperatorRefusal::NotVerified(why.to_owned()));
     }
     let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
     let unknown = fields.into_iter().find_map(|(is_there, field)| is_there.then_some(field));
@@ -105,6 +108,7 @@ impl Operations {
             newest: BTreeMap::new(),
             targets: first_permits(genesis.targets.iter()).collect(),
             policies: PolicySignatures::default(),
+            resumable: BTreeSet::new(),
         }
     }
 
@@ -367,6 +371,18 @@ impl Operations {
         }
     }
 
+    /// FOLD-S7.
+    pub(super) fn withdraw(&mut self, place: usize) {
+        if let Some(permit) = self.permit(place) {
+            permit.withdraw();
+        }
+    }
+
+    /// FOLD-S7.
+    pub(super) fn reinstate(&mut self, place: usize, seq: CycleNumber) -> bool {
+        self.permit(place).is_some_and(|permit| permit.reinstate(seq))
+    }
+
     /// FOLD-O3 and FOLD-O5: which stops of which targets end.
     fn resumable(
         &self,
@@ -390,7 +406,8 @@ impl Operations {
                     unseen = Some(later_stop(target, by, parties.operators));
                 }
             }
-            if !stops.is_empty() {
+            let is_waiting = self.resumable.contains(&place) && operator.owner == target.owner; // FOLD-S10
+            if !stops.is_empty() || is_waiting && !permit.is_stopped() {
                 lifted.insert(place, stops);
             } else if matches!(targets, Selection::These(_)) {
                 return Err(unseen.unwrap_or_else(|| nothing_to_lift(permit, operator, target)));

@@ -31,7 +31,8 @@ pub struct Permit {
     lifted: CycleNumber,
     /// What is said of the newest plan, when that needs approvals.
     consent: Option<Consent>,
-    agents: BTreeMap<KeyId, AgentKey>,
+    /// Boxed, because a map reserves space for eleven entries and most targets have one key.
+    agents: BTreeMap<KeyId, Box<AgentKey>>,
 }
 
 /// One operator's stop of a target.
@@ -62,7 +63,7 @@ impl Permit {
             stops: BTreeMap::new(),
             lifted: CycleNumber::ZERO,
             consent: None,
-            agents: BTreeMap::from([(target.agent.id(), AgentKey::of(target.agent))]), // FOLD-O12
+            agents: BTreeMap::from([(target.agent.id(), Box::new(AgentKey::of(target.agent)))]), // FOLD-O12
         }
     }
 
@@ -86,7 +87,8 @@ impl Permit {
             let first = target.agent.id();
             let (own, others): (Vec<_>, Vec<_>) = former.agents.into_iter().partition(|(id, _)| *id == first);
             let kept = own.into_iter().chain(others.into_iter().take(MAX_KEYS_EVER_BOUND - 1));
-            self.agents.extend(kept.map(|(id, agent)| (id, AgentKey { bound: id == first, ..agent })));
+            self.agents
+                .extend(kept.map(|(id, agent)| (id, Box::new(AgentKey { bound: id == first, ..*agent }))));
         }
     }
 
@@ -157,6 +159,20 @@ impl Permit {
         {
             self.mode = Mode::Act;
         }
+    }
+
+    /// FOLD-S7: agents may no longer apply the newest plan.
+    pub(super) fn withdraw(&mut self) {
+        self.mode = self.mode.max(Mode::Hold);
+    }
+
+    /// FOLD-S7: the withdrawn plan with this number had been applied. Returns whether it is valid again: a stop since then prevents that.
+    pub(super) fn reinstate(&mut self, seq: CycleNumber) -> bool {
+        let is_valid = !self.is_stopped() && self.lifted < seq;
+        if is_valid {
+            self.mode = Mode::Act;
+        }
+        is_valid
     }
 
     /// FOLD-G4.
@@ -236,7 +252,7 @@ impl Permit {
         if let Some(replaced) = replaces {
             self.unbind(replaced);
         }
-        self.agents.entry(key.id()).or_insert(AgentKey::of(key)).bound = true;
+        self.agents.entry(key.id()).or_insert_with(|| Box::new(AgentKey::of(key))).bound = true;
     }
 
     /// FOLD-O11: whether the key is bound and not the only one.

@@ -1,13 +1,17 @@
 //! What the fold knows of one target, and what becomes of its newest plan (rules FOLD-E1, FOLD-E4, FOLD-E5, FOLD-P6).
 //! It hears no receipt and logs no plan: [`super::targets`] does, for all of them.
 
+pub(super) mod observing;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
-use super::{claim::Claimed, effect::Pending, permit::Permit, readings::REMEMBERED_VALUES};
+use super::{
+    claim::Claimed, effect::Pending, permit::Permit, readings::REMEMBERED_VALUES, tracking::Tracking,
+};
 use crate::{
     log::change::Effect,
     windows::snapshot::{AdviceRecord, FailedPlan, Judging, TargetState},
@@ -15,6 +19,7 @@ use crate::{
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, MAX_PLANS_PER_HOUR},
+    head::Mode,
     plan::{Plan, Reason},
     policy::{Target, TargetKind},
 };
@@ -51,6 +56,9 @@ pub(super) struct TargetRecord {
     pub(super) heard: VecDeque<Digest>,
     /// The receipt that tells the target's state.
     pub(super) claimed: Option<Claimed>,
+    /// It is encoded after all records, and only under rules 3.
+    #[borsh(skip)]
+    pub(super) tracking: Tracking,
 }
 
 impl TargetRecord {
@@ -77,6 +85,7 @@ impl TargetRecord {
             reported: CycleNumber::ZERO,
             heard: VecDeque::new(),
             claimed: None,
+            tracking: Tracking::default(),
         }
     }
 
@@ -137,17 +146,24 @@ impl TargetRecord {
     pub(super) fn due(&self, permit: Option<&Permit>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
-        Some(if pending.may_be_applied(permit) { pending.by.max(expires) } else { pending.by })
+        let by = pending.by.max(self.tracking.withdrawn_until().unwrap_or_default()); // FOLD-S7
+        Some(if pending.may_be_applied(permit) { by.max(expires) } else { by })
     }
 
     /// FOLD-P6: until when it is changing: what waits for people, or is told to them, changes nothing. An agent that is
-    /// away does not keep others waiting for as long as its plan is valid.
+    /// away does not keep others waiting for as long as its plan is valid: see FOLD-S7.
     pub(super) fn changing_until(
         &self,
         target: &Target,
         permit: Option<&Permit>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
+        let is_acting = permit.is_some_and(|permit| permit.mode() == Mode::Act);
+        let withdrawn = self.tracking.withdrawn_until().filter(|until| now < *until);
+        let withdrawn = withdrawn.filter(|_| target.kind != TargetKind::Removed);
+        if let Some(until) = self.tracking.withdraw_at.filter(|_| is_acting).or(withdrawn) {
+            return Some(until); // FOLD-S7
+        }
         let pending = self.pending.as_ref()?;
         let changes = pending.applied || pending.may_be_applied(permit) && now < pending.by;
         let is_notice = matches!(target.kind, TargetKind::Notice);

@@ -2,13 +2,15 @@
 //! FOLD-P6, FOLD-H1, FOLD-H2, FOLD-A1, FOLD-A2, FOLD-A4, FOLD-D2, FOLD-D4, FOLD-E1, FOLD-E4 to FOLD-E10, FOLD-F3,
 //! FOLD-F4). It verifies no signature: what reaches it is verified by its type.
 
+mod observed;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
     cell::LazyCell,
     collections::{BTreeSet, VecDeque},
     io,
     ops::Range,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use super::{
@@ -18,6 +20,8 @@ use super::{
     permit::Permit,
     record::{ANSWERABLE_PLANS, RECEIPTS_HEARD, TargetRecord},
     restore_error::RestoreError,
+    roster::roster,
+    setbacks::Setbacks,
 };
 use crate::{
     log::{
@@ -54,6 +58,9 @@ pub(super) struct Targets {
     slot: Option<u64>,
     /// FOLD-P6, kept from one plan to the next. It follows from the rest and is not encoded.
     changing: Option<Changing>,
+    /// The digest of each shard's roster, once a head has needed it. It follows from the rest and is not encoded.
+    rosters: Vec<OnceLock<Digest>>,
+    setbacks: Setbacks,
 }
 
 /// What a snapshot says of the targets; the newest plans' envelopes stand beside the records.
@@ -78,6 +85,8 @@ impl Targets {
             numbers: vec![HeadNumber::ZERO; shards],
             slot: None,
             changing: None,
+            rosters: vec![OnceLock::new(); shards],
+            setbacks: Setbacks::default(),
         }
     }
 
@@ -130,7 +139,8 @@ impl Targets {
                 return Err(RestoreError::Unsound("a target's plans are not its newest, or too many"));
             }
         }
-        Ok(Self { records, log, numbers, slot, changing: None })
+        let rosters = vec![OnceLock::new(); shards];
+        Ok(Self { records, log, numbers, slot, changing: None, rosters, setbacks: Setbacks::default() })
     }
 
     /// Of each target that has one, the newest logged plan.
@@ -163,6 +173,10 @@ impl Targets {
     pub(super) fn unreported(&self, place: usize) -> Option<&Certified<Plan>> {
         let record = self.records.get(place)?;
         record.newest.as_deref().filter(|newest| record.reported < newest.document().seq)
+    }
+
+    pub(super) fn newest_plan(&self, place: usize) -> Option<&Arc<Certified<Plan>>> {
+        self.records.get(place)?.newest.as_ref()
     }
 
     pub(super) fn newest_seq(&self, place: usize) -> Option<CycleNumber> {
@@ -212,6 +226,9 @@ impl Targets {
             // A target that nothing is known of is one that nothing may be done to.
             mode: operations.target(place).map_or(Mode::Hold, Permit::mode),
         });
+        let digest = || roster(shard, genesis, operations).digest();
+        let roster = || self.rosters.get(shard).map_or_else(digest, |kept| *kept.get_or_init(digest));
+        let has_roster = genesis.rules.heads_carry_rosters(); // FOLD-H4
         Some(Head {
             v: 1,
             cluster: committee.cluster(),
@@ -222,7 +239,15 @@ impl Targets {
             targets: targets.collect(),
             log_size: self.log.size(),
             log_root: self.log.root(),
+            roster: has_roster.then(roster),
+            stale_after: has_roster.then_some(genesis.parameters.stale_after),
         })
+    }
+
+    /// FOLD-H4: rosters may have changed. Returns all shards.
+    pub(super) fn forget_rosters(&mut self) -> Range<usize> {
+        self.rosters = vec![OnceLock::new(); self.numbers.len()];
+        0..self.numbers.len()
     }
 
     fn is_changing(&self, place: usize, genesis: &Genesis, operations: &Operations, now: UnixMillis) -> bool {
@@ -291,6 +316,7 @@ impl Targets {
             return Err(PlanRefusal::TooManyChanging); // FOLD-P6
         }
         self.log.append(certified.envelope().unverified_body()); // FOLD-P4
+        record.track_plan(now);
         let superseded = record.pending.take().map(|pending| {
             record.remember(&pending, Effect::Inconclusive, genesis); // FOLD-E4
             settled(&plan.target, &pending, Effect::Inconclusive)
@@ -441,6 +467,12 @@ impl Targets {
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
             let effect =
                 if record.fell_back() { Effect::Inconclusive } else { pending.judge(closed, genesis) };
+            let is_rollback =
+                record.newest.as_ref().is_some_and(|plan| plan.document().reason == Reason::Rollback);
+            if effect == Effect::Worse && !is_rollback && genesis.rules.halts_templates() {
+                let policy = &genesis.policies[pending.policy].name;
+                self.setbacks.record(policy, &target.id, closed.closed_at, genesis); // FOLD-S9
+            }
             record.remember(&pending, effect, genesis);
             record.try_again(permit); // FOLD-E4
             changes.push(settled(&target.id, &pending, effect));
@@ -468,6 +500,7 @@ impl Targets {
             }
             record.state.records.retain(|name, _| stays(name)); // FOLD-F4
             record.state.advice.retain(|name, _| stays(name)); // FOLD-F4
+            record.tracking.answered.retain(|name, _| genesis.policy_place(name).is_some()); // FOLD-S6
             record.state.failed =
                 record.state.failed.take().filter(|failed| digests.contains(&failed.policy)); // FOLD-F4
         }
@@ -588,6 +621,7 @@ impl Targets {
     pub(super) fn forgive(&mut self, place: usize) {
         let Some(record) = self.records.get_mut(place) else { return };
         record.state.failed = None;
+        record.tracking.resume(); // FOLD-S10
         record.state.contradiction = None;
         record.claimed.iter_mut().for_each(Claimed::forgive);
         record.state.records.values_mut().for_each(|record| record.failures_in_a_row = 0);

@@ -2,6 +2,7 @@
 
 pub mod merge;
 pub(crate) mod report;
+pub mod restraints;
 pub mod selection;
 pub mod snapshot;
 pub mod uneven;

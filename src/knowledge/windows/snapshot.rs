@@ -1,10 +1,11 @@
 //! The snapshot: everything that one control cycle may read. It is immutable, and its digest is the
 //! evidence that a plan names.
 
-use borsh::{BorshDeserialize, BorshSerialize};
+use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeMap;
 use strum::IntoStaticStr;
 
+use super::restraints::Restraints;
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
@@ -141,7 +142,7 @@ pub struct AdviceRecord {
 /// What is known of a target.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetState {
-    /// The state it was last seen or declared in: by the newest receipt, otherwise by the genesis.
+    /// The state it was last seen or declared in: by the newest receipt or observation, otherwise by the genesis.
     pub state: DesiredState,
     /// Digest of its newest logged plan's body; zeros when it has none.
     pub newest_plan: Digest,
@@ -164,7 +165,7 @@ pub struct TargetState {
 }
 
 /// Everything that one control cycle may read.
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot<'a> {
     /// The cluster.
     pub cluster: Digest,
@@ -190,4 +191,15 @@ pub struct Snapshot<'a> {
     pub awaiting: BTreeMap<TargetId, UnixMillis>,
     /// Parameters, targets' limits and policies.
     pub genesis: &'a Genesis,
+    /// What people and agents have done that holds planning back. Empty and not encoded before rules 3.
+    pub restraints: Restraints,
+}
+
+impl BorshSerialize for Snapshot<'_> {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let Self { cluster, epoch, cycle, now, window, finality, reporters, readings, .. } = self;
+        (cluster, epoch, cycle, now, window, finality, reporters, readings).serialize(writer)?;
+        (&self.targets, &self.stopped, &self.awaiting, self.genesis).serialize(writer)?;
+        if self.genesis.rules.observes_targets() { self.restraints.serialize(writer) } else { Ok(()) }
+    }
 }

@@ -1,0 +1,198 @@
+//! Updates one target's record from observations, receipts and plans that nobody answers (rules FOLD-S2 to FOLD-S8).
+
+use super::TargetRecord;
+use crate::{
+    fold::{
+        permit::Permit,
+        tracking::{Belief, Tracking, When, Withdrawal},
+    },
+    log::change::TargetFact,
+};
+use quorate_documents::{
+    genesis::{Genesis, REMEMBERED},
+    head::Mode,
+    plan::{DesiredState, Plan, Reason},
+    receipt::{Outcome, Receipt, Refusal},
+    state_report::{Found, Observation},
+};
+use quorate_types::UnixMillis;
+
+/// A manual change.
+#[derive(Clone, Debug)]
+pub(in crate::fold) struct ManualChange {
+    pub(in crate::fold) fact: TargetFact,
+    /// The policy for which it is a setback (FOLD-S9).
+    pub(in crate::fold) setback_for: Option<String>,
+}
+
+impl TargetRecord {
+    pub(in crate::fold) fn belief(&self) -> Belief {
+        let Tracking { as_of, is_observed, unreadable_since, restraints, withdrawal, .. } = self.tracking;
+        Belief {
+            state: is_observed.then_some(self.state.state),
+            unreadable_since,
+            withdrawn: withdrawal.filter(|it| !it.is_confirmed).map(|_| self.state.newest_seq),
+            restraints,
+            as_of,
+            reported: self.reported,
+        }
+    }
+
+    fn is_unanswered(&self) -> bool {
+        self.reported < self.state.newest_seq
+    }
+
+    /// FOLD-S5: a new plan is about to be logged.
+    pub(in crate::fold) fn track_plan(&mut self, now: UnixMillis) {
+        let last = self.state.recent_plans.last().filter(|plan| now.since(plan.at) < REMEMBERED);
+        if last.is_none_or(|plan| plan.applied && plan.to == self.state.state) {
+            self.tracking.restraints.resets = 0;
+        }
+        (self.tracking.withdrawal, self.tracking.restraints.backoff_until) = (None, None);
+    }
+
+    /// FOLD-S2 and FOLD-S8: takes an observation that is news.
+    pub(in crate::fold) fn track_observation(
+        &mut self,
+        observation: &Observation,
+        when: When,
+        genesis: &Genesis,
+    ) -> (TargetFact, Option<String>) {
+        self.tracking.as_of = when.stated;
+        if observation.found == Found::Unreadable {
+            self.tracking.unreadable_since = Some(when.agreed);
+            return (TargetFact::Unreadable, None);
+        }
+        self.tracking.unreadable_since = None;
+        let state = if let Found::State(state) = observation.found { Some(state) } else { None };
+        let is_proof =
+            observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_lasting();
+        let manual = state.and_then(|state| self.learn(state, when, genesis));
+        let is_applied = is_proof && self.newest.as_ref().map(|plan| plan.document().desired) == state;
+        if let Some(withdrawal) = self.tracking.withdrawal.as_mut().filter(|_| is_applied) {
+            withdrawal.is_confirmed = true;
+            self.state.recent_plans.last_mut().into_iter().for_each(|plan| plan.applied = true);
+        } else if let Some(withdrawal) = self.tracking.withdrawal.take_if(|_| is_proof) {
+            self.state.recent_plans.pop_if(|plan| !plan.applied);
+            if !withdrawal.was_unreadable {
+                (self.tracking.restraints.unapplied, self.tracking.restraints.backoff_until) = (0, None);
+            }
+        }
+        match manual {
+            Some(ManualChange { fact, setback_for }) => (fact, setback_for),
+            None => (state.map_or(TargetFact::Readable, TargetFact::Observed), None),
+        }
+    }
+
+    /// FOLD-S2, FOLD-S6 and FOLD-S8: takes the newest receipt, before the rest of the record does.
+    pub(in crate::fold) fn track_receipt(
+        &mut self,
+        receipt: &Receipt,
+        when: When,
+        genesis: &Genesis,
+    ) -> Option<ManualChange> {
+        let is_in_force = matches!(receipt.outcome, Outcome::Applied {} | Outcome::Noop {});
+        let is_found = !is_in_force && receipt.before == receipt.after && receipt.after.is_lasting();
+        let manual = is_found.then(|| self.learn(receipt.after, when, genesis)).flatten();
+        self.set_state(receipt.after, when);
+        let tracking = &mut self.tracking;
+        (tracking.as_of, tracking.unreadable_since) = (tracking.as_of.max(when.stated), None);
+        if receipt.plan != self.state.newest_plan {
+            return manual;
+        }
+        (tracking.withdraw_at, tracking.withdrawal) = (None, None);
+        if is_in_force {
+            (tracking.restraints.unapplied, tracking.restraints.backoff_until) = (0, None);
+            let answered = self.state.recent_plans.last().filter(|_| receipt.after.is_lasting());
+            tracking.answered.extend(answered.map(|plan| (plan.policy.clone(), when.latest())));
+        } else if receipt.outcome == (Outcome::Refused { why: Refusal::TargetFailed }) {
+            tracking.back_off(when.agreed, genesis);
+        }
+        manual
+    }
+
+    fn set_state(&mut self, state: DesiredState, when: When) {
+        self.tracking.is_observed = true;
+        if std::mem::replace(&mut self.state.state, state) == state {
+            return;
+        }
+        (self.state.contradiction, self.claimed) = (None, None); // FOLD-D2
+        self.tracking.restraints.is_paused_by_hand = false;
+        if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
+            self.tracking.answered.values_mut().for_each(|until| *until = when.latest()); // FOLD-S6
+        }
+    }
+
+    /// FOLD-S3 to FOLD-S5: an agent has found the target in this state.
+    fn learn(&mut self, to: DesiredState, when: When, genesis: &Genesis) -> Option<ManualChange> {
+        let (from, is_first) = (self.state.state, !self.tracking.is_observed);
+        let is_open = self.is_unanswered() && (self.pending.is_some() || self.tracking.withdrawal.is_some());
+        let is_asked = is_open && self.newest.as_ref().is_some_and(|plan| plan.document().desired == to);
+        self.set_state(to, when);
+        if from == to || is_asked {
+            return None;
+        }
+        self.tracking.restraints.is_paused_by_hand = to == DesiredState::Paused {};
+        if is_first {
+            return None;
+        }
+        self.tracking.restraints.changed_by_hand = Some(when.latest());
+        self.state.failed = None;
+        let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
+        let undone = applied.filter(|plan| {
+            let is_back = match (plan.from.amount(), from.amount(), to.amount()) {
+                (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
+                (_, _, _) => true,
+            };
+            plan.to == from && is_back && when.agreed.since(plan.at) < REMEMBERED
+        });
+        let is_new = undone.is_some_and(|plan| self.tracking.undone.replace(plan.at) != Some(plan.at));
+        let resets = &mut self.tracking.restraints.resets;
+        *resets = resets.saturating_add(is_new.into());
+        let is_unjudged = self.pending.as_ref().is_some_and(|pending| pending.applied);
+        let setback = undone.filter(|plan| {
+            let action = genesis.policy(&plan.policy).and_then(|policy| policy.action.as_ref());
+            let is_soon = action.is_some_and(|action| when.agreed.since(plan.at) < action.cooldown);
+            plan.reason != Reason::Rollback && (is_unjudged || is_soon)
+        });
+        let setback_for = setback.map(|plan| plan.policy.clone());
+        // What follows is no longer the plan's effect.
+        self.pending.iter_mut().for_each(|pending| pending.applied = false);
+        Some(ManualChange { fact: TargetFact::ChangedByHand { from, to }, setback_for })
+    }
+
+    /// FOLD-S7: follows an unanswered plan when a window closes. Returns whether it is withdrawn now.
+    pub(in crate::fold) fn track_unanswered(
+        &mut self,
+        permit: Option<&Permit>,
+        now: UnixMillis,
+        genesis: &Genesis,
+    ) -> bool {
+        let is_valid = self.is_unanswered() && permit.is_some_and(|permit| permit.mode() == Mode::Act);
+        let plan = self.newest.as_ref().map(|newest| newest.document());
+        let is_exempt = |plan: &&Plan| {
+            plan.reason == Reason::Rollback || matches!(plan.desired, DesiredState::Told { .. })
+        };
+        let Some(plan) = plan.filter(|plan| is_valid && !is_exempt(plan)) else {
+            self.tracking.withdraw_at = None;
+            return false;
+        };
+        let (parameters, was_unreadable) = (&genesis.parameters, self.tracking.unreadable_since.is_some());
+        let policy = self.pending.as_ref().and_then(|pending| genesis.policies.get(pending.policy));
+        if let Some(action) = policy.and_then(|policy| policy.action.as_ref()) {
+            let share = action.controls.changing_milli.unwrap_or(1_000).min(parameters.changing_milli);
+            if share < 1_000 || was_unreadable {
+                let patience = action.verify_within.min(parameters.stale_after.times(4));
+                self.tracking.withdraw_at.get_or_insert(now.plus(patience));
+            }
+        }
+        if self.tracking.withdraw_at.take_if(|at| now >= *at).is_none() {
+            return false;
+        }
+        let heads_are_stale = now.plus(parameters.stale_after);
+        let until = if was_unreadable { heads_are_stale } else { heads_are_stale.max(plan.verify.by) };
+        self.tracking.withdrawal = Some(Withdrawal { until, was_unreadable, is_confirmed: false });
+        self.tracking.back_off(now, genesis);
+        true
+    }
+}
