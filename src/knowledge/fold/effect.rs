@@ -12,7 +12,7 @@ use quorate_documents::{
     genesis::Genesis,
     head::Mode,
     policy::{
-        Condition, Side,
+        Change, Condition, Side, Statistic,
         expression::{Expression, Truth, Value},
     },
     reading::Reading,
@@ -44,7 +44,17 @@ impl Pending {
 
     /// The judgement (FOLD-E2, FOLD-E3) after a window that ends at or after [`Self::by`].
     pub(super) fn judge(&self, closed: &ClosedWindow, genesis: &Genesis) -> Effect {
-        if self.applied { judge(closed, genesis, self.policy, &self.seen) } else { Effect::Inconclusive }
+        let pauses_for_events = genesis.policies.get(self.policy).is_some_and(|policy| {
+            policy.indicator.statistic == Statistic::Increase
+                && policy.action.as_ref().is_some_and(|action| action.change == Change::Pause)
+        });
+        match self.applied.then(|| judge(closed, genesis, self.policy, &self.seen)) {
+            Some(Effect::Worse) if pauses_for_events && genesis.rules.protects_pauses() => {
+                Effect::Inconclusive
+            } // FOLD-E11
+            Some(effect) => effect,
+            None => Effect::Inconclusive,
+        }
     }
 }
 

@@ -101,6 +101,8 @@
 //!   one above the shard's last.
 //! - **FOLD-H3** From rules 2 on, the number rises at once and the head is derived when the block ends, from the state then. So of
 //!   a block's heads only each shard's newest exists, and is signed: agents ask for no other.
+//! - **FOLD-H4** Under rules 3 a head carries `stale_after` and the digest of its shard's roster. Every shard gets a head when policies,
+//!   targets, times or agents' keys change.
 //!
 //! # Receipts
 //!
@@ -116,6 +118,32 @@
 //!   (whoever orders commands may put the older one last). Such a late one is logged and changes nothing else.
 //! - **FOLD-A5** When people were told of a policy's symptom, the target's track record of that policy holds since when
 //!   that symptom lasted.
+//!
+//! # Observed states (rules 3)
+//!
+//! - **FOLD-S1** A state report is refused unless one key that is bound to one of its targets signed it, for this cluster, at most two
+//!   minutes of agreed time ago. Observations of targets to which that key is not bound are ignored.
+//! - **FOLD-S2** An observation is ignored if a receipt for a newer plan than it names is logged, or a later receipt or observation
+//!   by the agents' clocks. Otherwise its state is the target's state. So is that of a receipt by which the agent changed nothing.
+//! - **FOLD-S3** Another state than the known one is a manual change, unless it is the first that an agent reports, or the one that an
+//!   unanswered plan asks for. It starts the target's cooldown, and the plan before it is not rolled back.
+//! - **FOLD-S4** A target is paused by hand from a manual change to paused, or from a first observation that finds it paused instead of
+//!   running, until its state changes again.
+//! - **FOLD-S5** A manual change *undoes* a plan if it moves the target from that plan's state back towards the one before, within an
+//!   hour. After three such plans in a row the target is contested, and gets no plan until a resume.
+//! - **FOLD-S6** Events are *answered* for a policy with `above` and `over` if their window began before the policy's newest plan was
+//!   applied, before a manual change of its target, or before a switch that it has changed was changed again.
+//! - **FOLD-S7** A plan that no agent answers counts as changing until it is withdrawn, if `changing_at_once` limits its policy or its
+//!   target is unreadable. It is withdrawn after `verify_within` or four times `stale_after`, whichever is shorter: its mode is hold.
+//!   It still counts for `stale_after`, because an agent may have the head before. If its agent was silent, it also counts until
+//!   `verify.by`, because it may have been applied. A late receipt that says so makes it valid again, unless a stop came between.
+//! - **FOLD-S8** After a withdrawal, or a receipt that says that the target failed, the target gets no plan for twice `stale_after`,
+//!   doubled each time in a row, up to ten minutes. An observation that names a withdrawn plan and finds the state before it proves that
+//!   it was not applied. It then counts for no limit, and a target whose agent was only silent backs off no longer.
+//! - **FOLD-S9** A *setback* of a template is a target whose plan was judged worse, or undone before it was judged or within the
+//!   policy's cooldown. A template halts when, within an hour, at least three targets had one, and at least a fifth of those that it changed.
+//! - **FOLD-S10** An operator of a target's owner may resume it without a stop if it is contested, backs off, or is named by a halt. Any
+//!   resume of the target ends all three. A halt also ends when its template changes, or all targets that it names are removed.
 //!
 //! # What the metrics say of an agent's claim
 //!
@@ -293,6 +321,7 @@
 //!   was away) is judged so long after the receipt that says so as the policy says; and against what was there then,
 //!   where a threshold's value had gone farther out meanwhile: that was not its doing. Where it had come nearer, the
 //!   plan may have done it before its agent said so.
+//! - **FOLD-E11** Under rules 3 a pause by a policy that counts events is never worse: work that was running may still fail.
 //!
 //! # Evidence
 //!
@@ -334,10 +363,13 @@ mod policies;
 mod readings;
 mod record;
 mod restore_error;
+mod roster;
 mod selections;
+mod setbacks;
 mod spans;
 mod state;
 mod targets;
+mod tracking;
 mod windows;
 
 #[cfg(test)]
@@ -352,4 +384,6 @@ pub use parties::Parties;
 pub use permit::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, Permit, Stop};
 pub use policies::{Adoption, PolicySignature, PolicySignatures, owners_needed, wanted_digest};
 pub use restore_error::RestoreError;
+pub use roster::roster;
 pub use state::{Applied, MAX_REPORT_BODY_BYTES, State};
+pub use tracking::Belief;

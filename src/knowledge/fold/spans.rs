@@ -85,6 +85,23 @@ impl Spans {
         }
     }
 
+    /// FOLD-S6: returns the policies with too few events since the time that `until` gives for each.
+    pub(super) fn answered(
+        &self,
+        genesis: &Genesis,
+        until: impl Fn(&Policy) -> Option<UnixMillis>,
+    ) -> impl Iterator<Item = String> {
+        self.0.iter().filter(|(_, count)| !count.buckets.is_empty()).filter_map(move |(place, count)| {
+            let policy = genesis.policies.get(*place)?;
+            let Condition::Threshold { side: Side::Above, enter, .. } = policy.condition else { return None };
+            let until = until(policy)?.plus(genesis.parameters.window);
+            let (old, new): (Vec<&Bucket>, Vec<&Bucket>) =
+                count.buckets.iter().partition(|bucket| bucket.first < until);
+            let events = new.iter().fold(NOTHING, |sum, bucket| sum.plus(bucket.events));
+            (!old.is_empty() && events.low < enter).then(|| policy.name.clone())
+        })
+    }
+
     /// FOLD-F1: a count goes on while its policy counts the same over the same span.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
         let moved = std::mem::take(&mut self.0).into_iter().filter_map(|(place, count)| {

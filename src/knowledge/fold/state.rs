@@ -8,6 +8,7 @@ mod conduct;
 mod encoding;
 mod evidence;
 mod heads;
+mod observed;
 mod succession;
 
 use std::{
@@ -143,6 +144,7 @@ const fn as_closed(change: &Change) -> Option<&ClosedWindow> {
         | Change::Conduct(_)
         | Change::EpochEnded(_)
         | Change::RootRefused(_)
+        | Change::Target { .. }
         | Change::Malformed => None,
     }
 }
@@ -218,6 +220,10 @@ impl State {
             Ok(ControlCommand::Tick(tick)) => self.tick(&tick, &mut changes),
             Ok(ControlCommand::Certified { envelope }) => self.certified(&envelope, &mut changes),
             Ok(ControlCommand::Receipt { envelope }) => self.receipt(envelope, &mut changes),
+            Ok(ControlCommand::StateReport { .. }) if !self.genesis.rules.observes_targets() => {
+                changes.push(Change::Malformed); // FOLD-C1
+            }
+            Ok(ControlCommand::StateReport { envelope }) => self.state_report(&envelope, &mut changes),
             Ok(ControlCommand::OperatorRequest { envelope }) => {
                 self.operator_request(&envelope, &mut changes);
             }
@@ -279,6 +285,7 @@ impl State {
             stopped: self.stopped(),
             awaiting: self.awaiting(closed.closed_at),
             genesis: &self.genesis,
+            restraints: self.targets.restraints(&self.genesis, &self.spans),
         }
     }
 
@@ -320,6 +327,12 @@ impl State {
     /// Of each target that has one, the newest logged plan with the certificate that was ordered.
     pub fn newest_plans(&self) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         self.targets.newest_plans()
+    }
+
+    /// Returns a target's newest logged plan.
+    #[must_use]
+    pub fn newest_plan(&self, target: &TargetId) -> Option<&Arc<Certified<Plan>>> {
+        self.targets.newest_plan(self.genesis.place(target)?)
     }
 
     /// The newest window that is closed, or passed over; `None` before the first agreed time.
@@ -472,6 +485,7 @@ impl State {
             let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
             changes.push(Change::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
+            self.review_targets(now, changes);
             self.judge_conduct(&closing.reports, now, changes);
         }
     }
@@ -613,6 +627,7 @@ impl State {
         let superseded = self.targets.log_plan(place, (policy, seen), certified, genesis, operations, now)?;
         let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
         self.operations.plan_logged(place, Consent::needed(plan, certified.digest(), policy)); // FOLD-O6, FOLD-G1
+        self.note_resumable(place);
         Ok((place, now, superseded))
     }
 
@@ -625,10 +640,15 @@ impl State {
                 return;
             }
         };
+        let withdrawn = self.genesis.place(&target).filter(|place| self.targets.is_withdrawn(*place));
         match self.log_receipt(&target, &envelope) {
-            Ok((verified, turn)) => {
+            Ok((verified, turn, fact)) => {
                 let receipt = Box::new(verified.receipt().clone());
                 changes.push(Change::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
+                changes.extend(fact);
+                if let Some(place) = withdrawn {
+                    self.reinstate(place, verified.receipt(), changes);
+                }
             }
             Err(why) => changes.push(Change::ReceiptRefused { target: Some(target), why }),
         }
@@ -638,7 +658,7 @@ impl State {
         &mut self,
         id: &TargetId,
         envelope: &[u8],
-    ) -> Result<(VerifiedReceipt, Turn), ReceiptRefusal> {
+    ) -> Result<(VerifiedReceipt, Turn, Option<Change>), ReceiptRefusal> {
         let place = self.genesis.place(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
         let target = self.genesis.targets.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
         let permit = self.operations.target(place).ok_or(ReceiptRefusal::UnknownTarget)?;
@@ -658,6 +678,7 @@ impl State {
         }
         let taken = self.operations.take_receipt_counter(place, verified.signer(), receipt.counter);
         let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
+        let fact = (turn == Turn::Newest).then(|| self.observe_receipt(place, receipt)).flatten();
         let is_applied = self.targets.log_receipt(place, receipt, digest, turn); // FOLD-A4
         if let Some(now) = self.agreed.now() {
             if is_applied {
@@ -665,7 +686,7 @@ impl State {
             }
             self.targets.recount(place, &self.genesis, &self.operations, now);
         }
-        Ok((verified, turn))
+        Ok((verified, turn, fact))
     }
 
     fn operator_request(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
@@ -699,9 +720,7 @@ impl State {
                     OperatorAction::Conduct { motion } => {
                         facts = self.conduct.second(motion, &request, parties, self.agreed.now());
                     }
-                    OperatorAction::Resume { .. } => {
-                        places.iter().for_each(|place| self.targets.forgive(*place));
-                    } // FOLD-E6
+                    OperatorAction::Resume { .. } => self.resume(&places),
                     OperatorAction::Approve { .. } => places.iter().for_each(|place| self.begin(*place)), // FOLD-G6
                     OperatorAction::Stop { .. }
                     | OperatorAction::BindAgent { .. }
@@ -712,6 +731,12 @@ impl State {
                     | OperatorAction::WithdrawPolicies {} => {}
                 }
                 let shards: BTreeSet<usize> = places.iter().map(|place| place / SHARD_TARGETS).collect(); // FOLD-H1
+                let changes_keys = matches!(
+                    request.request().request,
+                    OperatorAction::BindAgent { .. }
+                        | OperatorAction::UnbindAgent { .. }
+                        | OperatorAction::ChangeAgents { .. }
+                );
                 let now = self.agreed.now();
                 let mut heads = Vec::new();
                 let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect(); // FOLD-O9
@@ -723,6 +748,9 @@ impl State {
                 }
                 if let Some((wanted, requests)) = adopted {
                     self.change_policies(wanted, &requests, changes);
+                    self.renew_rosters(changes);
+                } else if changes_keys {
+                    self.renew_rosters(changes);
                 }
             }
             Err(why) => {

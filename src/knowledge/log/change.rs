@@ -22,7 +22,7 @@ use quorate_documents::{
     finding::{Finding, Interval},
     head::Head,
     observation::{Missed, SeriesKey},
-    plan::Plan,
+    plan::{DesiredState, Plan},
     policy::{Policy, Statistic},
     reading::Reading,
     receipt::Receipt,
@@ -154,6 +154,29 @@ impl From<Effect> for Regret {
     }
 }
 
+/// What became known of a target, other than by a plan or its receipt (rules 3).
+#[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum TargetFact {
+    /// It was found in this state, which is no manual change.
+    Observed(DesiredState),
+    /// Something other than a plan has changed it.
+    ChangedByHand {
+        /// Its state before.
+        from: DesiredState,
+        /// Its state now.
+        to: DesiredState,
+    },
+    /// Its agent cannot read it.
+    Unreadable,
+    /// Its agent can read it again.
+    Readable,
+    /// No agent has answered the plan with this number, so it is on hold.
+    PlanWithdrawn(CycleNumber),
+    /// Its setback is among those that have stopped this template.
+    HaltedTemplate(String),
+}
+
 /// One thing that a committed command changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -239,6 +262,13 @@ pub enum Change {
         request: Box<VerifiedOperatorRequest>,
         /// The first heads that show it; these or newer ones follow in its block.
         heads: Vec<(Shard, HeadNumber)>,
+    },
+    /// Something became known of a target.
+    Target {
+        /// The target.
+        target: TargetId,
+        /// What became known.
+        fact: Box<TargetFact>,
     },
     /// Other policies are in force; the request that was missing for it comes before.
     PoliciesChanged(Box<PolicyChange>),

@@ -51,6 +51,11 @@ pub enum ControlCommand {
     },
     /// What one replica has counted of its peers (rules 2).
     Conduct(ConductStatement),
+    /// The states in which an agent found its targets (rules 3).
+    StateReport {
+        /// The envelope's JSON.
+        envelope: Vec<u8>,
+    },
 }
 
 /// A command as consensus carries it: a head of its own and a body that equal commands of one block share.
@@ -124,6 +129,7 @@ enum CommandHead {
     EvidenceAt(Evidence, u16),
     Root(Vec<u8>),
     Conduct(ConductStatement),
+    StateReport(Vec<u8>),
 }
 
 impl ControlCommand {
@@ -145,6 +151,7 @@ impl ControlCommand {
             Self::Evidence(evidence) => (CommandHead::Evidence(evidence), Vec::new()),
             Self::EvidenceAt { evidence, place } => (CommandHead::EvidenceAt(evidence, place), Vec::new()),
             Self::Root { envelope } => (CommandHead::Root(envelope), Vec::new()),
+            Self::StateReport { envelope } => (CommandHead::StateReport(envelope), Vec::new()),
             Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
         };
         EncodedCommand { head: borsh::to_vec(&head).expect("writing to memory does not fail"), body }
@@ -163,6 +170,7 @@ impl ControlCommand {
                 | CommandHead::Evidence(_)
                 | CommandHead::EvidenceAt(..)
                 | CommandHead::Root(_)
+                | CommandHead::StateReport(_)
                 | CommandHead::Conduct(_),
             )
             | Err(_) => None,
@@ -188,6 +196,7 @@ impl ControlCommand {
             CommandHead::Evidence(evidence) => Self::Evidence(evidence),
             CommandHead::EvidenceAt(evidence, place) => Self::EvidenceAt { evidence, place },
             CommandHead::Root(envelope) => Self::Root { envelope },
+            CommandHead::StateReport(envelope) => Self::StateReport { envelope },
             CommandHead::Conduct(statement) => Self::Conduct(statement),
         };
         if body.size_bytes() == 0 { Ok(command) } else { Err(malformed("body")) }

@@ -8,11 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
-use quorate_documents::{
-    genesis::MAX_POLICIES,
-    policy::{Condition, Policy},
-    rules::Rules,
-};
+use quorate_documents::{genesis::MAX_POLICIES, policy::Policy, rules::Rules};
 
 /// The policies wanted, in the order in which they are to be tried.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,10 +30,11 @@ enum Item {
 pub struct PolicyListError(String);
 
 impl PolicyList {
-    /// Returns whether the programs that have only these rules can decode it.
-    pub(crate) fn is_of(&self, rules: Rules) -> bool {
-        let is_inactivity = |item: &Item| matches!(item, Item::New(policy) if matches!(policy.condition, Condition::Inactivity { .. }));
-        rules.has_inactivity_condition() || !self.0.iter().any(is_inactivity)
+    /// Returns the setting in it that the programs with only these rules cannot decode, if there is one.
+    pub(crate) fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
+        self.0
+            .iter()
+            .find_map(|item| if let Item::New(policy) = item { policy.newer_setting(rules) } else { None })
     }
 
     /// What makes the wanted policies of those in force.

@@ -249,6 +249,7 @@ async fn insert_changes(
             Change::Conduct(fact) => decisions::insert_fact(connection, place, fact).await?,
             Change::EpochEnded(next) => decisions::insert_epoch(connection, place, next).await?,
             Change::RootRefused(why) => refusals.push_root(place, why),
+            Change::Target { .. } => {}
             Change::Malformed => refusals.push_malformed(place),
         }
     }

@@ -76,6 +76,7 @@ impl State {
         let memory = |measure| known.get(&measure).cloned().unwrap_or_default();
         self.memories = measures(&self.genesis).map(memory).collect(); // FOLD-F1
         let (before, after, ran) = (old.declared(), self.genesis.declared(), old.policies);
+        self.targets.follow_templates(&before, &self.genesis); // FOLD-S10
         self.spans.change_policies(&ran, &self.genesis); // FOLD-F1
         self.policies = places_of(&self.genesis.policies);
         self.selections.follow(&self.genesis); // MERGE-12

@@ -57,6 +57,9 @@ impl BorshSerialize for State {
         }
         (&self.agreed, &self.windows, &self.memories, self.cycle).serialize(writer)?;
         (&self.operations, &self.targets, &self.evidence).serialize(writer)?;
+        if self.genesis.rules.observes_targets() {
+            self.targets.write_tracking(writer)?;
+        }
         self.conduct().map_or(Ok(()), |conduct| conduct.serialize(writer))
     }
 }
@@ -85,9 +88,13 @@ impl State {
         }
         let (agreed, windows, memories, cycle): (AgreedTime, OpenWindows, Vec<IndicatorMemory>, CycleNumber) =
             read(bytes)?;
-        let operations: Operations = read(bytes)?;
-        let targets = Targets::restore(bytes, &genesis, || former.iter().chain([committee]).rev())?;
+        let mut operations: Operations = read(bytes)?;
+        let mut targets = Targets::restore(bytes, &genesis, || former.iter().chain([committee]).rev())?;
         let evidence: EvidenceLog = read(bytes)?;
+        if genesis.rules.observes_targets() {
+            targets.read_tracking(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+            operations.resumable = targets.resumable(&genesis);
+        }
         let size = committee.size();
         let conduct = if genesis.rules.tracks_conduct() { read(bytes)? } else { Conduct::new(size) };
         let checks = [

@@ -75,6 +75,7 @@ impl State {
     fn begin_with(&mut self, parameters: EpochParameters) {
         let before = self.genesis.parameters.window;
         self.genesis = self.genesis.clone().with(parameters);
+        self.targets.forget_rosters();
         let window = self.genesis.parameters.window;
         if before != window {
             let resized = |old: WindowIndex| old.resized(before, window);

@@ -396,7 +396,11 @@ fn a_head_follows_an_accepted_stop_or_resume_at_once() {
     // Stopping again and resuming change no mode or not every one; the head comes all the same.
     assert_eq!(numbers(&replicas.order(BEA, 1, stop(&["pool"]))), [first + 1]);
     assert_eq!(numbers(&replicas.order(BEA, 2, resume(&["pool"]))), [first + 2]);
-    assert_eq!(numbers(&replicas.order(ANA, 2, bind("pool", &agent_number(1)))), [0; 0]);
+    assert_eq!(
+        numbers(&replicas.order(ANA, 2, bind("pool", &agent_number(1)))),
+        [first + 3],
+        "the roster changes"
+    );
     assert_eq!(numbers(&replicas.ask(ANA, 3, resume(&["none"]))), [0; 0]);
 }
 

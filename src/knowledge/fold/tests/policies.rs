@@ -264,7 +264,10 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
     let next = Plan { prev: digest(&first), seq: CycleNumber::new(2), ..first.clone() };
     // The policy stays, at another place: its plan waits to be judged.
     let applied = replicas.change_policies(1, &others());
-    assert_eq!(applied.changes.len(), 2, "{:?}", applied.changes);
+    assert!(
+        matches!(applied.changes[..], [_, Change::PoliciesChanged(_), Change::HeadDerived(_)]),
+        "{applied:?}"
+    );
     let closed = replicas.full_window(101, &summary(&[("queue", 200)]));
     let pool = |replicas: &Replicas, closed: &ClosedWindow| {
         replicas.state.snapshot(closed).targets[&target_id("pool")].clone()

@@ -212,7 +212,7 @@ fn a_state_with_something_in_each_part_is_read_back_as_it_was() {
 fn the_form_of_a_state_has_its_own_version() {
     let pinned = [
         (Rules::Two, 17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
-        (Rules::Three, 18, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
+        (Rules::Three, 19, "1415ee14a3d13dad3ddce1b5b16deffd0958b43be2f858e6a63be2eae5a91e43"),
     ];
     for (rules, version, digest) in pinned {
         let advice = "raise the version, unless only the sample changed, then pin this";

@@ -1,0 +1,28 @@
+//! Builds a shard's roster (rule FOLD-H4).
+
+use super::{operations::Operations, permit::Permit};
+use quorate_documents::{
+    genesis::Genesis,
+    head::SHARD_TARGETS,
+    policy::TargetKind,
+    roster::{Roster, RosterEntry},
+};
+use quorate_types::PublicKey;
+
+/// Returns the roster of a shard. That of a shard which does not exist is empty.
+#[must_use]
+pub fn roster(shard: usize, genesis: &Genesis, operations: &Operations) -> Roster {
+    let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);
+    let entries = targets.filter(|(_, target)| target.kind != TargetKind::Removed).map(|(place, target)| {
+        let agents = operations.target(place).into_iter().flat_map(Permit::agents);
+        let entry = RosterEntry {
+            owner: target.owner.clone(),
+            agents: agents.map(PublicKey::id).collect(),
+            labels: (*target.labels).clone(),
+            limits: target.kind.limits(),
+            initial: target.kind.first_state(),
+        };
+        (target.id.clone(), entry)
+    });
+    Roster { v: 1, stale_after: genesis.parameters.stale_after, targets: entries.collect() }
+}

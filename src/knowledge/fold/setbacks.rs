@@ -1,0 +1,85 @@
+//! Stops a template whose plans fail or are undone on several targets (rules FOLD-S9 and FOLD-S10).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeMap;
+
+use crate::windows::restraints::Halt;
+use quorate_documents::{
+    genesis::{Genesis, REMEMBERED, Template},
+    policy::Policy,
+};
+use quorate_types::{TargetId, UnixMillis};
+
+/// On how many targets a template must have a setback. One or two say more about those targets than about the template.
+const SEVERAL: usize = 3;
+
+/// A template also halts only if at least one in so many of the targets that it changed had a setback.
+const ONE_IN: usize = 5;
+
+/// How many targets a halt names.
+const MAX_NAMED: usize = 16;
+
+/// The recent setbacks and the halts, by template.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct Setbacks {
+    recent: BTreeMap<String, BTreeMap<TargetId, UnixMillis>>,
+    pub(super) halts: BTreeMap<String, Halt>,
+}
+
+impl Setbacks {
+    /// Records a setback of a policy. It counts only for an instance that acts on its own target.
+    pub(super) fn record(&mut self, policy: &str, target: &TargetId, now: UnixMillis, genesis: &Genesis) {
+        let template = genesis.policy(policy).and_then(|policy| genesis.set_of(policy));
+        if let Some(Template { policy, .. }) = template.filter(|template| template.policy.acts_on_each()) {
+            self.recent.entry(policy.name.clone()).or_default().insert(target.clone(), now);
+        }
+    }
+
+    /// Halts the templates with enough setbacks, and returns each with its first target. `changed` counts a template's recent changes.
+    pub(super) fn halt(
+        &mut self,
+        now: UnixMillis,
+        genesis: &Genesis,
+        changed: impl Fn(&Template) -> usize,
+    ) -> Vec<(String, TargetId)> {
+        let mut halted = Vec::new();
+        self.recent.retain(|name, targets| {
+            targets.retain(|_, at| now.since(*at) < REMEMBERED);
+            let template = genesis.templates().iter().find(|template| template.policy.name == *name);
+            let halts =
+                targets.len() >= SEVERAL && template.is_some_and(|it| targets.len() * ONE_IN >= changed(it));
+            if halts && !self.halts.contains_key(name) {
+                let targets: Vec<TargetId> = targets.keys().take(MAX_NAMED).cloned().collect();
+                halted.push((name.clone(), targets[0].clone()));
+                self.halts.insert(name.clone(), Halt { since: now, targets });
+            }
+            !targets.is_empty()
+        });
+        halted
+    }
+
+    /// Ends the halts that name this target, and forgets the setbacks that led to them.
+    pub(super) fn resume(&mut self, target: &TargetId) {
+        for (template, _) in self.halts.extract_if(.., |_, halt| halt.targets.contains(target)) {
+            self.recent.remove(&template);
+        }
+    }
+
+    /// Forgets the templates that have changed and the targets that were removed. `before` are the policies as they were declared.
+    pub(super) fn follow(&mut self, before: &[Policy], genesis: &Genesis) {
+        let stays = |name: &String| {
+            genesis
+                .templates()
+                .iter()
+                .any(|template| template.policy.name == *name && before.contains(&template.policy))
+        };
+        self.recent.retain(|name, targets| {
+            targets.retain(|target, _| genesis.place(target).is_some());
+            stays(name)
+        });
+        self.halts.retain(|name, halt| {
+            halt.targets.retain(|target| genesis.place(target).is_some());
+            stays(name) && !halt.targets.is_empty()
+        });
+    }
+}

@@ -1,0 +1,118 @@
+//! Routes state reports and their consequences (rules FOLD-S1 to FOLD-S10, FOLD-H4).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::State;
+use crate::{
+    fold::{permit::Permit, tracking::Belief},
+    log::{change::Change, refusal::ReceiptRefusal},
+    windows::restraints::Halt,
+};
+use quorate_documents::{
+    head::SHARD_TARGETS,
+    receipt::{Outcome, Receipt},
+    state_report::{STATE_REPORT_LIFETIME, VerifiedStateReport},
+};
+use quorate_types::{Digest, TargetId, UnixMillis};
+
+impl State {
+    /// Returns what the cluster believes about the target at this place.
+    #[must_use]
+    pub fn belief(&self, place: usize) -> Option<Belief> {
+        self.targets.belief(place)
+    }
+
+    /// Returns the templates that have stopped, by name.
+    #[must_use]
+    pub const fn halts(&self) -> &BTreeMap<String, Halt> {
+        self.targets.halts()
+    }
+
+    /// FOLD-S1.
+    pub(super) fn state_report(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
+        let permit = |target: &TargetId| self.operations.target(self.genesis.place(target)?);
+        let agents = |target: &TargetId| permit(target).map(Permit::agents);
+        let refused =
+            |why: String| Change::ReceiptRefused { target: None, why: ReceiptRefusal::NotVerified(why) };
+        let verified = match VerifiedStateReport::verify(envelope, agents, self.committee.cluster()) {
+            Ok(verified) => verified,
+            Err(error) => return changes.push(refused(format!("a state report: {error}"))),
+        };
+        let Some(now) = self.agreed.now() else { return };
+        if now.since(verified.report().at) > STATE_REPORT_LIFETIME {
+            return changes.push(refused("a state report has expired".to_owned()));
+        }
+        let digest = Digest::of(verified.envelope().unverified_body());
+        for (target, observation) in &verified.report().targets {
+            let is_bound = |place: &usize| {
+                self.operations.target(*place).is_some_and(|it| it.is_bound(verified.signer()))
+            };
+            if let Some(place) = self.genesis.place(target).filter(is_bound) {
+                changes.extend(self.targets.observe(place, (observation, digest), &self.genesis, now));
+                self.note_resumable(place);
+            }
+        }
+    }
+
+    /// FOLD-S2.
+    pub(super) fn observe_receipt(&mut self, place: usize, receipt: &Receipt) -> Option<Change> {
+        let now = self.agreed.now().filter(|_| self.genesis.rules.observes_targets())?;
+        let fact = self.targets.observe_receipt(place, receipt, &self.genesis, now);
+        self.note_resumable(place);
+        fact
+    }
+
+    /// FOLD-S7: a receipt was logged for a target whose newest plan was withdrawn.
+    pub(super) fn reinstate(&mut self, place: usize, receipt: &Receipt, changes: &mut Vec<Change>) {
+        let is_applied = !self.targets.is_withdrawn(place) && receipt.outcome == (Outcome::Applied {});
+        if is_applied && self.operations.reinstate(place, receipt.seq) {
+            self.renew_head(place / SHARD_TARGETS, changes);
+        }
+    }
+
+    /// FOLD-S7 and FOLD-S9: a window has closed.
+    pub(super) fn review_targets(&mut self, now: UnixMillis, changes: &mut Vec<Change>) {
+        if !self.genesis.rules.withdraws_unanswered_plans() {
+            return;
+        }
+        let withdrawn = self.targets.withdraw_unanswered(&self.genesis, &mut self.operations, now);
+        let shards: BTreeSet<usize> = withdrawn.iter().map(|(place, _)| place / SHARD_TARGETS).collect();
+        changes.extend(withdrawn.into_iter().map(|(_, change)| change));
+        for shard in shards {
+            self.renew_head(shard, changes);
+        }
+        changes.extend(self.targets.halt_templates(&self.genesis, now));
+        self.operations.resumable = self.targets.resumable(&self.genesis);
+    }
+
+    /// FOLD-E6 and FOLD-S10: an operator has resumed the targets at these places.
+    pub(super) fn resume(&mut self, places: &BTreeSet<usize>) {
+        for place in places {
+            self.targets.forgive(*place);
+            self.targets.end_halts(&self.genesis.targets[*place].id);
+        }
+        self.operations.resumable = self.targets.resumable(&self.genesis);
+    }
+
+    /// FOLD-S10: one target may have begun or ceased to wait for a resume.
+    pub(super) fn note_resumable(&mut self, place: usize) {
+        let is_named =
+            || self.halts().values().any(|halt| halt.targets.contains(&self.genesis.targets[place].id));
+        if self.targets.needs_resume(place) || is_named() {
+            self.operations.resumable.insert(place);
+        } else {
+            self.operations.resumable.remove(&place);
+        }
+    }
+
+    /// FOLD-H4: policies, targets, times or agents' keys have changed.
+    pub(super) fn renew_rosters(&mut self, changes: &mut Vec<Change>) {
+        let shards = self.targets.forget_rosters();
+        if self.genesis.rules.heads_carry_rosters() {
+            self.operations.resumable = self.targets.resumable(&self.genesis);
+            for shard in shards {
+                self.renew_head(shard, changes);
+            }
+        }
+    }
+}
