@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::hindered::is_blind;
-use quorate_documents::genesis::Parameters;
-use quorate_knowledge::log::change::ClosedWindow;
+use crate::hindered::{HALTED, is_blind};
+use quorate_documents::{genesis::Parameters, policy::Mode};
+use quorate_knowledge::{fold::State, log::change::ClosedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
 
 /// How far windows may lag, in addition to the length of three of them, before nothing new counts as certified.
@@ -65,10 +65,43 @@ pub struct Facts<'a> {
 pub struct UnservedTarget<'a> {
     /// The target's name.
     pub target: &'a TargetId,
-    /// Whether its agent has stopped asking for heads.
+    /// Whether no live agent serves it.
     pub is_agent_silent: bool,
+    /// What else keeps plans from changing it.
+    pub fault: Option<TargetFault>,
     /// The plan whose receipt is overdue, and when it was issued.
     pub unapplied: Option<(CycleNumber, UnixMillis)>,
+}
+
+/// Why plans cannot change a target although it may have a live agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetFault {
+    /// Its agent cannot read it.
+    Unreadable,
+    /// Something else keeps resetting it.
+    Contested,
+    /// Its last plans were not applied, so it backs off.
+    BackingOff,
+}
+
+impl TargetFault {
+    /// Returns the fault that explains most.
+    #[must_use]
+    pub fn of(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
+        let faults = [
+            (is_unreadable, Self::Unreadable),
+            (is_contested, Self::Contested),
+            (is_backing_off, Self::BackingOff),
+        ];
+        faults.into_iter().find_map(|(holds, fault)| holds.then_some(fault))
+    }
+}
+
+/// Returns whether it is a problem if the target at this place has never had an agent. It is none if the target is stopped or in shadow.
+#[must_use]
+pub fn needs_agent(state: &State, place: usize) -> bool {
+    state.operations().target(place).is_some_and(|permit| !permit.is_stopped())
+        && state.genesis().targets.get(place).is_some_and(|target| target.mode == Mode::Act)
 }
 
 /// A reason why the level is not [`Level::Full`].
@@ -86,8 +119,12 @@ pub enum Problem<'a> {
     SilentAgent(&'a TargetId),
     /// This target has no receipt for the plan with this number and time of issue.
     MissingReceipt(&'a TargetId, CycleNumber, UnixMillis),
-    /// So many further targets have one of the last two problems.
+    /// Plans cannot change this target.
+    FaultyTarget(&'a TargetId, TargetFault),
+    /// So many further targets have one of the last three problems.
     MoreTargets(usize),
+    /// These templates have halted.
+    HaltedPolicies(Vec<&'a str>),
     /// For this cause, samples of these sources may be missing.
     UnknownSources(&'a str, Vec<&'a SourceId>),
     /// This replica lacks a source that the others receive.
@@ -111,13 +148,19 @@ impl<'a> Facts<'a> {
         problems.extend(blind_since.map(Problem::NoSeries));
         problems.extend(self.unreachable_peers.iter().copied().map(Problem::UnreachablePeer));
         for unserved in self.unserved_targets.iter().take(MAX_NAMED_TARGETS) {
-            let UnservedTarget { target, is_agent_silent, unapplied } = *unserved;
-            problems.extend(is_agent_silent.then_some(Problem::SilentAgent(target)));
+            let UnservedTarget { target, is_agent_silent, fault, unapplied } = *unserved;
+            // An agent is not counted as alive for a target that it cannot read.
+            let is_silent = is_agent_silent && fault != Some(TargetFault::Unreadable);
+            problems.extend(is_silent.then_some(Problem::SilentAgent(target)));
+            problems.extend(fault.map(|fault| Problem::FaultyTarget(target, fault)));
             problems.extend(unapplied.map(|(seq, issued)| Problem::MissingReceipt(target, seq, issued)));
         }
         if let more @ 1.. = self.unserved_targets.len().saturating_sub(MAX_NAMED_TARGETS) {
             problems.push(Problem::MoreTargets(more));
         }
+        let halted = self.blocked_policies.iter().filter(|(_, by)| *by == HALTED);
+        let halted: Vec<&str> = halted.map(|(policy, _)| *policy).collect();
+        problems.extend((!halted.is_empty()).then_some(Problem::HaltedPolicies(halted)));
         if self.is_settled {
             problems.extend(self.telemetry_problems());
         }

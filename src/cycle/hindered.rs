@@ -21,6 +21,9 @@ pub const UNDECIDED: &str = "undecided";
 /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
 pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
 
+/// The value of `by` for a template that has halted.
+pub const HALTED: &str = "halted";
+
 /// A policy that does nothing as things are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockedPolicy {
@@ -49,8 +52,15 @@ pub fn all(
     let genesis = cycle.state().genesis();
     let learning =
         cycle.hindered().map(|(policy, by, detail)| BlockedPolicy { policy: policy.to_owned(), by, detail });
-    unseeing(report)
-        .map(|status| explain_unseen(status, genesis, visibility.readings(), catalog))
+    let halted = cycle.state().halts().iter().map(|(policy, halt)| BlockedPolicy {
+        policy: policy.clone(),
+        by: HALTED,
+        detail: Hold::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
+    });
+    let unseen =
+        unseeing(report).map(|status| explain_unseen(status, genesis, visibility.readings(), catalog));
+    halted
+        .chain(unseen)
         .chain(undecided(genesis, visibility, catalog))
         .chain(failing(cycle.state()))
         .chain(learning)

@@ -511,6 +511,7 @@ impl Cycle {
             | Change::Conduct(_)
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
+            | Change::Target { .. }
             | Change::Malformed => findings,
         }
     }

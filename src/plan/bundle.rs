@@ -8,7 +8,7 @@
 //! Its bytes are the canonical (borsh) encoding of the snapshot, with its genesis, and the findings; the number of the rules stands before
 //! them as in a genesis ([`Rules`]).
 
-use borsh::{BorshDeserialize, BorshSerialize};
+use borsh::BorshDeserialize;
 use std::collections::BTreeMap;
 
 use crate::planner::{Planned, plan};
@@ -19,7 +19,10 @@ use quorate_documents::{
     reading::Reading,
     rules::Rules,
 };
-use quorate_knowledge::windows::snapshot::{Finality, Snapshot, TargetState};
+use quorate_knowledge::windows::{
+    restraints::Restraints,
+    snapshot::{Finality, Snapshot, TargetState},
+};
 use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
 /// The longest bundle that is kept, served or read: 20,000 targets and instances, and what is known of each.
@@ -29,6 +32,7 @@ pub const MAX_BUNDLE_BYTES: usize = 32 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvidenceBundle {
     inputs: Inputs,
+    restraints: Restraints,
     findings: Vec<Finding>,
 }
 
@@ -49,8 +53,8 @@ pub enum BundleError {
     Genesis(#[from] GenesisError),
 }
 
-/// The fields of a [`Snapshot`], in their order, with the genesis itself.
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+/// The fields of a [`Snapshot`] that all rules have, in their order, with the genesis itself.
+#[derive(Clone, Debug, PartialEq, Eq, BorshDeserialize)]
 struct Inputs {
     cluster: Digest,
     epoch: Epoch,
@@ -87,7 +91,10 @@ impl EvidenceBundle {
         let malformed = |error: std::io::Error| BundleError::Malformed(error.to_string());
         let mut unread = bytes;
         let (rules, mut reader) = Rules::read(&mut unread).map_err(malformed)?;
-        let (inputs, findings) = <(Inputs, Vec<Finding>)>::try_from_reader(&mut reader).map_err(malformed)?;
+        let inputs = Inputs::deserialize_reader(&mut reader).map_err(malformed)?;
+        let restraints = rules.observes_targets().then(|| Restraints::deserialize_reader(&mut reader));
+        let restraints = restraints.transpose().map_err(malformed)?.unwrap_or_default();
+        let findings = Vec::<Finding>::try_from_reader(&mut reader).map_err(malformed)?;
         if rules != inputs.genesis.rules {
             return Err(BundleError::Malformed(format!(
                 "it is of {rules}, and its genesis of {}",
@@ -95,13 +102,13 @@ impl EvidenceBundle {
             )));
         }
         inputs.genesis.check()?;
-        Ok(Self { inputs, findings })
+        Ok(Self { inputs, restraints, findings })
     }
 
     /// SHA-256 of its bytes: what its plans have as `evidence`.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        Digest::of_value(&(self.inputs.genesis.rules, &self.inputs, &self.findings))
+        Digest::of(&Self::encode(&self.snapshot(), &self.findings))
     }
 
     /// What the cycle read.
@@ -121,6 +128,7 @@ impl EvidenceBundle {
             stopped: inputs.stopped.clone(),
             awaiting: inputs.awaiting.clone(),
             genesis: &inputs.genesis,
+            restraints: self.restraints.clone(),
         }
     }
 

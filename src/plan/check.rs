@@ -51,6 +51,8 @@
 //!   target's newest plan is to be judged.
 //! - **I31** Something was found for its policy: for a fallback, that it is blind in the snapshot's window; for any other plan but
 //!   one that takes back, a symptom that is proven there, or in an earlier window when tasks are retried.
+//! - **I32** Any other plan is not by an instance of a halted template, and not for events that were answered. Its target is not contested,
+//!   backing off, or within its cooldown after a manual change. It resumes a manual pause only if its policy says so.
 
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -64,7 +66,10 @@ use quorate_documents::{
         notice_name,
     },
 };
-use quorate_knowledge::windows::snapshot::{Finality, Snapshot, TargetState};
+use quorate_knowledge::windows::{
+    restraints::Restraints,
+    snapshot::{Finality, Snapshot, TargetState},
+};
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 
 /// An invariant that a plan breaks.
@@ -166,6 +171,9 @@ pub enum Violation {
     /// I31.
     #[error("I31: nothing was found that asks for it")]
     Unfounded,
+    /// I32.
+    #[error("I32: a manual change, a backoff or a halt holds it back")]
+    Restrained,
 }
 
 /// Checks a plan against every invariant.
@@ -271,7 +279,7 @@ pub fn check_with(plan: &Plan, facts: &Facts<'_>) -> Result<(), Vec<Violation>> 
         ),
         (
             Violation::TakesBack,
-            !takes_back || controls.is_none_or(|controls| is_the_way_back(plan, state, controls)),
+            !takes_back || controls.is_none_or(|controls| is_the_way_back(plan, state, controls, snapshot)),
         ),
         (
             Violation::PolicyBudget,
@@ -295,6 +303,10 @@ pub fn check_with(plan: &Plan, facts: &Facts<'_>) -> Result<(), Vec<Violation>> 
         (Violation::Witness, takes_back || named.is_none_or(|policy| is_witnessed(policy, facts))),
         (Violation::Approvals, named.is_none_or(|policy| leaves_it_to_people(plan, policy, state, snapshot))),
         (Violation::Unfounded, takes_back || named.is_none_or(|policy| is_founded(plan, policy, facts))),
+        (
+            Violation::Restrained,
+            takes_back || named.is_none_or(|policy| is_unrestrained(plan, policy, target, snapshot)),
+        ),
     ];
     let broken: Vec<Violation> =
         rows.into_iter().filter(|(_, holds)| !holds).map(|(violation, _)| violation).collect();
@@ -560,12 +572,30 @@ fn long_rest(policy: &Policy, action: &Action, state: &TargetState) -> Millis {
     if rest < hour { rest } else { hour }
 }
 
-fn is_the_way_back(plan: &Plan, state: &TargetState, controls: &Controls) -> bool {
+fn is_unrestrained(plan: &Plan, policy: &Policy, target: &Target, snapshot: &Snapshot<'_>) -> bool {
+    let Restraints { targets, halts, answered } = &snapshot.restraints;
+    let is_halted = policy.name.split_once('@').is_some_and(|(template, _)| halts.contains_key(template));
+    let is_fallback = plan.reason == Reason::Fallback;
+    let overrules_people =
+        !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == Change::ResumeManualPause);
+    let is_free = targets.get(&plan.target).is_none_or(|own| {
+        own.resets < 3
+            && own.backoff_until.is_none_or(|until| until <= snapshot.now)
+            && own
+                .changed_by_hand
+                .is_none_or(|at| at <= snapshot.now && snapshot.now.since(at) >= target.cooldown)
+            && (!own.is_paused_by_hand || overrules_people)
+    });
+    is_free && !is_halted && (is_fallback || !answered.contains(&policy.name))
+}
+
+fn is_the_way_back(plan: &Plan, state: &TargetState, controls: &Controls, snapshot: &Snapshot<'_>) -> bool {
+    let ends_pause = plan.desired == DesiredState::Running {} && snapshot.genesis.rules.protects_pauses();
     state.failed.as_ref().is_some_and(|failed| {
         failed.policy == plan.policy
             && failed.made == plan.preconditions.state
             && failed.back == plan.desired
-            && controls.if_worse == IfWorse::Rollback
+            && (controls.if_worse == IfWorse::Resume || controls.if_worse == IfWorse::Rollback && !ends_pause)
             && !matches!(
                 plan.desired,
                 DesiredState::Retried { .. } | DesiredState::Untold {} | DesiredState::Told { .. }

@@ -56,9 +56,11 @@ pub(crate) fn desired(
         (TargetKind::Switch { .. }, DesiredState::Paused {} | DesiredState::Running {}, Change::Pause) => {
             changed(present, DesiredState::Paused {})
         }
-        (TargetKind::Switch { .. }, DesiredState::Paused {} | DesiredState::Running {}, Change::Resume) => {
-            changed(present, DesiredState::Running {})
-        }
+        (
+            TargetKind::Switch { .. },
+            DesiredState::Paused {} | DesiredState::Running {},
+            Change::Resume | Change::ResumeManualPause,
+        ) => changed(present, DesiredState::Running {}),
         (TargetKind::Tasks { within, .. }, DesiredState::Retried { until, .. }, Change::Retry) => {
             // A failure is retried once: what an earlier plan covered is not covered again.
             changed(present, DesiredState::Retried { after: until.max(now.minus(*within)), until: now })
@@ -98,7 +100,10 @@ pub(crate) fn fall_back(
         (Change::Choose(choice), _) => DesiredState::Chosen { choice },
         (Change::Pause, _) => DesiredState::Paused {},
         (Change::Resume, _) => DesiredState::Running {},
-        (Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify, _) => {
+        (
+            Change::AddSlots(_) | Change::Retry | Change::Scale | Change::Notify | Change::ResumeManualPause,
+            _,
+        ) => {
             return Err(Hold::WrongKind);
         }
     };
@@ -139,7 +144,12 @@ fn wanted(change: Change, amount: u32, observed: Option<Interval>) -> i64 {
             present.clamp(whole(asked.low), whole(asked.high).max(whole(asked.low)))
         }),
         // They move no number.
-        Change::Pause | Change::Resume | Change::Retry | Change::Choose(_) | Change::Notify => present,
+        Change::Pause
+        | Change::Resume
+        | Change::ResumeManualPause
+        | Change::Retry
+        | Change::Choose(_)
+        | Change::Notify => present,
     }
 }
 

@@ -44,7 +44,7 @@
 //! - **PLAN-15** While a target's newest plan has made things worse and the target is as that plan left it, its
 //!   policy's plan in a confirmed window is to take it back: to the state that the failed plan carries as the way back.
 //!   It waits for no cooldown and no hour's budget, only for a stop to end. A policy may say `if_worse = "keep"`; a
-//!   retry cannot be taken back.
+//!   retry cannot be taken back. Under rules 3 a pause is taken back only with `if_worse = "resume"`.
 //! - **PLAN-16** A failed plan's policy comes first. Then policies are tried by how many plans in a row of theirs made things
 //!   worse, fewest first: of several that could act on one target, the one that helps is chosen.
 //! - **PLAN-17** A change of fewer slots than the policy's dead band is not a plan.
@@ -77,6 +77,13 @@
 //! - **PLAN-29** While a target's newest plan waits for operators' approvals (FOLD-G1), no policy whose own
 //!   plans need some makes one for it: what operators look at does not change under their eyes. Nor does one while the target's newest plan is applied and to
 //!   be judged: it may wait for long, and what is in force would never be judged. A plan that needs none does not wait for them. The time in which a plan may be applied, and that in which it must help, begin after that for approvals.
+//! - **PLAN-30** No instance of a halted template plans (FOLD-S9). Like PLAN-31 to PLAN-35, this does not hold for a rollback.
+//! - **PLAN-31** A contested target gets no plan (FOLD-S5).
+//! - **PLAN-32** A target that is paused by hand (FOLD-S4) is resumed only by a policy with `undo_manual_pause`.
+//! - **PLAN-33** A target's cooldown also follows a manual change (FOLD-S3).
+//! - **PLAN-34** A target that backs off gets no plan (FOLD-S8). Afterwards its policies are tried after those of other targets, so that
+//!   it takes only a slot of `changing_at_once` that no other target needs.
+//! - **PLAN-35** A policy acts on a count only if the events that are not answered (FOLD-S6) reach its threshold.
 //!
 //! The report has one line for each policy, in the genesis' order, whether it acted or not.
 
@@ -86,6 +93,7 @@ mod desired;
 mod planner;
 mod report;
 mod rest;
+mod restraint;
 #[cfg(test)]
 mod testing;
 mod witness;

@@ -13,6 +13,7 @@ use crate::{
     desired::{Start, desired, fall_back},
     report::{Decision, Hold, PlanningReport, PolicyReport, Precedence, Quiet, Shadow},
     rest::rested,
+    restraint,
     witness::witnessed,
 };
 use quorate_documents::{
@@ -160,7 +161,10 @@ impl<'a> Cycle<'a> {
     /// PLAN-1 and PLAN-16: the policies in the order in which they are tried, with their places in the genesis.
     fn in_turn(&self) -> Vec<(usize, &'a Policy)> {
         let mut policies: Vec<(usize, &Policy)> = self.snapshot.genesis.policies.iter().enumerate().collect();
-        policies.sort_by_cached_key(|(_, policy)| self.rank(policy));
+        let unapplied = |policy: &Policy| {
+            policy.action.as_ref().map_or(0, |it| restraint::of(self.snapshot, it).unapplied)
+        };
+        policies.sort_by_cached_key(|(_, policy)| (unapplied(policy), self.rank(policy))); // PLAN-34
         policies
     }
 
@@ -189,21 +193,18 @@ impl<'a> Cycle<'a> {
     fn failed_plan(&self, policy: &Policy) -> Option<&'a FailedPlan> {
         let action = policy.action.as_ref()?;
         match action.controls.if_worse {
-            IfWorse::Rollback => {}
+            IfWorse::Rollback
+                if action.change == Change::Pause && self.snapshot.genesis.rules.protects_pauses() =>
+            {
+                return None;
+            }
+            IfWorse::Rollback | IfWorse::Resume => {}
             IfWorse::Keep => return None,
         }
         let state = self.snapshot.targets.get(&action.target)?;
         let failed = state.failed.as_ref().filter(|failed| failed.policy == Digest::of_value(policy))?;
-        let can_go_back = match failed.back {
-            DesiredState::Slots { .. }
-            | DesiredState::Number { .. }
-            | DesiredState::Chosen { .. }
-            | DesiredState::Paused {}
-            | DesiredState::Running {} => true,
-            // What was told to run again has run, and what people were told they know.
-            DesiredState::Retried { .. } | DesiredState::Untold {} | DesiredState::Told { .. } => false,
-        };
-        (can_go_back && state.state == failed.made && failed.back != failed.made).then_some(failed)
+        (failed.back.is_lasting() && state.state == failed.made && failed.back != failed.made)
+            .then_some(failed)
     }
 
     /// The policy's plan or advice and what the report says of it, or why there is none.
@@ -261,6 +262,7 @@ impl<'a> Cycle<'a> {
             | Reason::Detector
             | Reason::Rollback => desired(action, &target.kind, start)?,
         };
+        restraint::allow(self.snapshot, (policy, action), target, (desired, reason))?;
         let plan = self.build(policy, action, target, state, desired, reason)?;
         // PLAN-8.
         let mut violations = self.check(&plan).err().unwrap_or_default();

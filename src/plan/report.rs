@@ -5,7 +5,7 @@ use serde::Serialize;
 use std::fmt;
 
 use crate::check::Violation;
-use quorate_documents::plan::DesiredState;
+use quorate_documents::{genesis::some_names, plan::DesiredState};
 use quorate_types::{TargetId, UnixMillis, Utc};
 
 /// What planning did in one cycle.
@@ -280,6 +280,34 @@ pub enum Hold {
     Told,
     /// A threshold has more digits than a plan can carry.
     Unrepresentable,
+    /// The policy's template has stopped, because its plans were judged worse or undone on several targets.
+    Halted {
+        /// When it stopped.
+        since: UnixMillis,
+        /// Some of those targets.
+        targets: Vec<TargetId>,
+    },
+    /// Something else keeps resetting the target.
+    Contested {
+        /// How many plans in a row it has undone.
+        times: u32,
+    },
+    /// A person has paused the target, and the policy would resume it.
+    PausedByHand,
+    /// The target is in its cooldown after a manual change.
+    ChangedByHand {
+        /// When the cooldown ends.
+        until: UnixMillis,
+    },
+    /// The target's last plans were not applied.
+    Unapplied {
+        /// How many in a row.
+        times: u32,
+        /// When the backoff ends.
+        until: UnixMillis,
+    },
+    /// The count reaches the threshold only with events that a plan or a person has already answered.
+    Answered,
     /// The checker refused the plan.
     Rejected {
         /// Which invariants it breaks.
@@ -417,6 +445,37 @@ impl fmt::Display for Hold {
             Self::Noop => f.write_str("the target already is as the policy wants it"),
             Self::Told => f.write_str("people were told of it"),
             Self::Unrepresentable => f.write_str("a threshold has more digits than a plan can carry"),
+            Self::Halted { since, targets } => {
+                write!(
+                    f,
+                    "halted since {}, because its plans were judged worse or undone on {}",
+                    Utc(*since),
+                    some_names(targets)
+                )?;
+                targets.iter().take(1).try_for_each(|target| {
+                    write!(f, "; `quorate resume --target {target}` lets it act again")
+                })
+            }
+            Self::Contested { times } => write!(
+                f,
+                "something else has reset the target after {times} plans in a row; it gets no plan until `quorate resume`"
+            ),
+            Self::PausedByHand => {
+                f.write_str("a person has paused the target, and the policy lacks `undo_manual_pause = true`")
+            }
+            Self::ChangedByHand { until } => {
+                write!(f, "the target was changed by hand; cooldown until {}", Utc(*until))
+            }
+            Self::Unapplied { times, until } => {
+                write!(
+                    f,
+                    "the target's plans were not applied ({times} in a row); backoff until {}",
+                    Utc(*until)
+                )
+            }
+            Self::Answered => {
+                f.write_str("too few of the counted events came after the target's last change")
+            }
             Self::Rejected { violations } => {
                 f.write_str("the checker refused the plan: ")?;
                 for (index, violation) in violations.iter().enumerate() {

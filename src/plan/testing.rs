@@ -190,6 +190,7 @@ pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
         targets,
         stopped: BTreeMap::new(),
         awaiting: BTreeMap::new(),
+        restraints: Default::default(),
         genesis,
     }
 }

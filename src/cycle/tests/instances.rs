@@ -1,5 +1,7 @@
 //! `examples/policies/fleet.toml` through four control cycles: each DAG has its own count, plan, judgement and evidence.
 
+mod observed;
+
 use super::{Cluster, FIRST, cycle_of};
 use quorate_config::{Completion, PolicyFile};
 use quorate_documents::{
@@ -41,16 +43,18 @@ fn genesis(policies: &str, names: &str) -> Genesis {
     file.genesis(&completion).expect("it is complete")
 }
 
-/// A cluster whose agent applies every plan.
+/// A cluster whose agent applies every plan, unless it is down.
 struct Fleet {
     cluster: Cluster,
     window: u64,
     counter: u64,
+    is_agent_down: bool,
 }
 
 impl Fleet {
     fn of(genesis: &Genesis) -> Self {
-        let mut fleet = Self { cluster: Cluster::of(genesis), window: FIRST, counter: 0 };
+        let mut fleet =
+            Self { cluster: Cluster::of(genesis), window: FIRST, counter: 0, is_agent_down: false };
         fleet.rest(1);
         fleet
     }
@@ -96,7 +100,9 @@ impl Fleet {
         };
         let mut plans: Vec<Plan> = cluster.said[0].changes[told..].iter().filter_map(logged).collect();
         plans.sort_by_key(|plan| plan.target.clone());
-        plans.iter().for_each(|plan| self.apply(plan));
+        if !self.is_agent_down {
+            plans.iter().for_each(|plan| self.answer(plan, Outcome::Applied {}));
+        }
         plans.iter().map(|plan| format!("{} {}", plan.target, plan.desired)).collect()
     }
 
@@ -104,16 +110,17 @@ impl Fleet {
         (0..windows).for_each(|_| assert_eq!(self.fail(&[]), NONE));
     }
 
-    fn apply(&mut self, plan: &Plan) {
+    fn answer(&mut self, plan: &Plan, outcome: Outcome) {
         self.counter += 1;
         let receipt = Receipt {
             cluster: plan.cluster,
             target: plan.target.clone(),
             seq: plan.seq,
             plan: Digest::of(&plan.to_bytes()),
-            outcome: Outcome::Applied {},
             before: plan.preconditions.state,
-            after: plan.desired,
+            after: if outcome == (Outcome::Applied {}) { plan.desired } else { plan.preconditions.state },
+            outcome,
+            at: self.now(),
             counter: self.counter,
             ..receipt()
         };
@@ -127,27 +134,40 @@ impl Fleet {
         self.cluster.order();
     }
 
+    /// Returns a time after all earlier ones that it returned, in the window that is open.
+    fn now(&self) -> UnixMillis {
+        WindowIndex::new(self.window)
+            .start(self.in_force().parameters.window)
+            .plus(Millis::new(3_000 + self.counter))
+    }
+
     fn in_force(&self) -> &Genesis {
         self.cluster.cycles[0].state().genesis()
     }
 
     /// These operators sign for the policies and targets.
     fn sign(&mut self, operators: &[usize], wanted: &Genesis) {
+        let in_force = self.in_force();
+        let action = OperatorAction::ChangePolicies {
+            in_force: in_force.policies_digest(),
+            policies: PolicyList::between(&in_force.declared(), &wanted.declared()),
+            targets: TargetChange::between(&in_force.targets, &wanted.targets),
+            sources: None,
+            times: None,
+        };
+        self.request(operators, action);
+    }
+
+    fn request(&mut self, operators: &[usize], request: OperatorAction) {
         self.counter += 1;
-        let (in_force, committee) = (self.in_force(), &self.cluster.committee);
+        let committee = &self.cluster.committee;
         let request = OperatorRequest {
             v: 1,
             cluster: committee.cluster(),
             epoch: committee.epoch(),
             counter: self.counter,
             expires_at: UnixMillis::new(4_000_000_000_000),
-            request: OperatorAction::ChangePolicies {
-                in_force: in_force.policies_digest(),
-                policies: PolicyList::between(&in_force.declared(), &wanted.declared()),
-                targets: TargetChange::between(&in_force.targets, &wanted.targets),
-                sources: None,
-                times: None,
-            },
+            request,
         };
         for operator in operators {
             let envelope = request.sign(&operator_keys()[*operator]).to_json();

@@ -1,0 +1,247 @@
+//! Observed states, manual changes, unanswered plans and halts (FOLD-S1 to FOLD-S10), from the log to the plans.
+
+use super::{EXAMPLE, Fleet, NONE, genesis};
+use crate::tests::cycle_of;
+use quorate_documents::{
+    fixtures::{agent_key, operator_keys, replica_keys},
+    genesis::Genesis,
+    head::Mode,
+    plan::{DesiredState, Plan},
+    receipt::{Outcome, Refusal},
+    rules::Rules,
+    state_report::{Found, Observation, StateReport},
+};
+use quorate_knowledge::{
+    fold::{Permit, State},
+    log::{change::Change, command::ControlCommand},
+    operator_request::{OperatorAction, Selection},
+};
+use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
+
+const RUNNING: Found = Found::State(DesiredState::Running {});
+const PAUSED: Found = Found::State(DesiredState::Paused {});
+
+fn id(dag: &str) -> TargetId {
+    TargetId::new(format!("airflow/dag/{dag}")).expect("a valid name")
+}
+
+fn paused(dag: &str) -> [String; 1] {
+    [format!("{} paused", id(dag))]
+}
+
+/// The example with a cooldown of one minute, and these further keys of its action.
+fn quick(keys: &str) -> String {
+    EXAMPLE.replace("\"10m\"", "\"1m\"") + keys + "\n"
+}
+
+impl Fleet {
+    fn state(&self) -> &State {
+        self.cluster.cycles[0].state()
+    }
+
+    fn newest_plan(&self, dag: &str) -> Plan {
+        let mut plans = self.state().newest_plans().map(|plan| plan.document());
+        plans.find(|plan| plan.target == id(dag)).expect("it has one").clone()
+    }
+
+    fn observation(&mut self, dag: &str, found: Found) -> Observation {
+        self.counter += 1;
+        Observation { seq: self.state().newest_seq(&id(dag)).expect("it exists"), at: self.now(), found }
+    }
+
+    /// Orders a state report, and returns the names of the facts that follow from it.
+    fn report(&mut self, dag: &str, observation: Observation, key: &SecretKey) -> Vec<&'static str> {
+        let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.said[0].changes.len());
+        let report =
+            StateReport { v: 1, cluster, at: observation.at, targets: [(id(dag), observation)].into() };
+        self.order(ControlCommand::StateReport { envelope: report.sign(key).to_json() });
+        let name = |change: &Change| {
+            if let Change::Target { fact, .. } = change { (&**fact).into() } else { "refused" }
+        };
+        self.cluster.said[0].changes[known..].iter().map(name).collect()
+    }
+
+    fn observe(&mut self, dag: &str, found: Found) -> Vec<&'static str> {
+        let observation = self.observation(dag, found);
+        self.report(dag, observation, &agent_key())
+    }
+
+    fn resume(&mut self, operator: usize, dag: &str) {
+        let seen = [(operator_keys()[operator].public().id(), 0)].into();
+        self.request(
+            &[operator],
+            OperatorAction::Resume { targets: Selection::These([id(dag)].into()), seen },
+        );
+    }
+
+    /// Returns the first plans within so many windows, in each of which these DAGs fail three times.
+    fn keep_failing(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
+        let failures: Vec<_> = dags.iter().map(|dag| (*dag, 3)).collect();
+        (0..windows).map(|_| self.fail(&failures)).find(|plans| !plans.is_empty()).unwrap_or_default()
+    }
+
+    fn restart(&mut self, founded: &Genesis) {
+        for place in 0..4 {
+            let mut restarted = cycle_of(founded, &self.cluster.committee, place);
+            restarted.install(&self.cluster.cycles[3].snapshot()).expect("it is this cluster's");
+            self.cluster.cycles[usize::from(place)] = restarted;
+        }
+    }
+}
+
+#[test]
+fn planning_starts_from_the_observed_state_and_only_a_later_change_starts_the_cooldown() {
+    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a b"));
+    assert_eq!([fleet.observe("a", PAUSED), fleet.observe("b", RUNNING)], [["observed"], ["observed"]]);
+    assert_eq!(fleet.observe("b", RUNNING), NONE);
+    assert_eq!(fleet.fail(&[("a", 3), ("b", 3)]), paused("b"));
+    assert_eq!(fleet.observe("a", RUNNING), ["changed_by_hand"]);
+    assert_eq!(fleet.keep_failing(&["a"], 6), NONE);
+    assert_eq!(fleet.keep_failing(&["a"], 1), paused("a"));
+}
+
+#[test]
+fn an_observation_counts_only_if_it_is_fresh_signed_by_a_bound_key_and_newer_than_the_receipt() {
+    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+    let before_the_plan = fleet.observation("a", RUNNING);
+    assert_eq!(fleet.report("a", before_the_plan, &replica_keys()[0]), ["refused"]);
+    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    let fresh = fleet.observation("a", RUNNING);
+    for old in
+        [Observation { seq: CycleNumber::ZERO, ..fresh }, Observation { at: before_the_plan.at, ..fresh }]
+    {
+        assert_eq!(fleet.report("a", old, &agent_key()), NONE);
+    }
+    fleet.rest(13);
+    assert_eq!(fleet.report("a", fresh, &agent_key()), ["refused"]);
+    let mut earlier_rules = Fleet::of(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
+    assert_eq!(earlier_rules.observe("a", PAUSED), ["refused"]);
+}
+
+#[test]
+fn the_state_that_an_unanswered_plan_asks_for_is_no_manual_change() {
+    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+    fleet.observe("a", RUNNING);
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
+}
+
+#[test]
+fn a_dag_that_a_person_has_resumed_is_paused_again_only_for_new_failures() {
+    let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
+    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    assert_eq!(fleet.fail(&[("a", 4)]), NONE, "tasks that were running still fail");
+    fleet.observe("a", RUNNING);
+    fleet.rest(9);
+    assert_eq!(fleet.fail(&[("a", 2)]), NONE);
+    assert_eq!(fleet.fail(&[("a", 1)]), paused("a"));
+}
+
+#[test]
+fn a_pause_stays_although_more_tasks_fail_after_it() {
+    let policy = quick("").replace("\"30m\"", "\"1m\"");
+    for (rules, expected) in [(Rules::Two, &["airflow/dag/a running"][..]), (Rules::Three, &[])] {
+        let mut fleet = Fleet::of(&Genesis { rules, ..genesis(&policy, "a") });
+        assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+        assert_eq!(fleet.keep_failing(&["a"], 15), expected, "{rules}");
+    }
+}
+
+#[test]
+fn only_a_policy_that_says_so_undoes_a_manual_pause() {
+    for (keys, expected) in [("", &[][..]), ("undo_manual_pause = true", &["airflow/dag/a running"])] {
+        let mut fleet =
+            Fleet::of(&genesis(&quick(keys).replace("pause = true\ncool", "resume = true\ncool"), "a"));
+        fleet.observe("a", RUNNING);
+        fleet.observe("a", PAUSED);
+        assert_eq!(fleet.keep_failing(&["a"], 9), expected);
+    }
+}
+
+#[test]
+fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
+    let founded = genesis(&quick(""), "a");
+    let mut fleet = Fleet::of(&founded);
+    for _ in 0..3 {
+        assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
+        fleet.observe("a", RUNNING);
+    }
+    fleet.restart(&founded);
+    fleet.resume(1, "a");
+    assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
+    fleet.resume(0, "a");
+    assert_eq!(fleet.keep_failing(&["a"], 1), paused("a"));
+}
+
+#[test]
+fn a_template_halts_when_people_undo_three_of_its_plans() {
+    let founded = genesis(EXAMPLE, "a b c d e");
+    let mut fleet = Fleet::of(&founded);
+    assert_eq!(fleet.keep_failing(&["a", "b", "c"], 1).len(), 3);
+    fleet.observe("a", RUNNING);
+    fleet.observe("b", RUNNING);
+    assert_eq!(fleet.keep_failing(&["d"], 1), paused("d"));
+    fleet.observe("c", RUNNING);
+    assert_eq!(fleet.keep_failing(&["e"], 2), NONE);
+    fleet.restart(&founded);
+    assert_eq!(Vec::from_iter(fleet.state().halts().keys()), ["keeps-failing"]);
+    fleet.resume(0, "b");
+    assert_eq!(fleet.keep_failing(&["e"], 1), paused("e"));
+}
+
+#[test]
+fn an_unanswered_plan_keeps_its_slot_until_a_head_has_put_it_on_hold() {
+    let policy = quick("changing_at_once = 0.1\nverify_within = '1m'").replace("\"30m\"", "\"1m\"");
+    let mut fleet = Fleet::of(&genesis(&policy, "a b c"));
+    fleet.is_agent_down = true;
+    let mut planned = Vec::new();
+    for _ in 0..30 {
+        planned.extend(fleet.keep_failing(&["a", "b", "c"], 1));
+        let state = fleet.state();
+        let is_valid = |place: &usize| {
+            state.unreported(*place).is_some()
+                && state.operations().target(*place).is_some_and(|it| it.mode() == Mode::Act)
+        };
+        assert!((0..3).filter(is_valid).count() <= 1);
+    }
+    planned.dedup();
+    assert_eq!(planned[..3], [paused("a"), paused("b"), paused("c")].concat());
+}
+
+#[test]
+fn a_withdrawn_plan_is_made_again_as_soon_as_its_agent_is_back() {
+    let mut fleet = Fleet::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a"));
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    fleet.rest(15);
+    assert_eq!(fleet.state().operations().target(0).map(Permit::mode), Some(Mode::Hold));
+    fleet.observe("a", RUNNING);
+    assert_eq!(fleet.fail(&[]), paused("a"));
+}
+
+#[test]
+fn a_withdrawn_plan_that_had_been_applied_keeps_its_slot_and_its_receipt_makes_it_valid() {
+    let mut fleet = Fleet::of(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b"));
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    fleet.rest(15);
+    assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
+    assert!(fleet.observe("a", PAUSED).is_empty());
+    assert_eq!(fleet.fail(&[("b", 3)]), NONE);
+    fleet.answer(&fleet.newest_plan("a"), Outcome::Applied {});
+    assert_eq!(fleet.state().operations().target(0).map(Permit::mode), Some(Mode::Act));
+}
+
+#[test]
+fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
+    let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
+    fleet.is_agent_down = true;
+    for seconds in [60, 120, 240] {
+        assert_eq!(fleet.keep_failing(&["a"], 14), paused("a"));
+        fleet.answer(&fleet.newest_plan("a"), Outcome::Refused { why: Refusal::TargetFailed });
+        let until = fleet.state().belief(0).and_then(|belief| belief.restraints.backoff_until);
+        assert_eq!(until, fleet.state().now().map(|now| now.plus(Millis::from_secs(seconds))));
+    }
+    assert_eq!(fleet.keep_failing(&["a"], 14), NONE);
+}
