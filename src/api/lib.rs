@@ -17,5 +17,5 @@ pub mod tokens;
 
 pub use outcome::{HeadMark, Outcome, RequestOutcome};
 pub use outdated_agents::OutdatedAgents;
-pub use responses::{Heads, PlanPage, Plans, ProvenOffences, ServedPolicies};
+pub use responses::{Heads, PlanPage, Plans, ProvenOffences, ServedPolicies, StateNews};
 pub use series::{SeriesList, ServedHistogram, ServedSeries};

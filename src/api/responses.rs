@@ -53,3 +53,11 @@ pub struct ProvenOffences {
     /// One a proof.
     pub evidence: Vec<EvidenceStatus>,
 }
+
+/// The response to a state report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StateNews {
+    /// The targets whose observations differ from what the cluster believes, and are not being ordered.
+    pub news: Vec<quorate_types::TargetId>,
+}

@@ -91,6 +91,7 @@ pub struct Metrics {
     evidence: Family<By, Counter>,
     evidence_refused: Family<By, Counter>,
     conduct_facts: Family<By, Counter>,
+    target_facts: Family<By, Counter>,
     roots_refused: Family<By, Counter>,
     malformed_commands: Counter,
     plan_seconds: Histogram,
@@ -118,6 +119,7 @@ impl Metrics {
             evidence: Family::default(),
             evidence_refused: Family::default(),
             conduct_facts: Family::default(),
+            target_facts: Family::default(),
             roots_refused: Family::default(),
             malformed_commands: Counter::default(),
             plan_seconds: Histogram::new(SECONDS),
@@ -171,6 +173,7 @@ impl Metrics {
             Change::EvidenceLogged(evidence) => count(&self.evidence, evidence.kind().as_str()),
             Change::EvidenceRefused { why, .. } => count(&self.evidence_refused, why.as_str()),
             Change::Conduct(fact) => count(&self.conduct_facts, fact.kind()),
+            Change::Target { fact, .. } => count(&self.target_facts, (&**fact).into()),
             Change::RootRefused(why) => count(&self.roots_refused, why.as_str()),
             // The epoch's number is in the status.
             Change::EpochEnded(_) => {}
@@ -186,9 +189,14 @@ impl Metrics {
     }
 
     /// The counters by kind, each with its name and what it counts.
-    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<By, Counter>); 14] {
+    const fn by_kind(&self) -> [(&'static str, &'static str, &Family<By, Counter>); 15] {
         [
             ("windows_closed", "Windows closed, by finality", &self.windows_closed),
+            (
+                "target_facts",
+                "Observations, manual changes, withdrawn plans and halts, by kind",
+                &self.target_facts,
+            ),
             ("findings", "Findings, by symptom", &self.findings),
             ("plans_refused", "Certified plans that took no effect, by reason", &self.plans_refused),
             ("receipts_logged", "Agents' receipts, by outcome", &self.receipts_logged),
@@ -536,8 +544,8 @@ fn encode_targets(
     }
     type Flag = fn(&TargetStatus) -> bool;
     let flags: [(&str, &str, Flag); 2] = [
-        ("agent_silent", "1 while the target's agent no longer asks for heads", |target| {
-            target.agent_silent_since_ms.is_some()
+        ("agent_silent", "1 while no live agent serves the target and can read it", |target| {
+            target.agent_silent_since_ms.or(target.unreadable_since_ms).is_some()
         }),
         ("plan_unapplied", "1 while no agent tells what became of the newest plan", |target| {
             target.unapplied_since_ms.is_some()

@@ -9,7 +9,7 @@ use quorate_runtime::{
     clock::wall_clock,
     edges::{EdgeStatus, SharedEdge},
 };
-use quorate_types::{TargetId, UnixMillis};
+use quorate_types::UnixMillis;
 
 /// Where all that is read from.
 #[derive(Clone, Debug, Default)]
@@ -44,16 +44,6 @@ impl Outside {
 
     pub(crate) fn edges(&self) -> Vec<EdgeStatus> {
         self.edges.iter().map(SharedEdge::status).collect()
-    }
-
-    /// Since when the target's agent is silent. One that was never heard here counts only where the log has receipts of it.
-    pub(crate) fn silent_since(
-        &self,
-        target: &TargetId,
-        has_receipts: bool,
-        now: UnixMillis,
-    ) -> Option<UnixMillis> {
-        self.agents.silent_since(target, has_receipts.then_some(self.began), now)
     }
 
     pub(crate) fn expiries(&self) -> Vec<Expiry> {

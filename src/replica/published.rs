@@ -13,16 +13,19 @@ use crate::api::{
 use quorate_consensus::{Block, Command};
 use quorate_execute::feed::Feed;
 use quorate_knowledge::{
-    fold::{Conduct, EvidenceLog, Operations, State},
+    fold::{Belief, Conduct, EvidenceLog, Operations, State},
     log::change::Change,
 };
 use quorate_monitor::{Catalog, UnselectedSeries};
-use quorate_types::SecretKey;
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{SecretKey, TargetId};
 
 /// The senders.
 #[derive(Debug)]
 pub(crate) struct Published {
     operations: watch::Sender<Arc<Operations>>,
+    beliefs: watch::Sender<Arc<Vec<Belief>>>,
+    heard: HeardAgents,
     in_force: watch::Sender<Arc<InForce>>,
     requests: watch::Sender<Arc<RequestLog>>,
     series: watch::Sender<Arc<KnownSeries>>,
@@ -41,6 +44,7 @@ impl Published {
         closed: ClosedEpoch,
     ) -> (Self, AgentApi, Submissions) {
         let (operations, seen) = watch::channel(Arc::new(state.operations().clone()));
+        let (beliefs, believed) = watch::channel(Arc::new(all_beliefs(state)));
         let (in_force, policies) = watch::channel(InForce::new(state.genesis()));
         let (requests, outcomes) = watch::channel(Arc::default());
         let (series, known) = watch::channel(Arc::default());
@@ -55,6 +59,7 @@ impl Published {
             members: Arc::new(members),
             in_force: policies,
             operations: seen,
+            beliefs: believed,
             requests: outcomes,
             series: known,
             evidence: proven,
@@ -64,9 +69,20 @@ impl Published {
             refused: refused.clone(),
             closed,
         };
-        let waiting = api.submitter.waiting().clone();
+        let (waiting, heard) = (api.submitter.waiting().clone(), api.heard.clone());
         (
-            Self { operations, in_force, requests, series, evidence, conduct, refused, waiting },
+            Self {
+                operations,
+                beliefs,
+                heard,
+                in_force,
+                requests,
+                series,
+                evidence,
+                conduct,
+                refused,
+                waiting,
+            },
             api,
             submissions,
         )
@@ -98,9 +114,19 @@ impl Published {
                     has_operations = true;
                 }
                 // A receipt's counter is used from now on; a plan may wait for approvals.
-                Change::OperatorRequestLogged { .. }
-                | Change::ReceiptLogged { .. }
-                | Change::PlanLogged(_) => has_operations = true,
+                Change::OperatorRequestLogged { .. } => has_operations = true,
+                Change::ReceiptLogged { receipt, .. } => {
+                    has_operations = true;
+                    self.belief(&receipt.target, state);
+                }
+                Change::PlanLogged(plan) => {
+                    has_operations = true;
+                    self.belief(&plan.document().target, state);
+                }
+                Change::Target { target, .. } => {
+                    has_operations = true;
+                    self.belief(target, state);
+                }
                 Change::PoliciesChanged(_) => self.in_force(state),
                 Change::RootRefused(why) => {
                     self.refused.count(DocumentKind::Root, Stage::Fold, why.as_str());
@@ -161,7 +187,19 @@ impl Published {
     fn in_force(&self, state: &State) {
         if self.in_force.borrow().genesis != *state.genesis() {
             self.in_force.send_replace(InForce::new(state.genesis()));
+            self.heard.retain(|target| state.genesis().place(target).is_some(), wall_clock());
         }
+        self.beliefs.send_replace(Arc::new(all_beliefs(state)));
+    }
+
+    /// Publishes what is believed about one target.
+    fn belief(&self, target: &TargetId, state: &State) {
+        let Some(place) = state.genesis().place(target) else { return };
+        self.beliefs.send_modify(|beliefs| {
+            if let Some((kept, belief)) = Arc::make_mut(beliefs).get_mut(place).zip(state.belief(place)) {
+                *kept = belief;
+            }
+        });
     }
 
     /// Publishes what operators have ordered.
@@ -178,4 +216,8 @@ impl Published {
         }
         self.conduct.send_replace(state.conduct().cloned().map(Arc::new));
     }
+}
+
+fn all_beliefs(state: &State) -> Vec<Belief> {
+    (0..).map_while(|place| state.belief(place)).collect()
 }

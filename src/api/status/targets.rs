@@ -31,11 +31,25 @@ pub struct TargetStatus {
     /// Since when the target's series contradict its agent, in agreed time; absent when they do not.
     #[serde(default)]
     pub contradicted_since_ms: Option<UnixMillis>,
-    /// Since when no agent of the target asks this replica for heads; absent while one does, and while the target never had one.
+    /// The state in which an agent last found it; absent before the first observation, and before rules 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<DesiredState>,
+    /// Since when its agent cannot read it, in agreed time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreadable_since_ms: Option<UnixMillis>,
+    /// When something other than a plan last changed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_by_hand_ms: Option<UnixMillis>,
+    /// After how many plans in a row something else has reset it, if that was so often that it gets no more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contested: Option<u32>,
+    /// Until when it gets no plan, because its last ones were not applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff_until_ms: Option<UnixMillis>,
+    /// Since when this replica has no sign of an agent that serves the target. Before rules 3 it is absent if the target never had one.
     #[serde(default)]
     pub agent_silent_since_ms: Option<UnixMillis>,
-    /// When an agent that names this target last asked this replica for heads; absent when none has. Those that name none know no epoch
-    /// but the first.
+    /// When an agent last reported on this target to this replica, or named it in a request for heads; absent when none has.
     #[serde(default)]
     pub agent_asked_ms: Option<UnixMillis>,
     /// When the newest plan was issued, if agents may apply it and none has said for a minute what became of it.
@@ -64,6 +78,11 @@ impl TargetStatus {
             awaits: None,
             agents: vec![target.agent.id()],
             contradicted_since_ms: None,
+            state: None,
+            unreadable_since_ms: None,
+            changed_by_hand_ms: None,
+            contested: None,
+            backoff_until_ms: None,
             agent_silent_since_ms: None,
             agent_asked_ms: None,
             unapplied_since_ms: None,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 use super::{NotReadyReason, SourceStatus, StatusSnapshot, TargetStatus};
-use quorate_cycle::health::{Facts, Level, Problem, UnservedTarget};
+use quorate_cycle::health::{Facts, Level, Problem, TargetFault, UnservedTarget};
 use quorate_documents::genesis::{Parameters, some_names};
 use quorate_types::{SourceId, Utc};
 
@@ -74,10 +74,18 @@ impl StatusSnapshot {
 }
 
 fn unserved(line: &TargetStatus) -> Option<UnservedTarget<'_>> {
-    line.agent_silent_since_ms.or(line.unapplied_since_ms).map(|_| UnservedTarget {
-        target: &line.target,
-        is_agent_silent: line.agent_silent_since_ms.is_some(),
-        unapplied: line.unapplied_since_ms.map(|since| (line.seq, since)),
+    let fault = TargetFault::of(
+        line.unreadable_since_ms.is_some(),
+        line.contested.is_some(),
+        line.backoff_until_ms.is_some(),
+    );
+    (fault.is_some() || line.agent_silent_since_ms.or(line.unapplied_since_ms).is_some()).then(|| {
+        UnservedTarget {
+            fault,
+            target: &line.target,
+            is_agent_silent: line.agent_silent_since_ms.is_some(),
+            unapplied: line.unapplied_since_ms.map(|since| (line.seq, since)),
+        }
     })
 }
 
@@ -98,6 +106,12 @@ fn describe(problem: Problem<'_>) -> String {
         Problem::MissingReceipt(target, seq, issued) => {
             format!("a receipt for plan {seq} of {target} (issued {})", Utc(issued))
         }
+        Problem::FaultyTarget(target, fault) => match fault {
+            TargetFault::Unreadable => format!("the agent of {target} (it cannot read the target)"),
+            TargetFault::Contested => format!("control of {target} (something else keeps resetting it)"),
+            TargetFault::BackingOff => format!("control of {target} (its plans are not applied)"),
+        },
+        Problem::HaltedPolicies(policies) => format!("the policy {} (halted)", some_names(policies)),
         Problem::MoreTargets(more) => format!("the agents or receipts of {more} more targets"),
         Problem::UnknownSources(cause, sources) => {
             format!("some samples of {} ({cause})", some_names(sources))

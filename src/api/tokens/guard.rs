@@ -55,7 +55,7 @@ impl Access {
             HEARTBEATS_PATH | FORGET_PATH => Self::Needs(&[Scope::Ingest]),
             path if DROPPED_PATHS.contains(&path) => Self::Telemetry(Protocol::Otlp),
             "/v1/heads" | "/v1/plans" => Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator]),
-            "/v1/receipts" => Self::Needs(&[Scope::Agent]),
+            "/v1/receipts" | "/v1/state-reports" => Self::Needs(&[Scope::Agent]),
             "/v1/status" | "/v1/status/summary" | "/v1/status/targets" | "/metrics" => {
                 Self::Needs(&[Scope::Read, Scope::Operator])
             }
@@ -69,7 +69,7 @@ impl Access {
             path if path.starts_with("/v1/evidence/") || path.starts_with("/v1/bundles/") => {
                 Self::Needs(&[Scope::Read, Scope::Operator])
             }
-            path if path.starts_with("/v1/roots/") => {
+            path if path.starts_with("/v1/roots/") || path.starts_with("/v1/rosters/") => {
                 Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator])
             }
             _ => Self::Needs(&[Scope::Operator]),
@@ -316,6 +316,8 @@ mod tests {
             ("/v1/plans", &readers),
             ("/v1/roots/1", &readers),
             ("/v1/receipts", &[Scope::Agent]),
+            ("/v1/state-reports", &[Scope::Agent]),
+            ("/v1/rosters/0", &readers),
             ("/v1/status", &[Scope::Operator, Scope::Read]),
             ("/v1/status/summary", &[Scope::Operator, Scope::Read]),
             ("/v1/status/targets", &[Scope::Operator, Scope::Read]),

@@ -10,9 +10,9 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::{AgentApi, ApiError, news};
+use super::{AgentApi, ApiError, heard::stated_rules, news};
 use quorate_api::Heads;
-use quorate_documents::head::Head;
+use quorate_documents::{head::Head, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{HeadNumber, Shard};
@@ -78,7 +78,12 @@ fn known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiE
     known.collect::<Option<_>>().ok_or_else(wrong)
 }
 
+/// Counts a request as a sign of life, unless its sender also sends state reports, or cannot follow the cluster's rules.
 fn note_agent(api: &AgentApi, headers: &HeaderMap) {
+    let reports = Rules::numbered(stated_rules(headers)).is_some_and(Rules::observes_targets);
+    if reports || api.in_force.borrow().genesis.rules.observes_targets() {
+        return;
+    }
     let Some(key) = headers.get(AGENT_HEADER).and_then(|key| key.to_str().ok()?.parse().ok()) else {
         return api.heard.note(headers, wall_clock());
     };

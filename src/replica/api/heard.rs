@@ -1,7 +1,8 @@
-//! Which agents ask for heads: one that no longer does is away, and nobody applies its target's plans.
+//! Which targets have a live agent. Without one, nobody applies a target's plans.
 //!
-//! An agent names its target or its key in a header, which proves nothing and lets nobody in. The first released agents do not. Invariant:
-//! the names kept are bounded, whatever clients send.
+//! Current agents sign state reports for the targets that they serve. Those of the second release only name their target or their key in
+//! a header when they ask for heads, which proves nothing, and those of the first do not even that. Invariant: the names kept are
+//! bounded, whatever clients send.
 //!
 //! Agents also state the newest rules that they can follow. Outdated ones block a move to newer rules.
 
@@ -18,7 +19,7 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
 
 /// More than a cluster's targets; further names are not kept.
-const MAX_NAMES: usize = 16_384;
+const MAX_NAMES: usize = 32_768;
 
 /// An agent asks again within a third of the time after which heads are stale, and no answer takes longer than 30 s.
 pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
@@ -48,6 +49,8 @@ pub(super) enum AgentName {
 #[derive(Debug, Default)]
 struct Heard {
     named: BTreeMap<TargetId, UnixMillis>,
+    /// Which key last reported that it can read each target, and when.
+    reported: BTreeMap<TargetId, (KeyId, UnixMillis)>,
     /// When the targets of each bound key were last looked up.
     keys: BTreeMap<KeyId, UnixMillis>,
     /// When somebody last asked without a name: it may be the agent of any target.
@@ -57,6 +60,17 @@ struct Heard {
     outdated: BTreeMap<(AgentName, u32), UnixMillis>,
     /// When recording started.
     started: UnixMillis,
+}
+
+impl Heard {
+    fn last(&self, target: &TargetId) -> Option<UnixMillis> {
+        self.named.get(target).copied().max(self.reported.get(target).map(|(_, at)| *at))
+    }
+}
+
+/// Returns the number of the newest rules that a request's sender can follow, or 0 if it states none.
+pub(super) fn stated_rules(headers: &HeaderMap) -> u32 {
+    headers.get(RULES_HEADER).and_then(|number| number.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
 impl HeardAgents {
@@ -71,7 +85,7 @@ impl HeardAgents {
     /// and send no `User-Agent`.
     pub(super) fn note_rules(&self, headers: &HeaderMap, polls_a_shard: bool, now: UnixMillis) {
         let text = |name: &'static str| headers.get(name).and_then(|value| value.to_str().ok());
-        let rules: u32 = text(RULES_HEADER).and_then(|number| number.parse().ok()).unwrap_or(0);
+        let rules = stated_rules(headers);
         if rules >= Rules::NEWEST.number() {
             return;
         }
@@ -129,10 +143,28 @@ impl HeardAgents {
         }
     }
 
-    /// When an agent that named this target last asked.
+    /// Records that a bound key has reported on a target. Returns false if it cannot read the target while another agent can.
+    pub(super) fn note_report(&self, target: &TargetId, key: KeyId, can_read: bool, now: UnixMillis) -> bool {
+        let reported = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).reported;
+        if can_read {
+            reported.insert(target.clone(), (key, now));
+        }
+        reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENT_AFTER)
+    }
+
+    /// Forgets the targets and keys that are gone.
+    pub(crate) fn retain(&self, is_present: impl Fn(&TargetId) -> bool, now: UnixMillis) {
+        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        heard.named.retain(|target, _| is_present(target));
+        heard.reported.retain(|target, _| is_present(target));
+        heard.keys.retain(|_, last| now.since(*last) < SILENT_AFTER);
+        heard.outdated.retain(|_, last| now.since(*last) < SILENT_AFTER);
+    }
+
+    /// When an agent of this target last showed that it is alive.
     #[must_use]
     pub fn last_asked(&self, target: &TargetId) -> Option<UnixMillis> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).named.get(target).copied()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).last(target)
     }
 
     /// Since when the target's agent is silent; `None` while it asks. One that was never heard here is silent since `unheard`, if that
@@ -146,7 +178,7 @@ impl HeardAgents {
     ) -> Option<UnixMillis> {
         let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let unheard = unheard.map(|unheard| heard.unnamed.map_or(unheard, |unnamed| unnamed.max(unheard)));
-        heard.named.get(target).copied().or(unheard).filter(|last| now.since(*last) >= SILENT_AFTER)
+        heard.last(target).or(unheard).filter(|last| now.since(*last) >= SILENT_AFTER)
     }
 }
 

@@ -19,7 +19,9 @@ mod refused;
 mod removed_targets;
 mod request_log;
 mod roots;
+mod rosters;
 mod series;
+mod state_reports;
 mod submissions;
 mod waiting;
 
@@ -36,7 +38,7 @@ use tokio::sync::watch;
 
 use quorate_documents::root::Operators;
 use quorate_execute::feed::Feed;
-use quorate_knowledge::fold::{Conduct, EvidenceLog, Operations, Parties};
+use quorate_knowledge::fold::{Belief, Conduct, EvidenceLog, Operations, Parties};
 use quorate_types::{Committee, SecretKey};
 
 pub use heard::HeardAgents;
@@ -64,6 +66,8 @@ pub struct AgentApi {
     pub in_force: watch::Receiver<Arc<InForce>>,
     /// What operators have ordered: whose receipts count, and which counters are used.
     pub operations: watch::Receiver<Arc<Operations>>,
+    /// What the cluster believes about each target, by its place in the genesis.
+    pub beliefs: watch::Receiver<Arc<Vec<Belief>>>,
     /// What became of operators' requests; a change wakes the requests that wait.
     pub requests: watch::Receiver<Arc<RequestLog>>,
     /// The series that reports had lately.
@@ -110,6 +114,8 @@ pub fn router(api: AgentApi) -> Router {
         .merge(advice::router())
         .merge(roots::router())
         .merge(receipts::router())
+        .merge(rosters::router())
+        .merge(state_reports::router())
         .merge(operator_requests::router())
         .merge(outdated_agents::router())
         .merge(policies::router())

@@ -89,7 +89,7 @@ fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static s
     Ok(receipt)
 }
 
-const fn reason(error: &ReceiptError) -> &'static str {
+pub(super) const fn reason(error: &ReceiptError) -> &'static str {
     match error {
         ReceiptError::Envelope(EnvelopeError::UnknownKey(_)) => "unbound_key",
         ReceiptError::Envelope(EnvelopeError::Malformed(_) | EnvelopeError::TooLarge { .. })
@@ -104,7 +104,7 @@ const fn reason(error: &ReceiptError) -> &'static str {
     }
 }
 
-fn refused(error: &ReceiptError, target: Option<&TargetId>) -> ApiError {
+pub(super) fn refused(error: &ReceiptError, target: Option<&TargetId>) -> ApiError {
     match error {
         ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => {
             let target = target.map_or("the target", TargetId::as_str);

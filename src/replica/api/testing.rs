@@ -82,6 +82,7 @@ pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
         in_force: watch::channel(InForce::new(&genesis())).1,
         // What is in them can be read after their senders are gone.
         operations: watch::channel(Arc::new(state.operations().clone())).1,
+        beliefs: watch::channel(Arc::new(state.belief(0).into_iter().collect())).1,
         requests: watch::channel(Arc::default()).1,
         series: watch::channel(Arc::default()).1,
         evidence: watch::channel(Arc::default()).1,

@@ -9,12 +9,13 @@ use crate::outside::Outside;
 use quorate_api::status::{
     AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
 };
+use quorate_cycle::health;
 use quorate_documents::{
     head::Mode,
     policy::{Approvals, OwnersApproval},
 };
 use quorate_knowledge::{
-    fold::{Consent, State},
+    fold::{Consent, Permit, State},
     log::change::Change,
     windows::snapshot::TrackRecord,
 };
@@ -34,6 +35,8 @@ pub(super) struct Lines {
     written: Vec<usize>,
     /// Where the next look begins.
     next: usize,
+    /// When each target that lacked an agent was first looked at: a new target's agent needs time to start.
+    first_missed: BTreeMap<TargetId, UnixMillis>,
 }
 
 impl Lines {
@@ -44,7 +47,8 @@ impl Lines {
             .into_iter()
             .map(|line| (line.target, (line.agent_silent_since_ms, line.agent_asked_ms)));
         let agents: BTreeMap<TargetId, _> = agents.collect();
-        *self = Self::default();
+        *self = Self { first_missed: take(&mut self.first_missed), ..Self::default() };
+        self.first_missed.retain(|target, _| genesis.place(target).is_some());
         for (place, target) in genesis.present_targets() {
             let (agent_silent_since_ms, agent_asked_ms) = agents.get(&target.id).copied().unwrap_or_default();
             lines.push(TargetStatus {
@@ -84,6 +88,8 @@ impl Lines {
                 touched.extend(self.line_of(&plan.document().target, state));
             } else if let Change::ReceiptLogged { receipt, .. } = change {
                 touched.extend(self.line_of(&receipt.target, state));
+            } else if let Change::Target { target, .. } = change {
+                touched.extend(self.line_of(target, state));
             }
         }
         self.write(touched, lines, state);
@@ -99,12 +105,18 @@ impl Lines {
     ) {
         let end = self.places.len().min(self.next + LINES_A_LOOK);
         for (nth, line) in (self.next..).zip(&mut lines[self.next..end]) {
-            // Who takes an agent away for good stops its target.
-            let has_receipts = state.operations().target(self.places[nth]).is_some_and(|permit| {
-                !permit.is_stopped() && line.agents.iter().any(|key| permit.receipt_counter(*key) > 0)
-            });
-            let silent = outside.silent_since(&line.target, has_receipts, now);
-            let asked = outside.agents.last_asked(&line.target);
+            let (place, asked) = (self.places[nth], outside.agents.last_asked(&line.target));
+            let has_receipts =
+                |permit: &Permit| line.agents.iter().any(|key| permit.receipt_counter(*key) > 0);
+            let expected_since = if state.genesis().rules.observes_targets() {
+                let is_expected = asked.is_none() && health::needs_agent(state, place);
+                is_expected.then(|| *self.first_missed.entry(line.target.clone()).or_insert(now))
+            } else {
+                // Who takes an agent away for good stops its target.
+                let permit = state.operations().target(place).filter(|permit| !permit.is_stopped());
+                permit.is_some_and(has_receipts).then_some(outside.began)
+            };
+            let silent = outside.agents.silent_since(&line.target, expected_since, now);
             if (line.agent_silent_since_ms, line.agent_asked_ms) != (silent, asked) {
                 (line.agent_silent_since_ms, line.agent_asked_ms) = (silent, asked);
                 self.written.push(nth);
@@ -164,6 +176,13 @@ fn write(line: &mut TargetStatus, place: usize, state: &State) {
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_WITHIN);
+    if let Some(belief) = state.belief(place) {
+        let restraints = belief.restraints;
+        (line.state, line.unreadable_since_ms) = (belief.state, belief.unreadable_since);
+        (line.changed_by_hand_ms, line.contested) =
+            (restraints.changed_by_hand, restraints.is_contested().then_some(restraints.resets));
+        line.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
+    }
     if let Some(known) = state.target(place) {
         line.contradicted_since_ms = known.contradiction.map(|contradiction| contradiction.since);
         (line.seq, line.plan) = (known.newest_seq, known.newest_plan);

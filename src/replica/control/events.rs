@@ -12,7 +12,7 @@ use quorate_documents::{certified::Certified, finding::Finding, genesis::policie
 use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::{
-        change::{Change, ClosedWindow},
+        change::{Change, ClosedWindow, TargetFact},
         refusal::OperatorRefusal,
     },
     windows::snapshot::Finality,
@@ -165,6 +165,7 @@ impl Events {
                     next: next.committee().epoch(),
                     replicas: next.committee().size().replicas(),
                 }),
+                Change::Target { target, fact } => log_fact(target, fact),
                 Change::RootRefused(why) => tracing::warn!(
                     target: LOG_TARGET, %why, "a root begins no epoch"
                 ),
@@ -270,4 +271,25 @@ fn trace_evidence(evidence: &VerifiedEvidence) {
         target: LOG_TARGET,
         %offender, kind, about = %evidence.slot(), "a replica is proven to have broken a rule"
     );
+}
+
+fn log_fact(target: &quorate_types::TargetId, fact: &TargetFact) {
+    match fact {
+        TargetFact::Observed(state) => {
+            tracing::debug!(target: LOG_TARGET, %target, %state, "observed a target");
+        }
+        TargetFact::ChangedByHand { from, to } => {
+            tracing::info!(target: LOG_TARGET, %target, %from, %to, "a target was changed by hand");
+        }
+        // An engine's outage affects thousands of targets at once, and the status lists them.
+        TargetFact::Unreadable | TargetFact::Readable => {
+            tracing::debug!(target: LOG_TARGET, %target, ?fact, "an agent's access to a target has changed");
+        }
+        TargetFact::PlanWithdrawn(seq) => {
+            tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has answered a plan, so it is on hold");
+        }
+        TargetFact::HaltedTemplate(template) => tracing::warn!(
+            target: LOG_TARGET, %target, template, "a template has halted: its plans were judged worse or undone"
+        ),
+    }
 }

@@ -47,7 +47,10 @@ impl Served {
             }
             for change in changes {
                 if let Change::PlanLogged(plan) = change {
-                    feed.insert_plan(Arc::new(Certified::clone(plan)));
+                    // The state has the same plan, unless a newer one follows in this block.
+                    let newest =
+                        state.newest_plan(&plan.document().target).filter(|it| it.digest() == plan.digest());
+                    feed.insert_plan(newest.map_or_else(|| Arc::new(Certified::clone(plan)), Arc::clone));
                 }
             }
         });

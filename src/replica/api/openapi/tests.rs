@@ -42,6 +42,8 @@ fn described() -> Value {
         api::policies::describe,
         api::receipts::describe,
         api::removed_targets::describe,
+        api::rosters::describe,
+        api::state_reports::describe,
         api::roots::describe,
         api::series::describe,
         health::describe,

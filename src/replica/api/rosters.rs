@@ -1,0 +1,38 @@
+//! `GET /v1/rosters/{shard}`: the owners, agent keys and labels of a shard's targets.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    extract::{Path, State, rejection::PathRejection},
+    routing::get,
+};
+
+use super::{AgentApi, ApiError};
+use quorate_documents::roster::Roster;
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route("/v1/rosters/{shard}", get(roster))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::Description) {
+    document
+        .get("/v1/rosters/{shard}", "The owners, agent keys and labels of a shard's targets")
+        .part::<u16>("shard", "The shard's number")
+        .answers(
+            200,
+            "The roster in force. Under rules 3, heads carry the SHA-256 of these bytes",
+            serde_json::json!({"application/json": {"schema": {"type": "object"}}}),
+        )
+        .refuses(&[(400, "The shard is not a number")]);
+}
+
+async fn roster(
+    State(api): State<AgentApi>,
+    path: Result<Path<u16>, PathRejection>,
+) -> Result<Json<Roster>, ApiError> {
+    let Path(shard) = path?;
+    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    Ok(Json(quorate_knowledge::fold::roster(shard.into(), &in_force.genesis, &operations)))
+}

@@ -1,0 +1,125 @@
+//! `POST /v1/state-reports`: the states in which an agent found its targets. It also shows which targets have a live agent.
+//!
+//! Agents report all their targets regularly. Invariant: a report is ordered only if all of it is news, so unchanged targets add nothing
+//! to the log. Otherwise the response names the news, and the agent signs a report of only those.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    body::Bytes,
+    extract::{DefaultBodyLimit, State, rejection::BytesRejection},
+    http::StatusCode,
+    routing::post,
+};
+
+use super::{AgentApi, ApiError, DocumentKind, Stage, receipts};
+use quorate_api::StateNews;
+use quorate_documents::state_report::{Found, STATE_REPORT_LIFETIME, VerifiedStateReport};
+use quorate_knowledge::{fold::Permit, log::command::ControlCommand};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route("/v1/state-reports", post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::Description) {
+    document
+        .post("/v1/state-reports", "Post the states in which an agent found its targets")
+        .takes_json::<quorate_types::Envelope>("The signed state report")
+        .json::<StateNews>(
+            200,
+            "It is not ordered. Send a report of only the targets in `news`, if there are any",
+        )
+        .json::<StateNews>(202, "All of it is news, and it waits to be ordered here")
+        .refuses(&[
+            (400, "The report is malformed"),
+            (403, "The signature does not verify, or the key is bound to none of the targets"),
+            (409, "It was signed more than two minutes from now"),
+            (413, "It is too large"),
+            (429, "Too many documents of this key wait: send it again after `Retry-After`"),
+            (503, "There is no capacity, or the replica stops: send it again after `Retry-After`"),
+        ]);
+}
+
+async fn receive(
+    State(api): State<AgentApi>,
+    body: Result<Bytes, BytesRejection>,
+) -> Result<(StatusCode, Json<StateNews>), ApiError> {
+    let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
+    let (genesis, beliefs, now) = (&in_force.genesis, Arc::clone(&api.beliefs.borrow()), wall_clock());
+    let agents = |target: &TargetId| operations.target(genesis.place(target)?).map(Permit::agents);
+    let verified =
+        VerifiedStateReport::verify(&body?, agents, api.members.committee.cluster()).map_err(|error| {
+            api.refused.count(DocumentKind::Receipt, Stage::Api, receipts::reason(&error));
+            receipts::refused(&error, None)
+        })?;
+    let (report, signer) = (verified.report(), verified.signer());
+    if now.since(report.at).max(report.at.since(now)) > STATE_REPORT_LIFETIME {
+        return Err(ApiError::Conflict(
+            "the report's time is more than two minutes off; check the agent's clock".to_owned(),
+        ));
+    }
+    let mut news = Vec::new();
+    for (target, observation) in &report.targets {
+        let is_bound =
+            |place: &usize| operations.target(*place).is_some_and(|permit| permit.is_bound(signer));
+        let Some(place) = genesis.place(target).filter(is_bound) else { continue };
+        let counts = api.heard.note_report(target, signer, observation.found != Found::Unreadable, now);
+        let is_news =
+            beliefs.get(place).is_some_and(|it| it.is_news(&genesis.targets[place].kind, observation));
+        if counts && is_news && genesis.rules.observes_targets() {
+            news.push(target.clone());
+        }
+    }
+    if news.len() < report.targets.len() {
+        return Ok((StatusCode::OK, Json(StateNews { news })));
+    }
+    let command = ControlCommand::StateReport { envelope: verified.envelope().to_json() };
+    api.submitter.submit(DocumentKind::Receipt, signer, command).await?;
+    Ok((StatusCode::ACCEPTED, Json(StateNews::default())))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::StatusCode;
+    use serde_json::json;
+
+    use crate::api::testing::Replica;
+    use quorate_documents::{
+        fixtures::{agent_key, committee, replica_keys, target},
+        plan::DesiredState,
+        state_report::{Found, Observation, StateReport},
+    };
+    use quorate_runtime::clock::wall_clock;
+    use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
+
+    fn report(targets: &[TargetId], found: Found, age: u64, key: &SecretKey) -> Vec<u8> {
+        let at = wall_clock().minus(Millis::from_secs(age));
+        let observation = Observation { seq: CycleNumber::ZERO, at, found };
+        let targets = targets.iter().map(|target| (target.clone(), observation)).collect();
+        StateReport { v: 1, cluster: committee().cluster(), at, targets }.sign(key).to_json()
+    }
+
+    #[tokio::test]
+    async fn only_a_fresh_report_of_nothing_but_news_is_ordered() {
+        let (mut replica, state) = (Replica::new(), Found::State(DesiredState::Slots { slots: 5 }));
+        let (own, mixed) = ([target()], [target(), TargetId::new("other").expect("a valid name")]);
+        for (body, status) in [
+            (report(&own, state, 0, &replica_keys()[0]), StatusCode::FORBIDDEN),
+            (report(&own, state, 600, &agent_key()), StatusCode::CONFLICT),
+        ] {
+            assert_eq!(replica.post("/v1/state-reports", body).await.0, status);
+            assert_eq!(replica.api.heard.last_asked(&target()), None);
+        }
+        let served = replica.post("/v1/state-reports", report(&own, Found::Served, 0, &agent_key())).await;
+        assert_eq!(served, (StatusCode::OK, json!({"news": []})));
+        assert!(replica.api.heard.last_asked(&target()).is_some());
+        let partly = replica.post("/v1/state-reports", report(&mixed, state, 0, &agent_key())).await;
+        assert_eq!((partly, replica.taken.len()), ((StatusCode::OK, json!({"news": [target()]})), 0));
+        let (status, _) = replica.post("/v1/state-reports", report(&own, state, 0, &agent_key())).await;
+        assert_eq!((status, replica.taken.len()), (StatusCode::ACCEPTED, 1));
+    }
+}
