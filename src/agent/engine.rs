@@ -1,4 +1,5 @@
-//! How many targets of one engine are read or changed at once. A target sends one request at a time, so this bounds requests.
+//! How many targets of one engine are read or changed at once, and how often routine reads begin. A target sends one request at a time,
+//! so this bounds requests.
 //!
 //! Invariant: targets that failed last time and routine readings together take at most half of the turns, so that they cannot keep
 //! a healthy target's plan waiting.
@@ -20,6 +21,9 @@ use crate::actuator::ActuatorError;
 /// How long an engine's `Retry-After` is heeded.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
+/// How many routine reads begin in a second by default. 500 targets are then all read within 25 s.
+const READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(20).expect("not zero");
+
 /// An engine's turns. Copies share them.
 #[derive(Clone, Debug)]
 pub struct Engine {
@@ -27,6 +31,10 @@ pub struct Engine {
     turns: Arc<Semaphore>,
     low_turns: Arc<Semaphore>,
     paused_until: Arc<Mutex<Option<Instant>>>,
+    /// The time between two routine reads.
+    read_gap: Duration,
+    /// When the next one may begin. The lock is the queue.
+    next_read: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 /// Whether a target may take any turn.
@@ -52,7 +60,26 @@ impl Engine {
             turns: Arc::new(Semaphore::new(at_once)),
             low_turns: Arc::new(Semaphore::new((at_once / 2).max(1))),
             paused_until: Arc::default(),
+            read_gap: Duration::from_secs(1) / u32::from(READS_PER_SECOND.get()),
+            next_read: Arc::default(),
         }
+    }
+
+    /// Sets how many routine reads may begin in a second. Plans are not limited by it.
+    #[must_use]
+    pub fn with_reads_per_second(self, reads: NonZeroU16) -> Self {
+        Self { read_gap: Duration::from_secs(1) / u32::from(reads.get()), ..self }
+    }
+
+    /// Waits until the next routine read may begin, and for a turn.
+    pub(crate) async fn routine_turn(&self) -> Turn {
+        let mut next_read = self.next_read.lock().await;
+        if let Some(at) = *next_read {
+            tokio::time::sleep_until(at).await;
+        }
+        let turn = self.turn(Priority::Low).await;
+        *next_read = Some(Instant::now() + self.read_gap);
+        turn
     }
 
     pub(crate) fn of_one_target() -> Self {

@@ -1,11 +1,13 @@
 //! [`AnyActuator`]: the one that flags or a file have chosen.
 
-use super::{Actuator, ActuatorError, Airflow, Exec, Http, WorkerPool};
+use super::{Actuator, ActuatorError, Airflow, Exec, Http, Listed, WorkerPool};
+use crate::engine::Engine;
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
 use quorate_execute::agent::{Aim, Attempt};
+use quorate_types::Millis;
 
 /// One of the built-in actuators.
 #[derive(Debug)]
@@ -27,6 +29,22 @@ impl Actuator for AnyActuator {
             Self::Http(http) => http.read(plan).await,
             Self::Airflow(airflow) => airflow.read(plan).await,
             Self::WorkerPool(pool) => pool.read(plan).await,
+        }
+    }
+
+    async fn observe(
+        &self,
+        probe: &Plan,
+        engine: &Engine,
+        max_age: Millis,
+    ) -> Option<Result<Listed, ActuatorError>> {
+        match self {
+            Self::Exec(_) | Self::Http(_) => None,
+            Self::Airflow(airflow) => airflow.observe(probe, engine, max_age).await,
+            Self::WorkerPool(pool) => {
+                let at = quorate_runtime::clock::wall_clock();
+                Some(pool.read(probe).await.map(|state| Listed { state: Some(state), at }))
+            }
         }
     }
 

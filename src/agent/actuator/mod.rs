@@ -23,18 +23,34 @@ use std::{future::Future, time::Duration};
 
 use axum::http::StatusCode;
 
+use crate::engine::Engine;
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Limits, Plan},
 };
 use quorate_execute::agent::{Aim, Attempt};
 use quorate_runtime::http::client::{HttpAnswer, HttpError};
+use quorate_types::{Millis, UnixMillis};
 
 /// Reads and sets one target.
 pub trait Actuator: Send + Sync {
     /// The state that the target is in now, in the kind that the plan speaks of. It is not asked of a notice: nobody can read
     /// what people know.
     fn read(&self, plan: &Plan) -> impl Future<Output = Result<DesiredState, ActuatorError>> + Send;
+
+    /// Returns the target's state without a request of its own: from a list of all targets that is at most `max_age` old, or from
+    /// memory. Without that, `read` is called at the engine's rate.
+    ///
+    /// `probe` is no real plan. Like the one that `read` gets for a routine read, it only names the target and its kind.
+    fn observe(
+        &self,
+        probe: &Plan,
+        engine: &Engine,
+        max_age: Millis,
+    ) -> impl Future<Output = Option<Result<Listed, ActuatorError>>> + Send {
+        let _ = (probe, engine, max_age);
+        async { None }
+    }
 
     /// Gives the target the state that the plan has for this aim. Doing it twice is doing it once, and the attempt
     /// tells a repetition from the same change made anew. Whether it worked is told by reading, not by this answer.
@@ -44,6 +60,15 @@ pub trait Actuator: Send + Sync {
         aim: Aim,
         attempt: Attempt,
     ) -> impl Future<Output = Result<(), ActuatorError>> + Send;
+}
+
+/// A target's state in a list of all targets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listed {
+    /// Its state, or `None` if the list changed while it was read and may have skipped the target.
+    pub state: Option<DesiredState>,
+    /// When the reading of the list began.
+    pub at: UnixMillis,
 }
 
 /// Why the target could not be read or set.

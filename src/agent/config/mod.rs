@@ -11,6 +11,7 @@ pub use pattern::Pattern;
 pub use targets::FileTargets;
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     num::NonZeroU16,
     path::{Path, PathBuf},
@@ -20,18 +21,20 @@ use std::{
 use toml::Spanned;
 
 use self::{
-    pattern::parts_in,
+    pattern::{Parts, parts_in},
     text::{AirflowText, EngineText, FileText, PoolMetricsText, TargetText, Texts},
 };
 use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
 use quorate_runtime::config_file::{ConfigError, Source, SpanText};
-use quorate_types::{Millis, ShortName};
+use quorate_types::{Millis, ShortName, TargetId};
 
 /// A file with every key.
 pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");
 
 /// A plan takes three or four requests, so an engine that answers in 100 ms gets through a thousand plans within ten seconds.
 const AT_ONCE: NonZeroU16 = NonZeroU16::new(48).expect("not zero");
+/// The default of `reads_per_second` for an Airflow. Its lists give 5,000 DAGs in 50 requests.
+const AIRFLOW_READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(4).expect("not zero");
 /// As `--command-timeout`.
 const COMMAND_TIMEOUT: Millis = Millis::from_secs(30);
 /// As `--airflow-timeout`.
@@ -63,6 +66,8 @@ pub struct AgentFile {
     /// Where traces go.
     pub otlp_traces: Option<String>,
     name: String,
+    /// The owners whose targets it serves. Without any, they are pinned at the first start.
+    owners: Option<BTreeSet<String>>,
     engines: Vec<EngineTable>,
 }
 
@@ -70,6 +75,7 @@ pub struct AgentFile {
 struct EngineTable {
     name: String,
     at_once: NonZeroU16,
+    reads_per_second: Option<NonZeroU16>,
     ca_file: Option<PathBuf>,
     pool_metrics: Option<PoolMetricsText>,
     targets: Vec<(Cover, Through)>,
@@ -152,12 +158,20 @@ impl AgentFile {
             http: file.http,
             otlp_traces: file.otlp_traces,
             name: name.to_owned(),
+            owners: file.owner.map(|owners| checking.owners(&owners)).transpose()?,
             engines,
         })
     }
 }
 
 impl Cover {
+    /// Returns the place of the pattern that covers a target, and the values of its placeholders.
+    fn parts(&self, target: &TargetId, labels: &Parts) -> Option<(usize, Parts)> {
+        let found =
+            self.ids.iter().enumerate().find_map(|(place, id)| Some((place, id.values(target, labels)?)));
+        found.filter(|_| !self.except.iter().any(|except| except.values(target, labels).is_some()))
+    }
+
     /// Checks the parts of the name that an actuator uses. One that tells no two targets apart would apply the plans of all to one thing.
     fn check_use(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
@@ -188,12 +202,20 @@ impl Checking<'_> {
         }
     }
 
+    fn owners(&self, texts: &Spanned<Texts>) -> Result<BTreeSet<String>, ConfigError> {
+        match texts.get_ref().all() {
+            [] => Err(self.source.error(texts.span(), "name at least one owner, as the root does")),
+            owners => Ok(owners.iter().cloned().collect()),
+        }
+    }
+
     fn timeout(&self, span: Option<&Spanned<SpanText>>, default: Millis) -> Result<Duration, ConfigError> {
         Ok(Duration::from_millis(self.span(span)?.unwrap_or(default).as_millis()))
     }
 
     fn engine(&self, engine: EngineText) -> Result<EngineTable, ConfigError> {
-        let EngineText { name, at_once, ca_file, airflow, worker_pool_metrics, target } = engine;
+        let EngineText { name, at_once, reads_per_second, ca_file, airflow, worker_pool_metrics, target } =
+            engine;
         ShortName::new(name.get_ref()).map_err(|error| self.source.error(name.span(), error.to_string()))?;
         if target.is_empty() {
             return Err(self.source.error(name.span(), "this engine has no [[engine.target]]"));
@@ -201,6 +223,7 @@ impl Checking<'_> {
         Ok(EngineTable {
             name: name.into_inner(),
             at_once: at_once.unwrap_or(AT_ONCE),
+            reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
             ca_file: ca_file.map(|path| self.folder.join(path)),
             pool_metrics: worker_pool_metrics,
             targets: target

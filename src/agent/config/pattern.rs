@@ -1,6 +1,7 @@
 //! Patterns for targets' names, and texts that use the parts of a name.
 //!
-//! Invariant: a part is never empty, has no `/`, and is not `.` or `..`, so it stays within its place in a path.
+//! Invariant: a part of a name is never empty, has no `/`, and is not `.` or `..`, so it stays within its place in a path. A label can be
+//! any other text, so it is never filled into a program's path.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -76,6 +77,20 @@ impl Pattern {
         parts(&self.pieces, target.as_str())
     }
 
+    /// Like [`Self::parts`], but a label replaces the part of the same name. A label with a `/` can also stand for several parts.
+    pub(super) fn values(&self, target: &TargetId, labels: &Parts) -> Option<Parts> {
+        let label = |key: &String| labels.get(key).filter(|label| !matches!(label.as_str(), "." | ".."));
+        let labelled = |piece: &Piece| match piece {
+            Piece::Part(key) => label(key).map_or_else(|| piece.clone(), |label| Piece::Text(label.clone())),
+            Piece::Text(_) | Piece::Any => piece.clone(),
+        };
+        let by_labels = || parts(&self.pieces.iter().map(labelled).collect::<Vec<_>>(), target.as_str());
+        let mut values = self.parts(target).or_else(by_labels)?;
+        let own = labels.keys().filter(|key| self.has_part(key));
+        values.extend(own.filter_map(|key| Some((key.clone(), label(key)?.clone()))));
+        Some(values)
+    }
+
     pub(super) fn has_part(&self, name: &str) -> bool {
         self.pieces.contains(&Piece::Part(name.to_owned()))
     }
@@ -111,15 +126,42 @@ pub(super) fn parts_in(text: &str) -> impl Iterator<Item = &str> {
     text.split("{target.").skip(1).map(|rest| rest.split_once('}').map_or(rest, |(name, _)| name))
 }
 
-/// The text with `{target}` and each `{target.NAME}` replaced. No value has a brace.
+/// Returns the text with `{target}` and each `{target.NAME}` replaced. Braces in a value stay as they are.
 pub(super) fn fill(text: &str, target: &TargetId, parts: &Parts) -> String {
-    let text = text.replace("{target}", target.as_str());
-    parts.iter().fold(text, |text, (name, part)| text.replace(&format!("{{target.{name}}}"), part))
+    let mut pieces = text.split('{');
+    let first = pieces.next().unwrap_or_default().to_owned();
+    pieces.fold(first, |filled, piece| {
+        let value = |name: &str| match name.strip_prefix("target.") {
+            Some(key) => parts.get(key).map(String::as_str),
+            None => (name == "target").then(|| target.as_str()),
+        };
+        match piece.split_once('}').and_then(|(name, rest)| Some((value(name)?, rest))) {
+            Some((value, rest)) => filled + value + rest,
+            None => filled + "{" + piece,
+        }
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Pattern, TargetId, fill};
+
+    #[test]
+    fn a_label_replaces_the_part_of_its_name() {
+        let pattern: Pattern = "pool/{pool}".parse().expect("a valid pattern");
+        for (name, label, expected) in [
+            ("pool/nightly_etl-1a2b", "nightly etl", Some("nightly etl")),
+            ("pool/team/a", "team/a", Some("team/a")),
+            ("pool/team/a", "other", None),
+            ("pool/a", "{target}", Some("{target}")),
+            ("pool/a", "..", Some("a")),
+        ] {
+            let (target, labels) =
+                (TargetId::new(name).expect(name), [("pool".to_owned(), label.to_owned())].into());
+            let filled = pattern.values(&target, &labels).map(|parts| fill("{target.pool}", &target, &parts));
+            assert_eq!(filled.as_deref(), expected, "{name} with {label}");
+        }
+    }
 
     #[test]
     fn a_placeholder_takes_one_part_of_a_name_and_a_star_any_text() {

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     AgentFile, Command, Cover, EngineTable, Through,
-    pattern::{Parts, fill},
+    pattern::{Parts, fill, parts_in},
 };
 use crate::{
     actuator::{
@@ -33,6 +33,7 @@ use quorate_types::TargetId;
 pub struct FileTargets {
     tables: Vec<Table>,
     state_folder: PathBuf,
+    owners: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug)]
@@ -64,7 +65,7 @@ impl FileTargets {
             let refused = |why| ConfigError::of_file(&file.name, format!("engine {}: {why}", engine.name));
             tables.extend(open_engine(engine).map_err(refused)?);
         }
-        Ok(Self { tables, state_folder: state_folder.to_owned() })
+        Ok(Self { tables, state_folder: state_folder.to_owned(), owners: file.owners.clone() })
     }
 
     /// One actuator for each kind of target of each Airflow, to check logins and versions with.
@@ -84,7 +85,10 @@ impl FileTargets {
 fn open_engine(table: &EngineTable) -> Result<Vec<Table>, String> {
     let settings = ClientSettings { ca: table.ca_file.clone(), token_file: None, is_for_engines: true };
     let client = HttpClient::with(&settings).map_err(|error| with_causes(&error))?;
-    let engine = Engine::new(&table.name, table.at_once);
+    let engine = table
+        .reads_per_second
+        .into_iter()
+        .fold(Engine::new(&table.name, table.at_once), Engine::with_reads_per_second);
     let metrics = table.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });
@@ -117,15 +121,27 @@ impl Targets for FileTargets {
     type Actuator = AnyActuator;
 
     fn actuator(&mut self, target: &TargetId) -> Option<Result<(AnyActuator, Engine), String>> {
+        self.actuator_with_labels(target, &Parts::new())
+    }
+
+    fn actuator_with_labels(
+        &mut self,
+        target: &TargetId,
+        labels: &Parts,
+    ) -> Option<Result<(AnyActuator, Engine), String>> {
         self.tables.iter_mut().find_map(|Table { cover, matched, engine, model }| {
-            let (place, parts) =
-                cover.ids.iter().enumerate().find_map(|(place, id)| Some((place, id.parts(target)?)))?;
-            if cover.except.iter().any(|except| except.matches(target)) {
-                return None;
-            }
+            let (place, parts) = cover.parts(target, labels)?;
             matched.insert(place);
             Some(model.actuator(target, parts, &self.state_folder).map(|actuator| (actuator, engine.clone())))
         })
+    }
+
+    fn covers(&self, target: &TargetId, labels: &Parts) -> bool {
+        self.tables.iter().any(|table| table.cover.parts(target, labels).is_some())
+    }
+
+    fn owners(&self) -> Option<BTreeSet<String>> {
+        self.owners.clone()
     }
 
     fn unmatched(&self) -> Vec<String> {
@@ -146,11 +162,19 @@ impl Model {
                 airflow.for_target(own).map(AnyActuator::Airflow).map_err(|error| with_causes(&error))
             }
             Self::Http(http) => Ok(AnyActuator::Http(http.for_target(parts))),
-            Self::Exec(Command { program, arguments, timeout }) => Ok(AnyActuator::Exec(Exec::new(
-                fill(program),
-                arguments.iter().map(fill).collect(),
-                *timeout,
-            ))),
+            Self::Exec(Command { program, arguments, timeout }) => {
+                let is_odd = |value: &String| !target.as_str().contains(value) || value.contains('/');
+                if parts_in(program).filter_map(|key| parts.get(key)).any(is_odd) {
+                    return Err(
+                        "a label cannot be part of a program's path; pass it as an argument".to_owned()
+                    );
+                }
+                Ok(AnyActuator::Exec(Exec::new(
+                    fill(program),
+                    arguments.iter().map(fill).collect(),
+                    *timeout,
+                )))
+            }
             Self::WorkerPool { slots, metrics } => {
                 let pool = WorkerPool::start(WorkerPoolSettings {
                     target: target.clone(),

@@ -18,7 +18,7 @@ use quorate_types::TargetId;
 #[test]
 fn mistakes_are_refused_with_their_place() {
     for (right, wrong, told) in [
-        ("at_once = 8", "at_once = 0", "f:48:11: invalid value"),
+        ("at_once = 8", "at_once = 0", "f:51:11: invalid value"),
         ("at_once = 8", "atonce = 8", "did you mean `at_once`?"),
         ("name = \"trial\"", "name = \"prefect\"", "another engine has this name"),
         ("stale_after = \"30s\"", "stale_after = \"0s\"", "at least 1s"),

@@ -13,6 +13,7 @@ pub(super) struct FileText {
     pub(super) root_file: Option<PathBuf>,
     pub(super) key_file: Option<PathBuf>,
     pub(super) state_dir: Option<PathBuf>,
+    pub(super) owner: Option<Spanned<Texts>>,
     #[serde(default)]
     pub(super) replicas: Vec<String>,
     pub(super) ca_file: Option<PathBuf>,
@@ -31,6 +32,7 @@ pub(super) struct FileText {
 pub(super) struct EngineText {
     pub(super) name: Spanned<String>,
     pub(super) at_once: Option<NonZeroU16>,
+    pub(super) reads_per_second: Option<NonZeroU16>,
     pub(super) ca_file: Option<PathBuf>,
     pub(super) airflow: Option<AirflowText>,
     pub(super) worker_pool_metrics: Option<PoolMetricsText>,

@@ -292,6 +292,8 @@ pub enum Idle {
     RootExpired,
     /// The target has no plan.
     NoPlan,
+    /// The target was removed from the cluster.
+    Removed,
     /// The head's plan was dealt with.
     UpToDate,
     /// The plan waits for operators' approvals, or did not get them.
@@ -306,6 +308,32 @@ pub enum Idle {
     TooEarly,
     /// The plan was taken back while heads were stale and has expired since.
     ExpiredSince,
+}
+
+impl Idle {
+    /// AGENT-9: returns whether the agent could apply a plan and has none to apply, so that it observes the target.
+    #[must_use]
+    pub const fn is_at_rest(self) -> bool {
+        match self {
+            Self::NoPlan
+            | Self::UpToDate
+            | Self::Unapproved
+            | Self::Hold
+            | Self::Revoked
+            | Self::PlanLost
+            | Self::ExpiredSince => true,
+            Self::Stopped
+            | Self::Unsettled
+            | Self::NoHead
+            | Self::Stale
+            | Self::StaleOnHold
+            | Self::HeadOld { .. }
+            | Self::ClockOff { .. }
+            | Self::RootExpired
+            | Self::Removed
+            | Self::TooEarly => false,
+        }
+    }
 }
 
 impl fmt::Display for Idle {
@@ -330,6 +358,7 @@ impl fmt::Display for Idle {
             Self::StaleOnHold => "heads are stale and the newest one holds the target: leaving it as it is",
             Self::RootExpired => "the root has expired: applying nothing new",
             Self::NoPlan => "the target has no plan",
+            Self::Removed => "the target was removed from the cluster: leaving it as it is",
             Self::UpToDate => "up to date",
             Self::Unapproved => "the plan is not approved: applying nothing new",
             Self::Hold => "on hold: applying nothing new",
@@ -419,7 +448,8 @@ fn when_stale(trust: &Trust, state: &AgentState, observed: Option<DesiredState>)
 /// What the newest admitted head lets an agent do, also after a restart. It was verified when it was admitted.
 fn newest_mode(trust: &Trust, state: &AgentState) -> Option<Mode> {
     let head = state.head()?.head()?;
-    entry_of(&head, &trust.target).map(|entry| entry.mode)
+    // AGENT-12: a target that has returned without a plan has none to take back.
+    entry_of(&head, &trust.target).filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode)
 }
 
 /// AGENT-4, and the root's own end.
@@ -445,11 +475,14 @@ fn clock_fault(trust: &Trust, head: &Head, now: &Situation<'_>) -> Option<Idle> 
 /// AGENT-5 and AGENT-6: the entry, when its plan is to be looked at.
 fn sequence<'a>(trust: &Trust, state: &AgentState, head: &'a Certified<Head>) -> Result<&'a HeadEntry, Step> {
     let wait = |idle| Err(Step::Wait(idle));
-    let Some(entry) = entry_of(head.document(), &trust.target) else { return wait(Idle::NoPlan) };
+    let Some(entry) = entry_of(head.document(), &trust.target) else { return wait(Idle::Removed) };
     if let Some(mark) = state.plan() {
         let taken = mark.plan.document().seq;
         if entry.seq < taken && is_lost(&trust.roots, mark.plan.document().epoch) {
             return wait(Idle::PlanLost);
+        }
+        if entry.seq == CycleNumber::ZERO && head.document().roster.is_some() {
+            return wait(Idle::NoPlan); // AGENT-12
         }
         if entry.seq < taken {
             return Err(Step::Discard(DocumentRefusal::SequenceGoneBack { got: entry.seq, newest: taken }));

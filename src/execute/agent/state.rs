@@ -168,15 +168,7 @@ impl PlanMark {
     /// run, and people know what they were told: neither tells anything any more.
     #[must_use]
     pub fn resting_state(&self) -> Option<DesiredState> {
-        let desired = self.plan.document().desired;
-        match desired {
-            DesiredState::Slots { .. }
-            | DesiredState::Number { .. }
-            | DesiredState::Chosen { .. }
-            | DesiredState::Paused {}
-            | DesiredState::Running {} => self.is_in_force().then_some(desired),
-            DesiredState::Retried { .. } | DesiredState::Untold {} | DesiredState::Told { .. } => None,
-        }
+        Some(self.plan.document().desired).filter(|desired| desired.is_lasting() && self.is_in_force())
     }
 }
 
@@ -400,7 +392,10 @@ impl AgentState {
 
     /// As [`Self::raise_head`], with a mark that other targets share.
     pub fn raise_mark(&mut self, mark: &Arc<HeadMark>) -> bool {
-        if self.head().is_some_and(|own| (own.epoch, own.number) >= (mark.epoch, mark.number)) {
+        // AGENT-12: a target can return in another shard, whose heads have their own numbers.
+        if self.head().is_some_and(|own| {
+            own.shard == mark.shard && (own.epoch, own.number) >= (mark.epoch, mark.number)
+        }) {
             return false;
         }
         self.head = Some(Arc::clone(mark));

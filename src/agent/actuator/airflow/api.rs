@@ -18,8 +18,8 @@ use super::{
 };
 use quorate_runtime::http::client::{Bounds, HttpAnswer, HttpClient};
 
-/// A task instance takes some 1.5 KB in a list, and at most a few hundred are asked for.
-const ANSWER_BYTES: usize = 1024 * 1024;
+/// A task instance or a DAG takes about 1.5 KB in a list, and at most a few hundred are asked for. Descriptions and tags add to that.
+const ANSWER_BYTES: usize = 4 * 1024 * 1024;
 
 /// An Airflow's API and how it lets us in.
 #[derive(Debug)]

@@ -25,6 +25,7 @@
 //! Invariant: a request that the engine did not authenticate is repeated once with a new token, never more.
 
 mod api;
+mod list;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -32,8 +33,9 @@ use axum::http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::api::Api;
-use super::{Actuator, ActuatorError, SecretSource, http::percent_encoded, kind};
+use self::{api::Api, list::List};
+use super::{Actuator, ActuatorError, Listed, SecretSource, http::percent_encoded, kind};
+use crate::engine::Engine;
 use quorate_documents::{
     certified::Certified,
     genesis::MOST_RETRIES,
@@ -58,6 +60,9 @@ const NOTED_WITHIN: Millis = Millis::from_secs(10);
 const TRIED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
 /// Airflow's columns for names have 250 (DAGs) and 256 (pools) characters.
 const LONGEST_NAME: usize = 256;
+
+/// From so many targets of one Airflow on, routine reads use its lists. Fewer are cheaper to read one by one if it has many DAGs.
+const LISTS_FROM: usize = 32;
 
 /// What an agent of Airflow is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,6 +152,8 @@ pub enum AirflowSettingsError {
 #[derive(Debug)]
 pub struct Airflow {
     api: Arc<Api>,
+    /// The lists of DAGs and of pools.
+    lists: Arc<[List; 2]>,
     target: AirflowTarget,
     noted_within: Millis,
 }
@@ -166,7 +173,13 @@ impl Airflow {
         target.check()?;
         let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &login;
         secret.read()?;
-        Ok(Self { api: Arc::new(Api::new(client, url, login, timeout)), target, noted_within: NOTED_WITHIN })
+        let lists = Arc::new([List::of_dags(), List::of_pools()]);
+        Ok(Self {
+            api: Arc::new(Api::new(client, url, login, timeout)),
+            lists,
+            target,
+            noted_within: NOTED_WITHIN,
+        })
     }
 
     /// Another target of the same Airflow, with the same connections and token.
@@ -175,7 +188,12 @@ impl Airflow {
     /// [`AirflowSettingsError::Name`].
     pub fn for_target(&self, target: AirflowTarget) -> Result<Self, AirflowSettingsError> {
         target.check()?;
-        Ok(Self { api: Arc::clone(&self.api), target, noted_within: self.noted_within })
+        Ok(Self {
+            api: Arc::clone(&self.api),
+            lists: Arc::clone(&self.lists),
+            target,
+            noted_within: self.noted_within,
+        })
     }
 
     /// Reads the version and the target once, to see at the start whether the address, the login and the name are right.
@@ -502,6 +520,22 @@ impl Actuator for Airflow {
                 Err(self.other_kind(plan))
             }
         }
+    }
+
+    async fn observe(
+        &self,
+        probe: &Plan,
+        engine: &Engine,
+        max_age: Millis,
+    ) -> Option<Result<Listed, ActuatorError>> {
+        let [dags, pools] = &*self.lists;
+        let (list, name) = match (&probe.limits, &self.target) {
+            _ if Arc::strong_count(&self.lists) < LISTS_FROM => return None,
+            (Limits::Switch {}, AirflowTarget::Dag(id)) => (dags, id),
+            (Limits::Slots { .. }, AirflowTarget::Pool(name)) => (pools, name),
+            (_, _) => return None,
+        };
+        Some(list.find(&self.api, (name, self.target.to_string()), engine, max_age).await)
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: Aim, _: Attempt) -> Result<(), ActuatorError> {

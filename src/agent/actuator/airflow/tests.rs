@@ -441,3 +441,48 @@ fn settings_that_cannot_be_right_are_refused_at_the_start() {
     assert!(matches!(refused, Err(AirflowSettingsError::Secret(_))), "{refused:?}");
     assert!(new("http://localhost:8080/team/", pool("extract_pool"), &password).is_ok());
 }
+
+#[tokio::test]
+async fn many_dags_are_observed_with_one_request_for_each_hundred() {
+    use axum::{Json, Router, extract::Query, routing::get};
+    use std::{
+        collections::BTreeMap,
+        num::NonZeroU16,
+        sync::{
+            Arc,
+            atomic::{AtomicUsize, Ordering::Relaxed},
+        },
+    };
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&requests);
+    let list = async move |Query(query): Query<BTreeMap<String, String>>| {
+        if counted.fetch_add(1, Relaxed) == 1 {
+            return Json(serde_json::json!("a broken page"));
+        }
+        let offset: usize = query["offset"].parse().expect("a number");
+        let entry = |nth: usize| serde_json::json!({"dag_id": format!("d{nth}"), "is_paused": (nth != 7).then_some(nth == 170)});
+        Json(
+            serde_json::json!({"dags": Vec::from_iter((offset..250).take(100).map(entry)), "total_entries": 250}),
+        )
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    tokio::spawn(axum::serve(listener, Router::new().route("/api/v2/dags", get(list))).into_future());
+    let folder = TempDir::new().expect("a folder for the test");
+    let token = secret(folder.path(), "token");
+    let settings =
+        AirflowSettings { login: AirflowLogin::Token(token.clone()), ..settings(&url, dag("d0"), token) };
+    let first = Airflow::new(settings, HttpClient::new()).expect("the settings are right");
+    let all: Vec<_> =
+        (0..251).map(|nth| first.for_target(dag(&format!("d{nth}"))).expect("a valid name")).collect();
+    let engine = crate::Engine::new("airflow", NonZeroU16::MIN).with_reads_per_second(NonZeroU16::MAX);
+    let mut unusual = Vec::new();
+    for (nth, airflow) in all.iter().enumerate() {
+        let listed =
+            airflow.observe(&pause_plan(), &engine, Millis::from_secs(3_600)).await.expect("it has a list");
+        let state = listed.ok().and_then(|listed| listed.state);
+        unusual.extend((state != Some(DesiredState::Running {})).then_some((nth, state)));
+    }
+    assert_eq!(unusual, [(7, None), (170, Some(DesiredState::Paused {})), (250, None)]);
+    assert_eq!(requests.load(Relaxed), 4, "three pages, one of them twice");
+}
