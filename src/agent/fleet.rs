@@ -1,27 +1,32 @@
-//! The agent of many targets: one follower of heads, and a worker for each target that heads name and its settings cover.
+//! The agent of many targets: one follower of heads, and a worker for each target that heads name, its settings cover and it is entitled to.
 //!
 //! Invariant: only a certified head adds a target, and a target that cannot be served keeps no other from it.
 
-use std::{path::PathBuf, sync::Arc};
+mod assignment;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use tokio::sync::mpsc;
 
+use self::assignment::Assignment;
 use crate::{
     actuator::Actuator,
     common::{Common, CommonSettings, Scope},
     engine::Engine,
     error::AgentError,
-    event::{Event, TargetEvent},
+    event::TargetEvent,
     follow::{Follower, Wanted},
     insight::Insight,
     listener::Listener,
     pull::Replicas,
-    state_file::{StateFolder, read_state},
-    supervise::{NewWorkers, supervise},
-    worker::Worker,
+    state_file::StateFolder,
+    supervise::supervise,
 };
 use quorate_documents::root::VerifiedRoot;
-use quorate_runtime::causes::with_causes;
 use quorate_types::{Millis, SecretKey, TargetId};
 
 /// What an agent of many targets is given.
@@ -50,6 +55,27 @@ pub trait Targets {
 
     /// The target's actuator and engine, or why there can be none; `None` when it is not one of these targets.
     fn actuator(&mut self, target: &TargetId) -> Option<Result<(Self::Actuator, Engine), String>>;
+
+    /// Like [`Self::actuator`], with the target's labels. The agent calls this one.
+    fn actuator_with_labels(
+        &mut self,
+        target: &TargetId,
+        labels: &BTreeMap<String, String>,
+    ) -> Option<Result<(Self::Actuator, Engine), String>> {
+        let _ = labels;
+        self.actuator(target)
+    }
+
+    /// Returns false if this is certainly not one of these targets. It has no side effects.
+    fn covers(&self, target: &TargetId, labels: &BTreeMap<String, String>) -> bool {
+        let _ = (target, labels);
+        true
+    }
+
+    /// Returns the owners whose targets may be served. Without any, the agent pins those of the first targets that it serves.
+    fn owners(&self) -> Option<BTreeSet<String>> {
+        None
+    }
 
     /// The patterns that no target has matched so far.
     fn unmatched(&self) -> Vec<String>;
@@ -92,6 +118,11 @@ impl FleetAgent {
         Ok(Self { follower: Follower::new(common, folder, Wanted::All, marks) })
     }
 
+    /// Takes the `stale_after` of its settings as a default, which the cluster's replaces even if that is shorter.
+    pub fn use_cluster_stale_after(&mut self) {
+        self.follower.common().is_stale_after_default.store(true, Relaxed);
+    }
+
     /// What can be known of it while it runs.
     #[must_use]
     pub fn insight(&self) -> Insight {
@@ -103,49 +134,7 @@ impl FleetAgent {
     /// # Errors
     /// [`AgentError`] when it ends by itself, which an agent that has seen a contradiction does at every start.
     pub async fn run(self, targets: impl Targets, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
-        let mut roster = Roster { common: Arc::clone(self.follower.common()), targets, counts: None };
-        Box::pin(supervise(self.follower, |named| roster.add(named), stop)).await
-    }
-}
-
-struct Roster<T> {
-    common: Arc<Common>,
-    targets: T,
-    /// How many targets are served and how many are not; absent until that was told once.
-    counts: Option<(usize, usize)>,
-}
-
-impl<T: Targets> Roster<T> {
-    fn add(&mut self, named: Vec<TargetId>) -> NewWorkers<T::Actuator> {
-        let (mut workers, mut events, count) = (Vec::new(), Vec::new(), named.len());
-        for target in named {
-            let Some(made) = self.targets.actuator(&target) else { continue };
-            match made.and_then(|(actuator, engine)| {
-                self.worker(&target, actuator, engine).map_err(|error| with_causes(&error))
-            }) {
-                Ok(worker) => workers.push(worker),
-                Err(error) => {
-                    events.push(TargetEvent { event: Event::NotServed { error }, target: Some(target) });
-                }
-            }
-        }
-        let (targets, others) = self.counts.unwrap_or_default();
-        let (targets, others) = (targets + workers.len(), others + count - workers.len());
-        if self.counts.replace((targets, others)) != Some((targets, others)) {
-            let unmatched = if count == 0 { Vec::new() } else { self.targets.unmatched() };
-            events.push(Event::Serving { targets, others, unmatched }.into());
-        }
-        (workers, events)
-    }
-
-    fn worker(
-        &self,
-        target: &TargetId,
-        actuator: T::Actuator,
-        engine: Engine,
-    ) -> Result<Box<Worker<T::Actuator>>, AgentError> {
-        let roots = self.common.view.borrow().roots.clone();
-        let state = read_state(&self.common.paths.state_of(target), &roots, target)?;
-        Worker::new(Arc::clone(&self.common), target.clone(), state, actuator, engine)
+        let mut assignment = Assignment::new(Arc::clone(self.follower.common()), targets)?;
+        Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)).await
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! It touches no target. Invariant: workers see a head only after f + 1 replicas have answered and the rules have admitted it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tokio::time::Instant;
 
@@ -12,11 +15,13 @@ use crate::{
     event::Event,
     fault::{Fault, FaultKind},
     pull::{Admission, HeadQuestion, HeadQuestions, Round, Shards},
+    roster::ShardRoster,
     state_file::StateFolder,
 };
 use quorate_documents::{certified::Certified, head::Head, root::VerifiedRoot};
 use quorate_execute::agent::{
-    Equivocation, Freshness, HeadMark, HeadRefusal, Trust, admit_head, keeps_mark, newest_head, verify_head,
+    Equivocation, Freshness, HeadMark, HeadRefusal, Trust, admit_head, entry_of, keeps_mark, newest_head,
+    verify_head,
 };
 use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
@@ -40,7 +45,6 @@ pub(crate) struct Follower {
     folder: StateFolder,
     wanted: Wanted,
     questions: HeadQuestions,
-    new_targets: Vec<TargetId>,
     /// How many replicas answered in the last round.
     answered: Option<usize>,
     /// When the next round may begin, after one without news.
@@ -65,18 +69,21 @@ impl Follower {
         wanted: Wanted,
         marks: impl IntoIterator<Item = HeadMark>,
     ) -> Self {
-        let mut new_targets = Vec::new();
         common.view.send_modify(|view| {
             for mark in marks {
+                let roster = ShardRoster::saved(&common, mark.shard);
+                view.stale_after = view.stale_after.max(roster.stale_after());
                 if let Some(head) = mark.head() {
-                    place(view, &head, &mut new_targets);
+                    place(view, &head, common.scope);
+                    view.stale_after = view.stale_after.max(head.stale_after);
                 }
                 let freshness = Freshness::start(Some(&mark), common.stopwatch.elapsed());
-                view.shards.insert(mark.shard, ShardView { head: None, mark: Arc::new(mark), freshness });
+                view.shards
+                    .insert(mark.shard, ShardView { head: None, mark: Arc::new(mark), freshness, roster });
             }
         });
         let questions = HeadQuestions::default();
-        Self { common, folder, wanted, questions, new_targets, answered: None, rests_until: None }
+        Self { common, folder, wanted, questions, answered: None, rests_until: None }
     }
 
     pub(crate) const fn common(&self) -> &Arc<Common> {
@@ -89,11 +96,6 @@ impl Follower {
             let known = self.common.view.borrow().places.get(target).copied();
             (*shard, *is_guess) = (known.unwrap_or(*shard), known.is_none());
         }
-    }
-
-    /// The targets that heads have named for the first time since the last call.
-    pub(crate) fn take_new_targets(&mut self) -> Vec<TargetId> {
-        std::mem::take(&mut self.new_targets)
     }
 
     /// Asks once, and wakes the workers.
@@ -126,7 +128,7 @@ impl Follower {
             after: numbers.map(|(shard, known)| (*shard, known.mark.number)).collect(),
             // A third of the time after which heads are stale, so that two answers may be lost before that. At least a second,
             // so that idle replicas are not asked without a pause.
-            wait_seconds: (self.common.stale_after.as_millis() / 3000).max(1),
+            wait_seconds: (self.common.stale_after(&view).as_millis() / 3000).max(1),
         }
     }
 
@@ -139,7 +141,7 @@ impl Follower {
             let mut answer = Admitting { view: &view, question: &question, asked, signs: &mut signs };
             match wanted {
                 Wanted::Target { target, shard, is_guess } => {
-                    answer.of_target(&common.trust(&view.roots, target, *shard), *is_guess, envelopes)
+                    answer.of_target(&common.trust(&view, target, *shard), *is_guess, envelopes)
                 }
                 Wanted::Search(_) | Wanted::All => answer.of_all(envelopes),
             }
@@ -178,18 +180,30 @@ impl Follower {
             let now = self.common.stopwatch.elapsed();
             // Workers are woken once, at the end of the round.
             self.common.view.send_if_modified(|view| {
-                place(view, head.document(), &mut self.new_targets);
+                let has_other_targets = place(view, head.document(), self.common.scope);
+                view.stale_after = head.document().stale_after.or(view.stale_after);
                 let known = view.shards.get(&mark.shard);
+                let mut roster = known.map(|known| known.roster.clone()).unwrap_or_default();
+                roster.is_current &= !has_other_targets;
                 let mut freshness = known.map_or(Freshness::start(None, now), |known| known.freshness);
                 freshness.notice(&head, now);
-                view.shards.insert(mark.shard, ShardView { head: Some(Arc::new(head)), mark, freshness });
+                view.shards
+                    .insert(mark.shard, ShardView { head: Some(Arc::new(head)), mark, freshness, roster });
                 false
             });
         }
-        if let Wanted::Search(target) | Wanted::Target { target, is_guess: true, .. } = &self.wanted
-            && let Some(shard) = self.common.view.borrow().places.get(target)
-        {
-            self.wanted = Wanted::Target { target: target.clone(), shard: *shard, is_guess: false };
+        if let (true, Wanted::Search(target) | Wanted::Target { target, .. }) = (has_news, &self.wanted) {
+            let view = self.common.view.borrow();
+            let names_it = |known: &&ShardView| {
+                known.head.as_ref().is_some_and(|head| entry_of(head.document(), target).is_some())
+            };
+            // AGENT-12: a removed target may return in any shard.
+            self.wanted = match view.of(target).filter(names_it) {
+                Some(known) => {
+                    Wanted::Target { target: target.clone(), shard: known.mark.shard, is_guess: false }
+                }
+                None => Wanted::Search(target.clone()),
+            };
         }
         Ok(has_news)
     }
@@ -222,14 +236,30 @@ impl Follower {
     }
 }
 
-/// Notes the shard of the head's targets. A target never changes its shard, even when it is removed and comes back.
-fn place(view: &mut View, head: &Head, new_targets: &mut Vec<TargetId>) {
-    for entry in &head.targets {
-        if !view.places.contains_key(&entry.target) {
-            view.places.insert(entry.target.clone(), head.shard);
-            new_targets.push(entry.target.clone());
-        }
+/// Notes the shard of the head's targets, before the head replaces its shard's last one. Returns whether its targets are others.
+fn place(view: &mut View, head: &Head, scope: Scope) -> bool {
+    fn names(head: &Head) -> impl Iterator<Item = &TargetId> {
+        head.targets.iter().map(|entry| &entry.target)
     }
+    let newest = |shard: &Shard| Some(view.shards.get(shard)?.head.as_ref()?.document());
+    let has_other_targets = newest(&head.shard).is_none_or(|before| !names(before).eq(names(head)));
+    // AGENT-12: a removed target may return in another shard, whose head can arrive first.
+    let belongs_here = |target: &&TargetId| match view.places.get(*target) {
+        None => true,
+        Some(shard) => {
+            *shard != head.shard
+                && newest(shard)
+                    .is_none_or(|other| other.time < head.time || entry_of(other, target).is_none())
+        }
+    };
+    let added: Vec<_> = names(head).filter(belongs_here).map(|target| (target.clone(), head.shard)).collect();
+    view.revision += u64::from(has_other_targets || !added.is_empty());
+    view.places.extend(added);
+    if has_other_targets && scope == Scope::Many {
+        let named: BTreeSet<&TargetId> = names(head).collect();
+        view.places.retain(|target, shard| *shard != head.shard || named.contains(target));
+    }
+    has_other_targets
 }
 
 /// One replica's answer before the rules.
@@ -258,7 +288,13 @@ impl Admitting<'_> {
                 ));
             }
         };
-        let got = match admit_head(trust, self.mark(trust.shard), &envelope) {
+        let mark = self.mark(trust.shard);
+        let admitted = admit_head(trust, mark, &envelope).or_else(|refusal| {
+            // AGENT-12: an earlier head of this shard has named it.
+            let is_removed = matches!(refusal, HeadRefusal::NotNamed(_)) && mark.is_some();
+            if is_removed { keeps_mark(mark, verify_head(&trust.roots, &envelope)?) } else { Err(refusal) }
+        });
+        let got = match admitted {
             Ok(head) if head.document().number > self.question.after(trust.shard) => {
                 return Admission::Admitted(vec![head]);
             }

@@ -6,6 +6,10 @@
 //! Invariant: no result is given before f + 1 distinct replicas have answered validly, so that at least one
 //! honest replica is among them; a replica that lies, stalls or is gone changes nothing beyond that.
 
+mod side;
+
+pub(crate) use side::FetchedRoster;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -58,6 +62,8 @@ pub struct Replicas {
     peers: Vec<Peer>,
     plans: Lane,
     receipts: Lane,
+    /// The same replicas for rosters and state reports, whose failures must not delay heads, plans or receipts.
+    side: Vec<Peer>,
     needed: AtomicUsize,
 }
 
@@ -255,7 +261,12 @@ impl Replicas {
         let peer = |address: Arc<str>| Peer { edge: SharedEdge::new(&*address, limits), address };
         let peers: Vec<Peer> = checked.into_iter().map(peer).collect();
         let [plans, receipts] = [(); 2].map(|()| Lane::new(peers.clone(), false));
-        Ok(Self { client, peers, plans, receipts, needed: needed.into() })
+        let side_limits = EdgeLimits { at_once: 4 * DOCUMENTS_AT_ONCE, ..limits };
+        let side = peers
+            .iter()
+            .map(|peer| Peer { edge: SharedEdge::new(&*peer.address, side_limits), ..peer.clone() })
+            .collect();
+        Ok(Self { client, peers, plans, receipts, side, needed: needed.into() })
     }
 
     /// Gives plans and receipts pauses of their own: a replica without room for more receipts is still asked for heads and plans.

@@ -1,12 +1,13 @@
 //! The agent's memory on disk: files that are replaced as a whole, with checksums, and a lock that keeps a second agent away.
 //!
 //! The agent of one target has the file `state`. The agent of many has one such file for each target in `targets/`, each shard's mark
-//! in `heads/`, and `stopped` after a contradiction.
+//! and roster in `heads/`, and `stopped` after a contradiction. Both have the pinned owners in `owners`.
 //!
 //! Invariant: a file that is not exactly what was written is refused. Starting with an empty memory instead
 //! would forget the high-water marks, which are all that an agent has against old documents.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -15,10 +16,13 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_documents::{
+    root::{Roots, VerifiedRoot},
+    roster::Roster,
+};
 use quorate_execute::agent::{AgentState, Equivocation, HeadMark, StateError};
 use quorate_runtime::durable::replace_file;
-use quorate_types::{Digest, Envelope, TargetId, from_strict_json};
+use quorate_types::{Digest, Envelope, Shard, TargetId, from_strict_json};
 
 const STATE: &str = "state";
 /// The roots from the one that was pinned first to the newest, once there are several.
@@ -26,6 +30,7 @@ const ROOTS: &str = "roots.json";
 const TARGETS: &str = "targets";
 const HEADS: &str = "heads";
 const STOPPED: &str = "stopped";
+const OWNERS: &str = "owners";
 const LOCK: &str = "lock";
 
 /// Why the agent cannot use its state.
@@ -243,6 +248,28 @@ impl StatePaths {
 
     pub(crate) fn save_head(&self, mark: &HeadMark) -> Result<(), StateFileError> {
         write_json(&self.0.join(HEADS).join(mark.shard.to_string()), mark)
+    }
+
+    fn roster_of(&self, shard: Shard) -> PathBuf {
+        self.0.join(HEADS).join(format!("{shard}.roster"))
+    }
+
+    /// Saves a shard's roster, or that the replicas are too old to have one.
+    pub(crate) fn save_roster(&self, shard: Shard, roster: Option<&Roster>) -> Result<(), StateFileError> {
+        write_json(&self.roster_of(shard), &Vec::from_iter(roster))
+    }
+
+    /// Reads what [`Self::save_roster`] wrote. It can be fetched again, so a damaged file counts as none.
+    pub(crate) fn roster(&self, shard: Shard) -> Option<Vec<Roster>> {
+        read_json(&self.roster_of(shard)).ok().flatten()
+    }
+
+    pub(crate) fn owners(&self) -> Result<Option<BTreeSet<String>>, StateFileError> {
+        read_json(&self.0.join(OWNERS))
+    }
+
+    pub(crate) fn save_owners(&self, owners: &BTreeSet<String>) -> Result<(), StateFileError> {
+        write_json(&self.0.join(OWNERS), owners)
     }
 
     pub(crate) fn save_contradiction(&self, proof: &Equivocation) -> Result<(), StateFileError> {

@@ -1,0 +1,160 @@
+//! Decides which targets of a fleet get a worker (rule AGENT-11). A worker ends by itself when its target no longer qualifies.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::Targets;
+use crate::{
+    common::{Common, View},
+    engine::Engine,
+    error::AgentError,
+    event::{Event, TargetEvent},
+    state_file::read_state,
+    supervise::NewWorkers,
+    worker::{Grant, Worker},
+};
+use quorate_documents::roster::RosterEntry;
+use quorate_execute::agent::check_entitlement;
+use quorate_runtime::causes::with_causes;
+use quorate_types::{Digest, TargetId};
+
+pub(super) struct Assignment<T> {
+    common: Arc<Common>,
+    targets: T,
+    /// `None` until they are pinned.
+    owners: Option<Arc<BTreeSet<String>>>,
+    served: BTreeSet<TargetId>,
+    /// Why each covered target has no worker, so that each reason is logged once.
+    refused: BTreeMap<TargetId, String>,
+    /// How many targets are served and how many are not, as last logged.
+    counts: Option<(usize, usize)>,
+}
+
+/// A target without a worker, and its roster's entry unless the replicas have no rosters.
+type Candidate = (TargetId, Option<RosterEntry>);
+
+impl<T: Targets> Assignment<T> {
+    pub(super) fn new(common: Arc<Common>, targets: T) -> Result<Self, AgentError> {
+        let owners = match targets.owners() {
+            Some(owners) => Some(owners),
+            None => common.paths.owners()?,
+        };
+        let (served, refused) = Default::default();
+        Ok(Self { common, targets, owners: owners.map(Arc::new), served, refused, counts: None })
+    }
+
+    /// Returns the workers to start. Those of the targets in `ended` have ended.
+    pub(super) fn update(&mut self, ended: Vec<TargetId>) -> Result<NewWorkers<T::Actuator>, AgentError> {
+        let common = Arc::clone(&self.common);
+        for target in ended {
+            self.served.remove(&target);
+            common.insight.remove(&target);
+        }
+        let (candidates, named, is_complete) = {
+            let view = common.view.borrow();
+            for (target, _) in self.refused.extract_if(.., |target, _| !view.places.contains_key(target)) {
+                common.insight.remove(&target);
+            }
+            let is_complete = view.shards.values().all(|shard| shard.head.is_none() || shard.is_confirmed());
+            (self.candidates(&view), view.places.len(), is_complete)
+        };
+        let (mut workers, mut events) = (Vec::new(), Vec::new());
+        if self.owners.is_none() && is_complete {
+            events.extend(self.pin_owners(&candidates)?);
+        }
+        for (target, entry) in candidates {
+            match self.worker(&target, entry) {
+                None => {}
+                Some(Ok(worker)) => {
+                    self.refused.remove(&target);
+                    self.served.insert(target);
+                    workers.push(worker);
+                }
+                Some(Err(error)) if self.refused.get(&target) == Some(&error) => {}
+                Some(Err(error)) => {
+                    self.refused.insert(target.clone(), error.clone());
+                    events.push(TargetEvent { event: Event::NotServed { error }, target: Some(target) });
+                }
+            }
+        }
+        let (targets, others) = (self.served.len(), named.saturating_sub(self.served.len()));
+        if is_complete && self.counts.replace((targets, others)) != Some((targets, others)) {
+            let unmatched = if named == 0 { Vec::new() } else { self.targets.unmatched() };
+            events.push(Event::Serving { targets, others, unmatched }.into());
+        }
+        Ok((workers, events))
+    }
+
+    /// Returns the covered targets that have no worker, and whose rosters are known.
+    fn candidates(&self, view: &View) -> Vec<Candidate> {
+        let unserved = view.places.keys().filter(|target| !self.served.contains(*target));
+        let candidate = |target: &TargetId| {
+            // Before the first head, the saved roster lets a worker follow its plan's `on_stale`.
+            let shard = view.of(target).filter(|shard| shard.head.is_none() || shard.is_confirmed())?;
+            let entry = shard.roster.entry(target);
+            let is_covered =
+                self.targets.covers(target, entry.map_or(&BTreeMap::new(), |entry| &entry.labels));
+            (is_covered && (entry.is_some() || shard.roster.is_unsupported))
+                .then(|| (target.clone(), entry.cloned()))
+        };
+        unserved.filter_map(candidate).collect()
+    }
+
+    /// Pins the owners of the covered targets to which the agent's key is bound, if there are any.
+    fn pin_owners(&mut self, candidates: &[Candidate]) -> Result<Option<TargetEvent>, AgentError> {
+        let (key, view) = (self.common.key.public().id(), self.common.view.borrow());
+        // Targets that were served by name alone have workers already.
+        let served = self.served.iter().filter_map(|target| view.of(target)?.roster.entry(target));
+        let entries = candidates.iter().filter_map(|(_, entry)| entry.as_ref()).chain(served);
+        let owners: BTreeSet<String> =
+            entries.filter(|it| it.agents.contains(&key)).map(|it| it.owner.clone()).collect();
+        if owners.is_empty() {
+            return Ok(None);
+        }
+        self.common.paths.save_owners(&owners)?;
+        let names = Vec::from_iter(owners.iter().map(String::as_str)).join(", ");
+        self.owners = Some(Arc::new(owners));
+        let message =
+            format!("the agent's file names no `owner`; from now on only targets of {names} are served");
+        Ok(Some(Event::Warning { message }.into()))
+    }
+
+    /// Returns a target's worker, or why it gets none. Returns `None` if it is not one of the agent's, or that is not known yet.
+    fn worker(
+        &mut self,
+        target: &TargetId,
+        entry: Option<RosterEntry>,
+    ) -> Option<Result<Box<Worker<T::Actuator>>, String>> {
+        let (key, mut labels) = (self.common.key.public().id(), BTreeMap::new());
+        let grant = match entry {
+            None => Grant::ByName,
+            Some(entry) if self.owners.is_none() && entry.agents.contains(&key) => return None,
+            Some(entry) => {
+                let owners = self.owners.clone().unwrap_or_default();
+                if let Err(why) = check_entitlement(&entry, Some(key), &owners) {
+                    return Some(Err(why.to_string()));
+                }
+                labels = entry.labels;
+                Grant::ByRoster { owners, labels: Digest::of_value(&labels) }
+            }
+        };
+        let made = self.targets.actuator_with_labels(target, &labels)?;
+        Some(made.and_then(|(actuator, engine)| {
+            self.start(target, grant, actuator, engine).map_err(|error| with_causes(&error))
+        }))
+    }
+
+    fn start(
+        &self,
+        target: &TargetId,
+        grant: Grant,
+        actuator: T::Actuator,
+        engine: Engine,
+    ) -> Result<Box<Worker<T::Actuator>>, AgentError> {
+        let roots = self.common.view.borrow().roots.clone();
+        let state = read_state(&self.common.paths.state_of(target), &roots, target)?;
+        Worker::new(Arc::clone(&self.common), (target.clone(), grant), state, actuator, engine)
+    }
+}

@@ -1,0 +1,180 @@
+//! Keeps each shard's roster up to date (rule AGENT-11). It runs beside the follower, so a missing roster never delays a stop.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use crate::{
+    common::{Common, REST, Scope, View},
+    error::AgentError,
+    event::Event,
+    pull::FetchedRoster,
+};
+use quorate_documents::roster::{Roster, RosterEntry};
+use quorate_types::{Digest, Millis, Shard, TargetId};
+
+/// After so many failures in a row the agent warns. A few are normal, because a roster changes a moment before its head does.
+const WARN_AFTER: u32 = 10;
+
+/// What the agent knows of one shard's roster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ShardRoster {
+    roster: Option<Arc<Roster>>,
+    pub(crate) digest: Option<Digest>,
+    /// Whether the replicas are too old to have rosters.
+    pub(crate) is_unsupported: bool,
+    /// Whether it was fetched since the head's targets last changed. That counts only for heads without a digest.
+    pub(crate) is_current: bool,
+}
+
+impl ShardRoster {
+    fn of(roster: Option<Roster>, is_current: bool) -> Self {
+        let digest = roster.as_ref().map(Roster::digest);
+        Self { is_unsupported: roster.is_none(), roster: roster.map(Arc::new), digest, is_current }
+    }
+
+    /// Returns the roster of an earlier run, so that a restart during an outage still knows its targets.
+    pub(crate) fn saved(common: &Common, shard: Shard) -> Self {
+        common.paths.roster(shard).map_or_else(Self::default, |mut saved| Self::of(saved.pop(), false))
+    }
+
+    pub(crate) fn entry(&self, target: &TargetId) -> Option<&RosterEntry> {
+        self.roster.as_ref()?.targets.get(target)
+    }
+
+    pub(crate) fn stale_after(&self) -> Option<Millis> {
+        self.roster.as_ref().map(|roster| roster.stale_after)
+    }
+}
+
+/// Fetches rosters until it is dropped, or fails to save one.
+pub(crate) async fn keep_rosters(common: &Common) -> Result<(), AgentError> {
+    let mut rounds = common.view.subscribe();
+    let mut task =
+        RosterTask { common, fetched: BTreeMap::new(), failures: 0, is_outdated: false, warned: Vec::new() };
+    loop {
+        let due = task.due(&rounds.borrow_and_update());
+        let mut has_failed = false;
+        for (shard, digest, targets) in due {
+            has_failed |= !task.fetch(shard, digest, targets).await?;
+        }
+        task.failures = if has_failed { task.failures + 1 } else { 0 };
+        task.warn().await?;
+        if has_failed {
+            tokio::time::sleep(REST * task.failures.min(WARN_AFTER)).await;
+        } else {
+            // Without digests, a change of `stale_after` must be noticed before the next head is due.
+            let wait = Duration::from_millis(common.stale_after(&rounds.borrow()).as_millis() / 3).max(REST);
+            drop(tokio::time::timeout(wait, rounds.changed()).await);
+        }
+    }
+}
+
+struct RosterTask<'a> {
+    common: &'a Common,
+    /// When each shard's roster was last fetched.
+    fetched: BTreeMap<Shard, Instant>,
+    failures: u32,
+    /// Whether the replicas no longer serve rosters.
+    is_outdated: bool,
+    /// The warnings that hold and were given.
+    warned: Vec<String>,
+}
+
+impl RosterTask<'_> {
+    /// Returns the shards to ask for, each with the digest and the targets in its head.
+    fn due(&self, view: &View) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
+        let heads = || {
+            view.shards
+                .iter()
+                .filter_map(|(shard, known)| Some((*shard, known, known.head.as_ref()?.document())))
+        };
+        // Heads before rules 3 do not show a change of keys or owners, so their rosters are fetched again in turn.
+        let gap = Duration::from_millis(self.common.stale_after(view).as_millis() / 3);
+        let is_turn = self.fetched.values().all(|at| at.elapsed() >= gap);
+        let undated =
+            heads().filter(|(_, _, head)| is_turn && head.roster.is_none()).map(|(shard, ..)| shard);
+        let oldest = undated.min_by_key(|shard| self.fetched.get(shard));
+        let due = heads().filter(|(shard, known, _)| !known.is_confirmed() || oldest == Some(*shard));
+        due.map(|(shard, _, head)| {
+            (shard, head.roster, head.targets.iter().map(|it| it.target.clone()).collect())
+        })
+        .collect()
+    }
+
+    /// Fetches one roster for a head with these targets, and returns whether that succeeded.
+    async fn fetch(
+        &mut self,
+        shard: Shard,
+        digest: Option<Digest>,
+        targets: Vec<TargetId>,
+    ) -> Result<bool, AgentError> {
+        let common = self.common;
+        let fetched = common.replicas.roster(shard, digest).await;
+        self.fetched.insert(shard, Instant::now());
+        let known =
+            common.view.borrow().shards.get(&shard).map(|known| known.roster.clone()).unwrap_or_default();
+        self.is_outdated = matches!(fetched, FetchedRoster::Unsupported) && known.roster.is_some();
+        let roster = match fetched {
+            FetchedRoster::Confirmed(roster) if targets.iter().all(|it| roster.targets.contains_key(it)) => {
+                Some(roster)
+            }
+            // After a downgrade, the last roster stays in force: replicas cannot switch the check off.
+            FetchedRoster::Unsupported => known.roster.as_deref().cloned(),
+            FetchedRoster::Confirmed(_) | FetchedRoster::Unconfirmed => return Ok(false),
+        };
+        let mut roster = ShardRoster::of(roster, true);
+        let is_new = (roster.digest, roster.is_unsupported) != (known.digest, known.is_unsupported);
+        if is_new && common.scope == Scope::Many {
+            common.paths.save_roster(shard, roster.roster.as_deref())?;
+        }
+        common.view.send_if_modified(|view| {
+            let Some(shown) = view.shards.get_mut(&shard) else { return false };
+            let named = shown.head.iter().flat_map(|head| &head.document().targets).map(|it| &it.target);
+            roster.is_current = named.eq(&targets);
+            let has_news = is_new || !shown.is_confirmed();
+            if digest.is_none() {
+                view.stale_after = roster.stale_after().or(view.stale_after);
+            }
+            shown.roster = roster;
+            view.revision += u64::from(has_news);
+            has_news
+        });
+        Ok(true)
+    }
+
+    async fn warn(&mut self) -> Result<(), AgentError> {
+        let (common, mut warnings) = (self.common, Vec::new());
+        {
+            let view = common.view.borrow();
+            if let Some((own, cluster)) =
+                common.explicit_stale_after().zip(view.stale_after).filter(|(own, it)| own < it)
+            {
+                let [own, cluster] = [own, cluster].map(|span| span.as_millis().div_ceil(1_000));
+                warnings.push(format!(
+                    "`stale_after` is {own} s, but the cluster's is {cluster} s; using the cluster's"
+                ));
+            }
+            if common.scope == Scope::Many && view.shards.values().any(|known| known.roster.is_unsupported) {
+                warnings.push("the replicas are too old to confirm owners and keys, so targets are served by name alone; upgrade them".to_owned());
+            }
+        }
+        if self.is_outdated {
+            warnings.push(
+                "the replicas no longer confirm owners and keys, so new targets are not served; upgrade them"
+                    .to_owned(),
+            );
+        }
+        if self.failures >= WARN_AFTER {
+            warnings.push(
+                "the replicas have not confirmed the targets' owners and keys; new plans wait for that"
+                    .to_owned(),
+            );
+        }
+        for message in warnings.iter().filter(|message| !self.warned.contains(message)) {
+            common.tell(None, Event::Warning { message: message.clone() }).await?;
+        }
+        self.warned = warnings;
+        Ok(())
+    }
+}

@@ -1,0 +1,78 @@
+//! Checks before each step that a worker may still serve its target (rules AGENT-11 and AGENT-12).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::Worker;
+use crate::{actuator::Actuator, error::AgentError, event::Event};
+use quorate_execute::agent::{Idle, check_entitlement};
+use quorate_types::Digest;
+
+/// On what grounds a worker serves its target.
+#[derive(Clone, Debug)]
+pub(crate) enum Grant {
+    /// The agent's operator has named the target. Its owner is pinned when the first roster arrives.
+    OneTarget { owners: Option<BTreeSet<String>> },
+    /// A pattern covers the target, and the replicas have no rosters.
+    ByName,
+    /// A pattern covers the target, and the roster entitles the agent. The actuator was made for the labels with this digest.
+    ByRoster { owners: Arc<BTreeSet<String>>, labels: Digest },
+}
+
+/// What a worker may do now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Permission {
+    Act,
+    /// It applies nothing new until the roster is confirmed.
+    AwaitRoster,
+    /// It leaves the target alone, but stays.
+    Wait,
+    /// It ends. The target gets a new worker if it still qualifies.
+    End,
+}
+
+impl<A: Actuator> Worker<A> {
+    pub(super) async fn permission(&mut self) -> Result<Permission, AgentError> {
+        let shard = self.rounds.borrow().of(&self.trust.target).cloned();
+        let is_of_fleet = !matches!(self.grant, Grant::OneTarget { .. });
+        let Some(shard) = shard else {
+            if is_of_fleet {
+                self.tell_idle(Idle::Removed).await?;
+            }
+            return Ok(if is_of_fleet { Permission::End } else { Permission::Act });
+        };
+        let has_digest = shard.head.as_ref().is_some_and(|head| head.document().roster.is_some());
+        if shard.head.is_some() && !shard.is_confirmed() && (is_of_fleet || has_digest) {
+            return Ok(Permission::AwaitRoster);
+        }
+        let (entry, key) = (shard.roster.entry(&self.trust.target), self.common.key.public().id());
+        Ok(match (&mut self.grant, entry) {
+            (Grant::OneTarget { .. }, None) => Permission::Act,
+            (Grant::ByName, None) if shard.roster.is_unsupported => Permission::Act,
+            (Grant::OneTarget { owners }, Some(entry)) => {
+                if owners.is_none() {
+                    self.common.paths.save_owners(owners.insert([entry.owner.clone()].into()))?;
+                }
+                if owners.as_ref().is_some_and(|owners| check_entitlement(entry, None, owners).is_ok()) {
+                    return Ok(Permission::Act);
+                }
+                let error = format!(
+                    "it now belongs to {}; to accept that, delete `owners` in the state directory and restart",
+                    entry.owner
+                );
+                if self.told.trouble.replace(error.clone()).as_ref() != Some(&error) {
+                    self.tell(Event::NotServed { error }).await?;
+                }
+                Permission::Wait
+            }
+            (Grant::ByRoster { owners, labels }, Some(entry))
+                if check_entitlement(entry, Some(key), owners).is_ok()
+                    && *labels == Digest::of_value(&entry.labels) =>
+            {
+                Permission::Act
+            }
+            // Before rules 3 a roster can be ahead of the head, which then shows the removal.
+            (Grant::ByRoster { .. } | Grant::ByName, None) => Permission::Wait,
+            (Grant::ByRoster { .. } | Grant::ByName, Some(_)) => Permission::End,
+        })
+    }
+}
