@@ -286,7 +286,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
-        (Rules::Three, "4627a83a8869e3e27f1ce3d"),
+        (Rules::Three, "d9edce212936fc4f806390c"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) = check("airflow", rules, airflow(), Recording::of(AIRFLOW, 12), 4);
@@ -300,7 +300,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
-        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "3eefef3bcf7c093b9f43ffc"),
+        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "856192791f25c55165c03bd"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check("latency", rules, latency(), generated_latency(), 1);

@@ -1,13 +1,13 @@
 //! What the follower and the workers of one agent share: its key, its replicas, the newest heads, and whether to go on.
 //!
-//! Invariant: only the follower changes the [`View`].
+//! Invariant: only the follower and the task that fetches rosters change the [`View`].
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -21,16 +21,21 @@ use crate::{
     insight::Insight,
     listener::Listener,
     pull::{Replicas, Round},
+    reporter::Observations,
+    roster::ShardRoster,
     state_file::{StateFolder, StatePaths, write_checked},
 };
 use quorate_documents::{certified::Certified, head::Head, root::Roots};
-use quorate_execute::agent::{AgentState, Equivocation, Freshness, HeadMark, Trust};
+use quorate_execute::agent::{AgentState, Equivocation, Freshness, HeadMark, Trust, stale_after};
 use quorate_runtime::{clock::Stopwatch, durable::replace_file};
 use quorate_types::{Envelope, Millis, SecretKey, Shard, TargetId};
 
 /// The least time between two rounds of questions without news, so that neither a dead cluster nor replicas that
 /// answer at once with nothing are asked without a pause.
 pub(crate) const REST: Duration = Duration::from_millis(500);
+
+/// The longest time between two reads of a target, and between two reports of it. Replicas call an agent silent after a minute.
+const LONGEST_OBSERVATION_GAP: Millis = Millis::from_secs(20);
 
 /// How many states are written at once. Each takes a thread, and file systems flush concurrent writes together.
 const WRITES_AT_ONCE: usize = 16;
@@ -49,8 +54,12 @@ pub(crate) enum Scope {
 pub(crate) struct View {
     pub(crate) roots: Roots,
     pub(crate) shards: BTreeMap<Shard, ShardView>,
-    /// The shard of every target that a head has named.
+    /// The shard of every target that the newest heads name. The agent of one target also keeps its last shard.
     pub(crate) places: BTreeMap<TargetId, Shard>,
+    /// Rises whenever `places` or a roster changes.
+    pub(crate) revision: u64,
+    /// The cluster's `stale_after`, once it is known.
+    pub(crate) stale_after: Option<Millis>,
 }
 
 #[derive(Clone, Debug)]
@@ -60,6 +69,17 @@ pub(crate) struct ShardView {
     /// The newest one of any run.
     pub(crate) mark: Arc<HeadMark>,
     pub(crate) freshness: Freshness,
+    pub(crate) roster: ShardRoster,
+}
+
+impl ShardView {
+    /// Returns whether the roster is known to fit the newest head.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        match self.head.as_ref().and_then(|head| head.document().roster) {
+            Some(digest) => self.roster.digest == Some(digest),
+            None => self.roster.is_current,
+        }
+    }
 }
 
 impl View {
@@ -100,10 +120,14 @@ pub(crate) struct Common {
     pub(crate) scope: Scope,
     pub(crate) key: SecretKey,
     pub(crate) replicas: Replicas,
-    pub(crate) stale_after: Millis,
+    /// The agent's own `stale_after`.
+    own_stale_after: Millis,
+    /// Whether that is only a default, which the cluster's replaces even if it is shorter.
+    pub(crate) is_stale_after_default: AtomicBool,
     pub(crate) clock_tolerance: Millis,
     pub(crate) envelopes_folder: Option<PathBuf>,
     pub(crate) insight: Insight,
+    pub(crate) observations: Observations,
     pub(crate) paths: StatePaths,
     pub(crate) stopwatch: Stopwatch,
     pub(crate) view: watch::Sender<View>,
@@ -123,13 +147,21 @@ impl Common {
             scope: settings.scope,
             key: settings.key,
             replicas: settings.replicas,
-            stale_after: settings.stale_after,
+            own_stale_after: settings.stale_after,
+            is_stale_after_default: AtomicBool::new(false),
+            observations: Observations::default(),
             clock_tolerance: settings.clock_tolerance,
             envelopes_folder: settings.envelopes_folder,
             insight: settings.insight,
             paths: folder.paths().clone(),
             stopwatch: Stopwatch::start(),
-            view: watch::Sender::new(View { roots, shards: BTreeMap::new(), places: BTreeMap::new() }),
+            view: watch::Sender::new(View {
+                roots,
+                shards: BTreeMap::new(),
+                places: BTreeMap::new(),
+                revision: 0,
+                stale_after: None,
+            }),
             halt: watch::Sender::new(Halt {
                 is_ending: false,
                 contradiction: settings.contradiction.map(Arc::new),
@@ -141,9 +173,24 @@ impl Common {
         }
     }
 
-    pub(crate) fn trust(&self, roots: &Roots, target: &TargetId, shard: Shard) -> Trust {
-        let (stale_after, clock_tolerance) = (self.stale_after, self.clock_tolerance);
-        Trust { roots: roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
+    pub(crate) fn trust(&self, view: &View, target: &TargetId, shard: Shard) -> Trust {
+        let (stale_after, clock_tolerance) = (self.stale_after(view), self.clock_tolerance);
+        Trust { roots: view.roots.clone(), target: target.clone(), shard, stale_after, clock_tolerance }
+    }
+
+    /// Returns the `stale_after` that the agent's operator has set.
+    pub(crate) fn explicit_stale_after(&self) -> Option<Millis> {
+        (!self.is_stale_after_default.load(Relaxed)).then_some(self.own_stale_after)
+    }
+
+    /// AGENT-3: returns the `stale_after` in force.
+    pub(crate) fn stale_after(&self, view: &View) -> Millis {
+        stale_after(self.explicit_stale_after(), view.stale_after).unwrap_or(self.own_stale_after)
+    }
+
+    /// Returns how often targets are read and reported.
+    pub(crate) fn observe_every(&self, view: &View) -> Millis {
+        self.stale_after(view).min(LONGEST_OBSERVATION_GAP)
     }
 
     pub(crate) async fn tell(&self, target: Option<&TargetId>, event: Event) -> Result<(), AgentError> {

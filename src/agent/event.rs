@@ -31,10 +31,15 @@ pub enum Event {
         /// The patterns of its file that no target has matched; empty before the first head.
         unmatched: Vec<String>,
     },
-    /// An agent of many targets cannot serve this one until it is restarted.
+    /// An agent of many targets may not serve this one, or cannot until it is restarted.
     NotServed {
         /// Why.
         error: String,
+    },
+    /// A setting is not used as it was given, or a check cannot be made.
+    Warning {
+        /// What it is, and what to do.
+        message: String,
     },
     /// How many replicas answered has changed.
     Answers {
@@ -126,7 +131,7 @@ pub enum Event {
     },
     /// The target could not be read or changed.
     TargetFailed {
-        /// For which plan.
+        /// For which plan; 0 for a routine read.
         seq: CycleNumber,
         /// What is wrong.
         error: String,
@@ -211,6 +216,7 @@ impl fmt::Display for Event {
             }
             Self::Serving { targets, others, unmatched } => serving(f, *targets, *others, unmatched),
             Self::NotServed { error } => write!(f, "not served: {error}"),
+            Self::Warning { message } => write!(f, "warning: {message}"),
             Self::Answers { answered, needed } => {
                 write!(f, "{answered} replicas answer, {needed} are needed")
             }
@@ -246,6 +252,7 @@ impl fmt::Display for Event {
             Self::Moved { seq, before, state } => {
                 write!(f, "someone else has changed the target since plan {seq}: {before} -> {state}")
             }
+            Self::TargetFailed { seq: CycleNumber::ZERO, error } => f.write_str(error),
             Self::TargetFailed { seq, error } => write!(f, "plan {seq}: {error}"),
             Self::ReceiptSent { replicas } => write!(f, "receipt sent to {replicas} replicas"),
             Self::ReceiptDelayed { replicas, needed, error } => {

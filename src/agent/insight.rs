@@ -84,7 +84,12 @@ impl Insight {
 
     /// Adds a target, whose edge has the name of its engine.
     pub(crate) fn add(&self, target: TargetId, edge: SharedEdge) {
-        self.targets().entry(target).or_default().1 = Some(edge);
+        self.targets().insert(target, (TargetStatus::default(), Some(edge)));
+    }
+
+    /// Forgets a target that is no longer served.
+    pub(crate) fn remove(&self, target: &TargetId) {
+        self.targets().remove(target);
     }
 
     /// Takes what the agent told.

@@ -1,7 +1,8 @@
 //! The running agent: it pulls from the replicas, lets the pure rules of [`quorate_execute::agent`] decide,
 //! keeps its state on disk, acts through an actuator and sends receipts.
 //!
-//! One follower asks for heads, and each target has a worker of its own. [`Agent`] and [`FleetAgent`] differ only in how they
+//! One follower asks for heads, one task fetches rosters, one sends state reports, and each target has a worker of its own.
+//! [`Agent`] and [`FleetAgent`] differ only in how they
 //! come by their workers and where marks are kept.
 //!
 //! It has no opinion of its own: nothing here looks into a plan to decide anything. Invariant: what the
@@ -19,6 +20,8 @@ mod follow;
 pub mod insight;
 mod listener;
 mod pull;
+mod reporter;
+mod roster;
 mod run;
 mod state_file;
 mod supervise;

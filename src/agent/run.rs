@@ -2,7 +2,10 @@
 //!
 //! Invariant: all that it remembers of heads and plans is in one file.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use tokio::sync::mpsc;
 
@@ -18,7 +21,7 @@ use crate::{
     pull::Replicas,
     state_file::StateFile,
     supervise::supervise,
-    worker::Worker,
+    worker::{Grant, Worker},
 };
 use quorate_execute::agent::Trust;
 use quorate_types::{SecretKey, TargetId};
@@ -75,13 +78,19 @@ impl<A: Actuator + 'static> Agent<A> {
         let common = Arc::new(Common::new(settings, &folder));
         let wanted = Wanted::Target { target: target.clone(), shard, is_guess: false };
         let follower = Follower::new(Arc::clone(&common), folder, wanted, state.head().cloned());
-        let worker = Worker::new(common, target.clone(), state, actuator, Engine::of_one_target())?;
+        let grant = Grant::OneTarget { owners: common.paths.owners()? };
+        let worker = Worker::new(common, (target.clone(), grant), state, actuator, Engine::of_one_target())?;
         Ok(Self { target, follower, worker })
     }
 
     /// Takes the shard of its settings as a guess: if that does not name the target, it looks through all shards.
     pub fn find_shard(&mut self) {
         self.follower.doubt_shard();
+    }
+
+    /// Takes the `stale_after` of its settings as a default, which the cluster's replaces even if that is shorter.
+    pub fn use_cluster_stale_after(&mut self) {
+        self.follower.common().is_stale_after_default.store(true, Relaxed);
     }
 
     /// What can be known of it while it runs.
@@ -100,7 +109,7 @@ impl<A: Actuator + 'static> Agent<A> {
         let (replicas, needed) = (common.replicas.len(), common.replicas.needed());
         common.tell(None, Event::Started { target, replicas, needed }).await?;
         let mut worker = Some(worker);
-        Box::pin(supervise(follower, |_| (Vec::from_iter(worker.take()), Vec::new()), stop)).await
+        Box::pin(supervise(follower, |_| Ok((Vec::from_iter(worker.take()), Vec::new())), stop)).await
     }
 }
 

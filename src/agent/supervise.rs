@@ -1,4 +1,4 @@
-//! Runs an agent's follower and workers, and ends them in order.
+//! Runs an agent's tasks and workers, and ends them in order.
 //!
 //! Invariant: it returns only when every worker has, so a change that has begun is finished first.
 
@@ -8,30 +8,39 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::{
     actuator::Actuator,
-    common::{Halt, Scope},
+    common::{Common, Halt, Scope},
     error::AgentError,
     event::TargetEvent,
     follow::Follower,
+    reporter::report_states,
+    roster::keep_rosters,
     worker::Worker,
 };
 use quorate_types::TargetId;
 
-/// Workers to start, and what there is to tell of them.
+/// Workers to start, and the events about them.
 pub(crate) type NewWorkers<A> = (Vec<Box<Worker<A>>>, Vec<TargetEvent>);
 
-type Workers = JoinSet<Result<(), AgentError>>;
+/// Each returns its target.
+type Workers = JoinSet<Result<TargetId, AgentError>>;
 
-/// `workers_for` is called at the start and after each round, with the targets that heads name for the first time.
+/// `workers_for` is called at the start, whenever targets or rosters have changed, and with the targets whose workers have ended.
 pub(crate) async fn supervise<A: Actuator + 'static>(
     mut follower: Follower,
-    workers_for: impl FnMut(Vec<TargetId>) -> NewWorkers<A>,
+    workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), AgentError> {
     let common = Arc::clone(follower.common());
     let end = || common.halt.send_modify(|halt| halt.is_ending = true);
     let mut work = Box::pin(async {
         let mut workers = Workers::new();
-        let mut ended = follow(&mut follower, &mut workers, workers_for).await;
+        let mut ended = tokio::select! {
+            biased;
+            ended = run_workers(&common, &mut workers, workers_for) => ended,
+            ended = follow(&mut follower) => ended,
+            ended = keep_rosters(&common) => ended,
+            never = report_states(&common) => never,
+        };
         if let Some(proof) = common.contradiction().filter(|_| common.scope == Scope::Many) {
             ended = ended.and(common.tell_contradiction(&proof).await);
         }
@@ -39,7 +48,7 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
             end();
         }
         while let Some(joined) = workers.join_next().await {
-            ended = ended.and(outcome(joined));
+            ended = ended.and(outcome(joined).map(drop));
         }
         ended
     });
@@ -63,15 +72,22 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
     })
 }
 
-/// Round after round, until the agent halts or a part of it fails.
-async fn follow<A: Actuator + 'static>(
-    follower: &mut Follower,
-    workers: &mut Workers,
-    mut workers_for: impl FnMut(Vec<TargetId>) -> NewWorkers<A>,
-) -> Result<(), AgentError> {
-    let common = Arc::clone(follower.common());
+async fn follow(follower: &mut Follower) -> Result<(), AgentError> {
     loop {
-        let (new, events) = workers_for(follower.take_new_targets());
+        follower.round().await?;
+    }
+}
+
+/// Starts workers until the agent halts or one of them fails.
+async fn run_workers<A: Actuator + 'static>(
+    common: &Common,
+    workers: &mut Workers,
+    mut workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
+) -> Result<(), AgentError> {
+    let (mut rounds, mut ended) = (common.view.subscribe(), Vec::new());
+    loop {
+        let revision = rounds.borrow().revision;
+        let (new, events) = workers_for(std::mem::take(&mut ended))?;
         for TargetEvent { event, target } in events {
             common.tell(target.as_ref(), event).await?;
         }
@@ -81,12 +97,15 @@ async fn follow<A: Actuator + 'static>(
         tokio::select! {
             biased;
             () = common.until(Halt::holds) => return Ok(()),
-            Some(joined) = workers.join_next() => return outcome(joined),
-            round = follower.round() => round?,
+            Some(joined) = workers.join_next() => ended.push(outcome(joined)?),
+            _ = rounds.wait_for(|view| view.revision != revision) => {}
+        }
+        while let Some(joined) = workers.try_join_next() {
+            ended.push(outcome(joined)?);
         }
     }
 }
 
-fn outcome(joined: Result<Result<(), AgentError>, JoinError>) -> Result<(), AgentError> {
+fn outcome(joined: Result<Result<TargetId, AgentError>, JoinError>) -> Result<TargetId, AgentError> {
     joined.expect("workers are not aborted, and do not panic")
 }

@@ -48,6 +48,7 @@ impl AgentTrace {
             Event::Started { .. }
             | Event::Serving { .. }
             | Event::NotServed { .. }
+            | Event::Warning { .. }
             | Event::Answers { .. }
             | Event::ReplicaFault { .. }
             | Event::DocumentRefused { .. }
@@ -60,6 +61,12 @@ impl AgentTrace {
             | Event::NextEpoch { .. }
             | Event::Equivocation { .. } => {}
         }
+    }
+
+    /// Returns whether it follows a plan whose receipt has not been sent yet.
+    #[must_use]
+    pub const fn is_open(&self) -> bool {
+        self.acting.is_some()
     }
 
     fn part(&mut self, name: &'static str, now: UnixMillis) {

@@ -8,12 +8,15 @@ use std::{path::PathBuf, sync::Arc};
 use tokio::{sync::watch, time::Instant};
 
 mod applying;
+mod grant;
+mod observing;
 mod receipts;
 mod telling;
 
-use self::{applying::When, receipts::Backoff, telling::Told};
+pub(crate) use self::grant::Grant;
+use self::{applying::When, grant::Permission, receipts::Backoff, telling::Told};
 use crate::{
-    actuator::Actuator,
+    actuator::{Actuator, ActuatorError},
     common::{Common, Halt, REST, Scope, ShardView, View},
     engine::{Engine, Priority, Turn},
     error::AgentError,
@@ -25,12 +28,13 @@ use quorate_documents::{
     head::{Head, HeadEntry},
     plan::{DesiredState, Limits, Plan},
     receipt::{Outcome, Refusal},
+    state_report::Found,
 };
 use quorate_execute::agent::{
     AgentState, Equivocation, Freshness, Idle, Progress, Situation, Step, Trust, entry_of, judge,
 };
 use quorate_runtime::{causes::with_causes, clock::wall_clock, edge::EdgeLimits, edges::SharedEdge};
-use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId};
+use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 
 /// One judgement asks for at most a plan and a state before it is final; one more change may follow.
 const STEPS_PER_ROUND: usize = 6;
@@ -60,8 +64,13 @@ pub(crate) struct Worker<A> {
     /// Whether this target can be read.
     edge: SharedEdge,
     envelopes_folder: Option<PathBuf>,
-    /// When the target was last read without need, on the stopwatch.
-    looked_at: Millis,
+    grant: Grant,
+    /// Whether the target no longer qualifies, so that the worker ends.
+    is_dismissed: bool,
+    /// When the next routine read is due. `None` means at once.
+    next_look: Option<Instant>,
+    /// When the newest receipt was made. Older lists do not show the target's state.
+    changed_at: UnixMillis,
     /// How many of the follower's refused heads are in the state's count.
     refused_heads: u64,
     /// When to try again without waiting for a round.
@@ -76,7 +85,7 @@ pub(crate) struct Worker<A> {
 impl<A: Actuator> Worker<A> {
     pub(crate) fn new(
         common: Arc<Common>,
-        target: TargetId,
+        (target, grant): (TargetId, Grant),
         mut state: AgentState,
         actuator: A,
         engine: Engine,
@@ -90,7 +99,7 @@ impl<A: Actuator> Worker<A> {
         if rounds.borrow().of(&target).is_some_and(|shard| shard.head.is_some()) {
             rounds.mark_changed();
         }
-        let trust = common.trust(&rounds.borrow().roots, &target, Shard::new(0));
+        let trust = common.trust(&rounds.borrow(), &target, Shard::new(0));
         let edge = SharedEdge::new(engine.name(), ENGINE_LIMITS);
         common.insight.add(target, edge.clone());
         let worker = Self {
@@ -104,7 +113,10 @@ impl<A: Actuator> Worker<A> {
             turn: None,
             edge,
             envelopes_folder,
-            looked_at: Millis::ZERO,
+            grant,
+            is_dismissed: false,
+            next_look: None,
+            changed_at: UnixMillis::ZERO,
             refused_heads: 0,
             retry_at: None,
             fetching: Backoff::default(),
@@ -123,8 +135,8 @@ impl<A: Actuator> Worker<A> {
         Ok(Box::new(worker))
     }
 
-    /// Works until the agent halts. It and its steps are boxed, so that an idle target costs little memory.
-    pub(crate) async fn run(mut self: Box<Self>) -> Result<(), AgentError> {
+    /// Works until the agent halts or the target no longer qualifies, and returns the target. It and its steps are boxed, so that an idle target costs little memory.
+    pub(crate) async fn run(mut self: Box<Self>) -> Result<TargetId, AgentError> {
         while !self.common.halt.borrow().holds() {
             Box::pin(self.settle(When::Later)).await?;
             self.turn = None;
@@ -137,14 +149,21 @@ impl<A: Actuator> Worker<A> {
             }
             Box::pin(self.act()).await?;
             self.turn = None;
-            Box::pin(self.send_receipts()).await?;
+            if self.is_dismissed {
+                self.common.observations.forget(&self.trust.target);
+                return Ok(self.trust.target);
+            }
+            // Replicas refuse receipts for a removed target.
+            if self.told.idle != Some(Idle::Removed) {
+                Box::pin(self.send_receipts()).await?;
+            }
         }
         // A stop that the follower has just admitted must outlast this process.
         self.catch_up().await?;
-        match self.common.contradiction() {
-            Some(proof) => Box::pin(self.stop(&proof)).await,
-            None => Ok(()),
+        if let Some(proof) = self.common.contradiction() {
+            Box::pin(self.stop(&proof)).await?;
         }
+        Ok(self.trust.target)
     }
 
     fn retry_by(&mut self, at: Instant) {
@@ -159,6 +178,7 @@ impl<A: Actuator> Worker<A> {
     async fn catch_up(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
+            self.trust.stale_after = self.common.stale_after(&view);
             let is_new = !Arc::ptr_eq(view.roots.newest(), self.trust.roots.newest());
             (is_new.then(|| view.roots.clone()), view.of(&self.trust.target).cloned())
         };
@@ -168,7 +188,7 @@ impl<A: Actuator> Worker<A> {
         }
         let refused = self.common.refused_heads();
         self.state.count_refused_documents(refused - std::mem::replace(&mut self.refused_heads, refused));
-        let Some(ShardView { head, mark, freshness }) = shard else { return Ok(false) };
+        let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
         let has_risen = self.state.raise_mark(&mark);
         if has_risen && self.common.scope == Scope::One {
             self.save().await?;
@@ -194,6 +214,18 @@ impl<A: Actuator> Worker<A> {
         for _ in 0..STEPS_PER_ROUND {
             let has_risen = self.catch_up().await?;
             let premises = self.premises(self.head.as_deref(), self.freshness);
+            let permission = self.permission().await?;
+            self.is_dismissed = permission == Permission::End;
+            match permission {
+                Permission::Act => {}
+                // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
+                Permission::AwaitRoster if premises.1 => {}
+                Permission::AwaitRoster | Permission::Wait | Permission::End => {
+                    self.common.observations.forget(&self.trust.target);
+                    self.next_look = None;
+                    return Ok(());
+                }
+            }
             // Only a new head ends this, and judging it again means parsing the old one.
             let stays_held = premises.1 && !has_risen && self.told.idle == Some(Idle::StaleOnHold);
             if stays_held || self.common.halt.borrow().holds() {
@@ -228,7 +260,7 @@ impl<A: Actuator> Worker<A> {
                 }
                 Step::Wait(idle) => {
                     self.tell_idle(idle).await?;
-                    return if idle == Idle::UpToDate { Box::pin(self.look()).await } else { Ok(()) };
+                    return Box::pin(self.look(idle)).await;
                 }
                 Step::Discard(refusal) => {
                     self.state.count_refused_documents(1);
@@ -272,25 +304,14 @@ impl<A: Actuator> Worker<A> {
         Ok(fetched.accepted.pop())
     }
 
-    /// AGENT-9. The target is read as often as heads may grow stale.
-    async fn look(&mut self) -> Result<(), AgentError> {
-        let now = self.common.stopwatch.elapsed();
-        let Some(mark) = self.state.plan() else { return Ok(()) };
-        let Some(before) = mark.resting_state() else { return Ok(()) };
-        if now < self.looked_at.plus(self.trust.stale_after) {
-            return Ok(());
-        }
-        self.looked_at = now;
-        let plan = mark.plan.clone();
-        let Some(state) = self.read(&plan, Priority::Low).await?.filter(|state| *state != before) else {
-            return Ok(());
-        };
-        self.tell(Event::Moved { seq: plan.document().seq, before, state }).await?;
-        self.conclude(plan, Outcome::Reverted {}, before, state).await
+    /// Waits for a turn at the engine.
+    async fn wait_for_turn(&self, priority: Priority) -> Option<Turn> {
+        self.unless_interrupted(self.engine.turn(if self.edge.is_away() { Priority::Low } else { priority }))
+            .await
     }
 
-    /// Waits for a turn at the engine. Gives up when the agent ends, or when the step that wanted it may no longer be the right one.
-    async fn wait_for_turn(&self, priority: Priority) -> Option<Turn> {
+    /// Runs `work`, but gives up when the agent ends, or when the step that wanted it may no longer be the right one.
+    async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let premises = |view: &View| {
             view.of(&self.trust.target).map(|shard| self.premises(shard.head.as_deref(), shard.freshness))
         };
@@ -299,7 +320,7 @@ impl<A: Actuator> Worker<A> {
         tokio::select! {
             biased;
             () = self.common.until(|halt| halt.is_ending) => None,
-            turn = self.engine.turn(if self.edge.is_away() { Priority::Low } else { priority }) => Some(turn),
+            done = work => Some(done),
             _ = rounds.wait_for(|view| premises(view) != before) => None,
         }
     }
@@ -326,16 +347,21 @@ impl<A: Actuator> Worker<A> {
                 Ok(Some(state))
             }
             Err(error) => {
-                self.engine.heed(&error);
                 attempt.failed(&error, error.retry_after());
-                let (seq, error) = (plan.document().seq, with_causes(&error));
-                if self.told.trouble.as_ref() != Some(&error) {
-                    self.told.trouble = Some(error.clone());
-                    self.tell(Event::TargetFailed { seq, error }).await?;
-                }
-                Ok(None)
+                self.read_failed(plan.document().seq, &error).await.map(|()| None)
             }
         }
+    }
+
+    async fn read_failed(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
+        self.engine.heed(error);
+        self.report(Found::Unreadable, wall_clock());
+        let error = with_causes(error);
+        if self.told.trouble.as_ref() == Some(&error) {
+            return Ok(());
+        }
+        self.told.trouble = Some(error.clone());
+        self.tell(Event::TargetFailed { seq, error }).await
     }
 
     /// Accounts for a contradiction, and gives the replicas the receipts that are due.

@@ -57,10 +57,10 @@ pub(crate) fn agents(layout: &Layout, genesis: &Genesis, otlp: &str) -> Result<V
         }
     }
     let with_key = genesis.targets.iter().filter(|target| layout.agent_key(&target.id).exists());
-    Ok(with_key.map(|target| separate(layout, genesis, target, otlp)).collect())
+    Ok(with_key.map(|target| separate(layout, target, otlp)).collect())
 }
 
-fn separate(layout: &Layout, genesis: &Genesis, target: &Target, otlp: &str) -> DevAgent {
+fn separate(layout: &Layout, target: &Target, otlp: &str) -> DevAgent {
     let (id, own) = (&target.id, layout.agent(&target.id));
     DevAgent {
         name: format!("{AGENT}-{}", id.as_str().replace(['/', ':'], "_")),
@@ -72,7 +72,6 @@ fn separate(layout: &Layout, genesis: &Genesis, target: &Target, otlp: &str) -> 
             ("--state-dir", own.join("state").display().to_string()),
             ("--envelopes", own.join("envelopes").display().to_string()),
             ("--slots", initial_slots(target).to_string()),
-            ("--stale-after", stale_after_seconds(genesis).to_string()),
             ("--otlp", otlp.to_owned()),
         ],
         envelopes: [(id.clone(), own.join("envelopes"))].into(),
@@ -86,11 +85,11 @@ fn shared(layout: &Layout, genesis: &Genesis, targets: &[&Target], otlp: &str) -
          key_file = \"agent.key\"\n\
          state_dir = \"state\"\n\
          envelopes_dir = \"envelopes\"\n\
-         stale_after = \"{}s\"\n\n\
+         owner = {:?}\n\n\
          [[engine]]\n\
          name = \"worker-pools\"\n\
          worker_pool_metrics = {{ otlp = \"{otlp}\", every = \"{}ms\" }}\n",
-        stale_after_seconds(genesis),
+        Vec::from_iter(targets.iter().map(|target| &target.owner).collect::<std::collections::BTreeSet<_>>()),
         (genesis.parameters.window.as_millis() / 2).max(1_000),
     );
     let mut by_slots: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
@@ -114,11 +113,6 @@ fn shared(layout: &Layout, genesis: &Genesis, targets: &[&Target], otlp: &str) -
         ready: "serving",
     })
 }
-
-const fn stale_after_seconds(genesis: &Genesis) -> u64 {
-    genesis.parameters.stale_after.as_millis().div_ceil(1000)
-}
-
 /// How many slots a target's worker pool begins with.
 const fn initial_slots(target: &Target) -> u32 {
     match target.kind {

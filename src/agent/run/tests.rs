@@ -634,6 +634,7 @@ async fn an_agent_that_is_cut_off_never_undoes_what_came_later() {
 
     // Another agent, which hears the quorum, has applied a newer plan since.
     *target.state.lock().expect("no test panics while it holds this") = slots(9);
+    cluster.publish_head(&Head { time: wall_clock().minus(CALM), ..head_of_today(9, Mode::Act, &plan) });
     let agent = start(settings(&cluster.addresses, folder.path(), Millis::from_secs(1)), &target);
     let receipt = cluster.newest_receipt(2).await;
     assert_eq!(receipt.outcome, Outcome::Refused { why: Refusal::Precondition });

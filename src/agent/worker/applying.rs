@@ -2,6 +2,10 @@
 //!
 //! Invariant: a receipt tells what was read, never what was sent.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::Worker;
 use crate::{
     actuator::{Actuator, ActuatorError},
@@ -13,6 +17,7 @@ use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
     receipt::{Outcome, Refusal},
+    state_report::Found,
 };
 use quorate_execute::agent::{Account, Aim, Attempt, Progress, Settlement};
 use quorate_runtime::{causes::with_causes, clock::wall_clock};
@@ -176,7 +181,11 @@ impl<A: Actuator> Worker<A> {
         after: DesiredState,
     ) -> Result<(), AgentError> {
         self.turn = None;
-        let account = Account { outcome, before, after, at: wall_clock() };
+        self.changed_at = wall_clock();
+        let every = self.common.observe_every(&self.rounds.borrow());
+        self.next_look = Some(Instant::now() + Duration::from_millis(every.as_millis()));
+        self.report(Found::Served, self.changed_at);
+        let account = Account { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();
         let receipt = self.state.conclude(plan, progress, account, &self.common.key).clone();
         self.save().await?;

@@ -31,7 +31,7 @@ use quorate_knowledge::{
     conduct::{Motion, OpenMotion, Overview},
     operator_request::{OperatorAction, Selection},
 };
-use quorate_types::{Digest, HeadNumber, Height, SecretKey, Shard, TargetId, UnixMillis, Utc};
+use quorate_types::{Digest, HeadNumber, Height, KeyId, SecretKey, Shard, TargetId, UnixMillis, Utc};
 
 /// Which replicas are asked, and how long.
 #[derive(Debug, clap::Args)]
@@ -204,12 +204,15 @@ impl Session {
         let Replicas { client, root, .. } = &self.replicas;
         let in_force = client.in_force(targets, root, progress(self.output)).await.map_err(failure)?;
         let (asked, said_by) = (client.given(), in_force.said_by);
-        if in_force.stops.values().all(Vec::is_empty) {
-            let error = anyhow::anyhow!("nothing is stopped, as {said_by} of {asked} replicas agree");
-            return Err(Failure::refused(error));
+        if !in_force.stops.values().all(Vec::is_empty) {
+            self.output.event(&Shown { asked, said_by, stops: &in_force.stops })?;
         }
-        self.output.event(&Shown { asked, said_by, stops: &in_force.stops })?;
         Ok(in_force)
+    }
+
+    /// Returns the identifier of the operator's key.
+    pub(crate) fn key_id(&self) -> KeyId {
+        self.key.public().id()
     }
 
     /// Signs a motion and waits until that is committed. Gives the request's digest, and the motion if it still lacks signatures.

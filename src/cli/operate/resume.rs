@@ -23,6 +23,9 @@ Shows first which stops are in force, as f+1 replicas say, and names them in the
 later is not lifted by it. Lifts this operator's stops; an operator of the target's owner lifts everybody's. The \
 plan that was newest at the stop stays on hold: the next one is applied.
 
+Under rules 3 an operator of the target's owner can also resume a target that is not stopped. That ends its backoff, its \
+conflict with another controller, or the halt of a template that names it.
+
 Exit codes: 0 committed, with the certified head's mode for each target; 1 nobody took it or its head did not come \
 in time; 4 the key or the request is refused.";
 
@@ -47,6 +50,10 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     for stop in session.in_force(&targets).await?.stops.into_values().flatten() {
         let newest = seen.entry(stop.keyid).or_insert(stop.counter);
         *newest = stop.counter.max(*newest);
+    }
+    if seen.is_empty() {
+        // A request must name some operator's stops. No stop has the counter 0, so this ends only a halt, a backoff or a conflict.
+        seen.insert(session.key_id(), 0);
     }
     session.order(OperatorAction::Resume { targets, seen }).await
 }

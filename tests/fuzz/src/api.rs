@@ -81,6 +81,7 @@ pub fn requests(bytes: &[u8]) {
     // Nobody takes anything in: what is handed over waits in the queue.
     let (submitter, _submissions) = queues(refused.clone());
     let api = AgentApi {
+        beliefs: watch::channel(Arc::default()).1,
         feed,
         members: Arc::new(members),
         in_force,

@@ -237,6 +237,7 @@ impl Log {
             | Change::Conduct(_)
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
+            | Change::Target { .. }
             | Change::Malformed => {}
         }
     }
@@ -570,6 +571,8 @@ pub fn head(plan: &Plan, number: u64) -> Head {
         targets: vec![entry],
         log_size: 1,
         log_root: Digest::of(b"log"),
+        roster: None,
+        stale_after: None,
     }
 }
 

@@ -157,6 +157,8 @@ pub(crate) fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
         }],
         log_size: 1,
         log_root: Digest::of(b"log"),
+        roster: None,
+        stale_after: None,
     }
 }
 

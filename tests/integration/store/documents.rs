@@ -85,6 +85,8 @@ pub(super) fn head(number: u64, mode: Mode) -> Head {
         }],
         log_size: 1,
         log_root: Digest::of(b"log"),
+        roster: None,
+        stale_after: None,
     }
 }
 

@@ -293,6 +293,7 @@ impl Orders {
             | Change::EvidenceRefused { .. }
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
+            | Change::Target { .. }
             | Change::Malformed => Ok(()),
         }
     }
@@ -319,6 +320,7 @@ impl Orders {
             | Change::EvidenceRefused { .. }
             | Change::EpochEnded(_)
             | Change::RootRefused(_)
+            | Change::Target { .. }
             | Change::Conduct(_)
             | Change::Malformed => {}
         }

@@ -11,7 +11,10 @@ use axum::{
 
 use super::*;
 use crate::{Engine, FleetAgent, FleetSettings, StateFolder, TargetEvent, Targets};
-use quorate_documents::head::HeadEntry;
+use quorate_documents::{
+    head::HeadEntry,
+    roster::{Roster, RosterEntry},
+};
 use quorate_execute::feed::HEADS_HEADER;
 use quorate_types::TargetId;
 
@@ -84,20 +87,34 @@ struct Site {
     addresses: Vec<String>,
     plan: Plan,
     pools: Pools,
+    /// What the replicas serve for every shard. Without it they are of a release that has no rosters.
+    roster: watch::Sender<Option<Roster>>,
+    asked_for_rosters: watch::Sender<usize>,
 }
 
 impl Site {
     async fn start() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), (0..80).map(id))));
-        let mut addresses = Vec::new();
+        let (mut addresses, roster) = (Vec::new(), watch::Sender::<Option<Roster>>::default());
+        let asked_for_rosters = watch::Sender::<usize>::default();
         for is_released in [false, true] {
-            let front = from_fn(move |mut request: Request, next: Next| async move {
-                if is_released {
-                    request.headers_mut().remove(HEADS_HEADER);
+            let (served, asked) = (roster.subscribe(), asked_for_rosters.clone());
+            let front = from_fn(move |mut request: Request, next: Next| {
+                let (served, asked) = (served.clone(), asked.clone());
+                async move {
+                    if is_released {
+                        request.headers_mut().remove(HEADS_HEADER);
+                    }
+                    // The fixture's genesis has none of these targets.
+                    let (path, roster) = (request.uri().path(), served.borrow().clone());
+                    asked.send_modify(|asked| *asked += usize::from(path.starts_with("/v1/rosters/")));
+                    match roster {
+                        _ if path == "/v1/receipts" => StatusCode::ACCEPTED.into_response(),
+                        Some(roster) if path.starts_with("/v1/rosters/") => roster.to_bytes().into_response(),
+                        None if path.starts_with("/v1/rosters/") => StatusCode::NOT_FOUND.into_response(),
+                        Some(_) | None => next.run(request).await,
+                    }
                 }
-                // The fixture's genesis has none of these targets.
-                let is_receipt = request.uri().path() == "/v1/receipts";
-                if is_receipt { StatusCode::ACCEPTED.into_response() } else { next.run(request).await }
             });
             addresses.push(serve(router(api_over(seen.clone()).0).layer(front)).await.0);
         }
@@ -111,6 +128,8 @@ impl Site {
             addresses,
             plan: plan_of_today(),
             pools,
+            roster,
+            asked_for_rosters,
         }
     }
 
@@ -131,6 +150,33 @@ impl Site {
                 }
                 feed.publish_head(certified_head(&head));
             }
+        });
+    }
+
+    /// Publishes a head with a plan for each of these targets, given by number, owner and whether the agent's key is bound.
+    fn publish_roster(&self, number: u64, targets: &[(u16, &str, bool)], has_digest: bool) {
+        let entry = |(target, owner, is_bound): &(u16, &str, bool)| {
+            let agents = Vec::from_iter(is_bound.then(|| agent_key().public().id()));
+            let (owner, limits) = ((*owner).to_owned(), self.plan.limits.clone());
+            (id(*target), RosterEntry { owner, agents, labels: BTreeMap::new(), limits, initial: slots(3) })
+        };
+        let roster = Roster { v: 1, stale_after: CALM, targets: targets.iter().map(entry).collect() };
+        let mut head = Head { targets: Vec::new(), ..head_of_today(number, Mode::Act, &self.plan) };
+        (head.roster, head.stale_after) = (has_digest.then(|| roster.digest()), has_digest.then_some(CALM));
+        self.roster.send_replace(Some(roster.clone()));
+        self.feed.send_modify(|feed| {
+            let feed = Arc::make_mut(feed);
+            for target in roster.targets.into_keys() {
+                let plan = certified_plan(&Plan { target: target.clone(), ..self.plan.clone() });
+                head.targets.push(HeadEntry {
+                    target,
+                    seq: self.plan.seq,
+                    plan: plan.digest(),
+                    mode: Mode::Act,
+                });
+                feed.log_plan(plan);
+            }
+            feed.publish_head(certified_head(&head));
         });
     }
 
@@ -285,4 +331,43 @@ async fn the_agent_of_one_target_finds_its_shard_and_blames_nobody() {
         Box::pin(agent.run(told)).await.expect("it ends well");
     }
     assert_eq!(site.pools.0.borrow().states, [(id(5), slots(6))].into());
+}
+
+#[tokio::test]
+async fn only_bound_targets_of_the_pinned_owner_are_served_also_after_a_restart() {
+    for has_digest in [true, false] {
+        let site = Site::start().await;
+        site.publish_roster(8, &[(0, "ours", true), (1, "ours", false)], has_digest);
+        let mut agent = site.agent("state", Millis::from_secs(60));
+        agent.tells(1, "not served: this agent's key is not bound").await;
+        agent.tells(1, "receipt sent").await;
+        agent.tells(1, "warning: `stale_after` is 60 s, but the cluster's is 300 s").await;
+        agent.stop().await.expect("it ends well");
+        site.publish_roster(9, &[(0, "ours", true), (2, "theirs", true), (3, "ours", true)], has_digest);
+        let mut agent = site.agent("state", CALM);
+        agent.tells(1, "not served: it belongs to theirs").await;
+        agent.tells(1, "applied plan").await;
+        site.publish_roster(10, &[(3, "ours", true)], has_digest);
+        agent.tells(1, "the target was removed").await;
+        agent.stop().await.expect("it ends well");
+        assert_eq!(site.pools.0.borrow().states, [(id(0), slots(6)), (id(3), slots(6))].into());
+    }
+}
+
+#[tokio::test]
+async fn a_roster_that_the_head_does_not_name_entitles_to_nothing() {
+    let site = Site::start().await;
+    site.publish_roster(8, &[(0, "ours", false)], true);
+    let genuine = site.roster.borrow().clone();
+    site.roster.send_modify(|roster| {
+        let entries = roster.iter_mut().flat_map(|roster| roster.targets.values_mut());
+        entries.for_each(|entry| entry.agents.push(agent_key().public().id()));
+    });
+    let mut agent = site.agent("state", CALM);
+    let asked = site.asked_for_rosters.subscribe().wait_for(|asked| *asked > 2).await.map(drop);
+    asked.expect("the sender is here");
+    site.roster.send_replace(genuine);
+    agent.tells(1, "not served: this agent's key is not bound").await;
+    agent.stop().await.expect("it ends well");
+    assert_eq!(site.pools.0.borrow().sets, 0);
 }

@@ -571,6 +571,7 @@ when = { absent = 1.5 }
             targets: BTreeMap::new(),
             stopped: BTreeMap::new(),
             awaiting: BTreeMap::new(),
+            restraints: Default::default(),
             genesis: &genesis,
         };
         let explained = |snapshot: &Snapshot<'_>| {

@@ -360,23 +360,49 @@ fn mode_of(target: &TargetStatus) -> String {
 /// Which agents are silent or contradicted, as the replica says that has seen most.
 fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
-    for target in &newest.targets {
-        if let Some(since) = target.agent_silent_since_ms {
+    let mut targets = newest.targets.iter().filter(|it| {
+        let times =
+            [it.unreadable_since_ms, it.agent_silent_since_ms, it.backoff_until_ms, it.contradicted_since_ms];
+        it.contested.is_some() || times.iter().any(Option::is_some)
+    });
+    for target in targets.by_ref().take(MAX_LISTED) {
+        let name = &target.target;
+        if let Some(since) = target.unreadable_since_ms {
             writeln!(
                 f,
-                "target {}: its agent has been silent since {}; nobody applies its plans",
-                target.target,
+                "target {name}: its agent cannot read it since {}; the agent's log has the error",
+                Utc(since)
+            )?;
+        } else if let Some(since) = target.agent_silent_since_ms {
+            writeln!(
+                f,
+                "target {name}: its agent has been silent since {}; nobody applies its plans",
                 Utc(since)
             )?;
         }
+        if let Some(times) = target.contested {
+            writeln!(
+                f,
+                "target {name}: something else reset it after {times} plans in a row; it gets no plan until \
+                 `quorate resume --target {name}`"
+            )?;
+        } else if let Some(until) = target.backoff_until_ms {
+            writeln!(
+                f,
+                "target {name}: its last plan was not applied; it gets no plan until {}",
+                Utc(until)
+            )?;
+        }
         if let Some(since) = target.contradicted_since_ms {
-            let name = &target.target;
             writeln!(
                 f,
                 "target {name}: its series have contradicted its agent since {}; nothing is planned",
                 Utc(since)
             )?;
         }
+    }
+    if let more @ 1.. = targets.count() {
+        writeln!(f, "{more} more targets have such problems; `-o jsonl` lists them")?;
     }
     Ok(())
 }

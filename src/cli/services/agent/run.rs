@@ -74,7 +74,7 @@ const ONE_TARGET_FLAGS: [&str; 8] = [
 /// How many events wait to be written; a terminal that stands still then holds the agent up.
 const EVENTS: usize = 64;
 
-/// What `--stale-after` and `--clock-tolerance` are unless given: a cluster's default `stale_after`.
+/// The default of `--clock-tolerance`, and of `--stale-after` until the cluster's is known.
 const DEFAULT_SPAN: Millis = Millis::from_secs(30);
 
 /// Run an agent: of many targets by a file, or of one by flags
@@ -112,7 +112,7 @@ pub(super) struct Arguments {
     /// Where root.json, head.json, plan.json and receipt.json are kept as received and sent
     #[arg(long, value_name = "DIR")]
     envelopes: Option<PathBuf>,
-    /// How long heads may stand still before they are stale, in seconds; the cluster's `stale_after` [default: 30]
+    /// How long heads may stand still before they are stale, in seconds [default and minimum: the cluster's `stale_after`]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     stale_after: Option<u64>,
     /// How far the clock may be from the quorum's time, in seconds [default: 30]
@@ -157,12 +157,16 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         }
         None => None,
     };
+    let follows_cluster = arguments.stale_after.is_none() && file.stale_after.is_none();
     let trace = AgentTrace::new(settings.root.committee().cluster(), telemetry.tracer());
     let ended = if let Some(target) = arguments.target {
         let actuator = arguments.actuator.start(&target, &settings.state_folder).await?;
         let (sender, events) = mpsc::channel(EVENTS);
         let settings = of_one_target(settings, target, Shard::new(arguments.shard.unwrap_or(0)));
         let mut agent = Agent::open(settings, actuator, sender).map_err(failure)?;
+        if follows_cluster {
+            agent.use_cluster_stale_after();
+        }
         if arguments.shard.is_none() {
             agent.find_shard();
         }
@@ -173,7 +177,10 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
             reachable(airflow.check_kind().await)?;
         }
         let (sender, events) = mpsc::channel(EVENTS);
-        let agent = FleetAgent::open(settings, sender).map_err(failure)?;
+        let mut agent = FleetAgent::open(settings, sender).map_err(failure)?;
+        if follows_cluster {
+            agent.use_cluster_stale_after();
+        }
         serve(
             agent.insight(),
             served,

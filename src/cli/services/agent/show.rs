@@ -36,7 +36,9 @@ pub(super) async fn show(
                 continue;
             }
         };
-        traces.entry(told.target.clone()).or_insert_with(|| trace.clone()).note(&told, wall_clock());
+        let mut own = traces.remove(&told.target).unwrap_or_else(|| trace.clone());
+        own.note(&told, wall_clock());
+        traces.extend(own.is_open().then(|| (told.target.clone(), own)));
         if let (Format::Human, Some(target)) = (output.format(), &told.target) {
             if idle.is_empty() {
                 gathered.reset();

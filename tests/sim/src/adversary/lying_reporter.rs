@@ -108,6 +108,7 @@ impl Behaviour for LyingReporter {
                     | ControlCommand::Certified { .. }
                     | ControlCommand::Evidence(_)
                     | ControlCommand::EvidenceAt { .. }
+                    | ControlCommand::StateReport { .. }
                     | ControlCommand::Conduct(_)
                     | ControlCommand::Root { .. },
                 )

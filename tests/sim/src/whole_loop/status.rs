@@ -99,7 +99,12 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         is_settled: builder.progress.is_settled(agreed, parameters),
         unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running().count()],
         unserved_targets: unserved
-            .map(|(_, target)| UnservedTarget { target: &target.id, is_agent_silent, unapplied: None })
+            .map(|(_, target)| UnservedTarget {
+                target: &target.id,
+                is_agent_silent,
+                fault: None,
+                unapplied: None,
+            })
             .collect(),
         unknown_sources: sources
             .filter_map(|(id, it)| it.incomplete.as_ref().map(|_| (id, "a loss")))
@@ -139,6 +144,7 @@ fn obstacles_of(problem: Problem<'_>) -> Vec<Obstacle> {
         Problem::BlindPolicies(policies) => {
             policies.into_iter().map(|it| Obstacle::Undecided(it.to_owned())).collect()
         }
+        Problem::FaultyTarget(..) | Problem::HaltedPolicies(_) => vec![Obstacle::Agent],
         Problem::FailingCollector(_) => Vec::new(),
     }
 }

@@ -1,0 +1,159 @@
+//! Reads the target while there is no plan to apply, and hands the result to the reporter (rule AGENT-9).
+//!
+//! Invariant: no state is reported while a receipt waits, or the cluster could take the agent's own change for a manual one.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Worker;
+use crate::{
+    actuator::{Actuator, ActuatorError, Listed},
+    common::REST,
+    engine::Priority,
+    error::AgentError,
+    event::Event,
+};
+use quorate_documents::{
+    plan::{
+        DesiredState, Limits, Measure, OnStale, Plan, Preconditions, Reason, Risk, Verify, VerifyElse,
+        VerifyOp,
+    },
+    receipt::Outcome,
+    state_report::{Found, Observation},
+};
+use quorate_execute::agent::{Idle, entry_of};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{CycleNumber, Digest, Millis, Quantity, UnixMillis};
+
+impl<A: Actuator> Worker<A> {
+    /// Hands an observation to the reporter, if the replicas take state reports.
+    pub(super) fn report(&self, found: Found, at: UnixMillis) {
+        let target = &self.trust.target;
+        let entry = self.head.as_ref().and_then(|head| entry_of(head.document(), target));
+        let is_listed =
+            self.rounds.borrow().of(target).is_some_and(|shard| shard.roster.entry(target).is_some());
+        if let Some(entry) = entry.filter(|_| is_listed) {
+            self.common.observations.record(target, Observation { seq: entry.seq, at, found });
+        }
+    }
+
+    /// Reads the target if that is due.
+    pub(super) async fn look(&mut self, idle: Idle) -> Result<(), AgentError> {
+        if !idle.is_at_rest() {
+            self.common.observations.forget(&self.trust.target);
+            self.next_look = None;
+            return Ok(());
+        }
+        if !self.state.outbox().is_empty() {
+            return Ok(());
+        }
+        if self.next_look.is_none_or(|due| Instant::now() >= due) {
+            let every = self.common.observe_every(&self.rounds.borrow());
+            self.observe(idle, every).await?;
+        }
+        // A look that could not begin leaves a time in the past.
+        self.next_look.into_iter().for_each(|due| self.retry_by(due.max(Instant::now() + REST)));
+        Ok(())
+    }
+
+    async fn observe(&mut self, idle: Idle, every: Millis) -> Result<(), AgentError> {
+        let in_force = self.state.plan().filter(|_| idle == Idle::UpToDate);
+        let in_force = in_force.and_then(|mark| Some((mark.plan.clone(), mark.resting_state()?)));
+        let Some(probe) = self.probe().or_else(|| Some(in_force.as_ref()?.0.document().clone())) else {
+            self.next_look = None;
+            return Ok(());
+        };
+        let due = |at: UnixMillis| {
+            Instant::now() + Duration::from_millis(at.plus(every).since(wall_clock()).min(every).as_millis())
+        };
+        if !probe.desired.is_lasting() {
+            self.next_look = Some(due(wall_clock()));
+            self.report(Found::Served, wall_clock());
+            return Ok(());
+        }
+        let Some(attempt) = self.edge.begin() else { return Ok(()) };
+        let Some(read) = self.read_routinely(&probe, every).await else { return Ok(()) };
+        self.next_look = Some(
+            due(read.as_ref().map_or_else(|_| wall_clock(), |listed| listed.at)).max(Instant::now() + REST),
+        );
+        let (state, at) = match read {
+            Ok(Listed { state, at }) => (state.filter(|_| at > self.changed_at), at),
+            Err(error) => {
+                attempt.failed(&error, error.retry_after());
+                return self.read_failed(CycleNumber::ZERO, &error).await;
+            }
+        };
+        attempt.answered();
+        let Some(state) = state else { return Ok(()) };
+        match in_force.filter(|(_, resting)| *resting != state) {
+            None => self.report(Found::State(state), at),
+            Some((plan, resting)) => {
+                // A list can be older than the plan, and a receipt must state what is true now.
+                let Some(state) = self.read(&plan, Priority::Low).await?.filter(|state| *state != resting)
+                else {
+                    return Ok(());
+                };
+                self.tell(Event::Moved { seq: plan.document().seq, before: resting, state }).await?;
+                // Under rules 3, equal states show that the agent itself changed nothing (FOLD-S2).
+                let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
+                self.conclude(plan, Outcome::Reverted {}, if has_roster { state } else { resting }, state)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the target at the engine's rate. Returns `None` if a plan or the agent's end comes first.
+    async fn read_routinely(&self, probe: &Plan, max_age: Millis) -> Option<Result<Listed, ActuatorError>> {
+        self.unless_interrupted(Box::pin(async {
+            if let Some(listed) = self.actuator.observe(probe, &self.engine, max_age).await {
+                return listed;
+            }
+            let _turn = self.engine.routine_turn().await;
+            let at = wall_clock();
+            self.actuator.read(probe).await.map(|state| Listed { state: Some(state), at })
+        }))
+        .await
+    }
+
+    /// Returns a stand-in for a plan, by which an actuator knows which kind of state to read. It is never signed or applied.
+    fn probe(&self) -> Option<Plan> {
+        let target = &self.trust.target;
+        let view = self.rounds.borrow();
+        let entry = view.of(target)?.roster.entry(target)?;
+        Some(self.probe_of(entry.limits.clone(), entry.initial))
+    }
+
+    fn probe_of(&self, limits: Limits, state: DesiredState) -> Plan {
+        let (committee, never) = (self.trust.roots.newest().committee(), UnixMillis::ZERO);
+        let value = Measure::exactly(Quantity::ZERO, "").expect("zero has few digits");
+        Plan {
+            v: 1,
+            cluster: committee.cluster(),
+            epoch: committee.epoch(),
+            target: self.trust.target.clone(),
+            seq: CycleNumber::ZERO,
+            prev: Digest::ZERO,
+            issued_at: never,
+            not_before: never,
+            expires_at: never,
+            desired: state,
+            preconditions: Preconditions { state },
+            limits,
+            verify: Verify {
+                series: String::new(),
+                op: VerifyOp::Present,
+                value,
+                by: never,
+                otherwise: VerifyElse::Finding,
+            },
+            rollback: state,
+            on_stale: OnStale::Hold,
+            evidence: Digest::ZERO,
+            policy: Digest::ZERO,
+            risk: Risk::Low,
+            reason: Reason::Threshold,
+        }
+    }
+}
