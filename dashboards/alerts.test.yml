@@ -353,7 +353,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, target: pool}
             exp_annotations:
-              summary: "The agent of pool no longer asks for heads"
+              summary: "No live agent serves pool and can read it"
               runbook_url: docs/runbooks.md#quorateagentsilent
 
   - name: One replica is gone and one is not ready; others lack only their database, or were away for five minutes
@@ -386,6 +386,20 @@ tests:
             exp_annotations:
               summary: "Replica r1 has been away or not ready for 10 minutes"
               runbook_url: docs/runbooks.md#quoratereplicadown
+
+  - name: One template has halted, and another policy has only never seen its series
+    interval: 1m
+    input_series:
+      - {series: 'quorate_policy_hindered{policy="keeps-failing",by="halted",instance="r0"}', values: '1+0x5'}
+      - {series: 'quorate_policy_hindered{policy="silent",by="never_seen",instance="r0"}', values: '1+0x5'}
+    alert_rule_test:
+      - alertname: QuoratePolicyHalted
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: keeps-failing}
+            exp_annotations:
+              summary: "Template keeps-failing has halted for all its targets"
+              runbook_url: docs/runbooks.md#quoratepolicyhalted
 
   - name: A policy has given up, one failed three times and agents refused three plans; two failures, and a series never seen, are usual
     interval: 1m

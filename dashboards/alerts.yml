@@ -177,8 +177,17 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The agent of {{ $labels.target }} no longer asks for heads"
+          summary: "No live agent serves {{ $labels.target }} and can read it"
           runbook_url: docs/runbooks.md#quorateagentsilent
+
+      - alert: QuoratePolicyHalted
+        expr: count by (policy) (quorate_policy_hindered{by="halted"})
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "Template {{ $labels.policy }} has halted for all its targets"
+          runbook_url: docs/runbooks.md#quoratepolicyhalted
 
       # After each failure a policy rests longer, an hour at most, so three fit into six hours. After four in a row it gives up.
       - alert: QuoratePlansFailing
