@@ -144,6 +144,7 @@
 //!   policy's cooldown. A template halts when, within an hour, at least three targets had one, and at least a fifth of those that it changed.
 //! - **FOLD-S10** An operator of a target's owner may resume it without a stop if it is contested, backs off, or is named by a halt. Any
 //!   resume of the target ends all three. A halt also ends when its template changes, or all targets that it names are removed.
+//! - **FOLD-S11** A plan that is applied more than two windows after it was logged counts for cooldowns and hourly budgets from then on.
 //!
 //! # What the metrics say of an agent's claim
 //!

@@ -245,3 +245,15 @@ fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
     }
     assert_eq!(fleet.keep_failing(&["a"], 14), NONE);
 }
+
+#[test]
+fn the_cooldown_of_a_plan_that_is_applied_late_starts_when_it_is_applied() {
+    let mut fleet = Fleet::of(&genesis(EXAMPLE, "a"));
+    fleet.is_agent_down = true;
+    assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
+    fleet.rest(4);
+    let counts_from = |fleet: &Fleet| fleet.state().target(0).map(|target| target.recent_plans[0].at);
+    let logged = counts_from(&fleet).expect("the target exists");
+    fleet.answer(&fleet.newest_plan("a"), Outcome::Applied {});
+    assert!(counts_from(&fleet) >= Some(logged.plus(Millis::from_secs(40))));
+}

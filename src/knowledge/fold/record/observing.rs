@@ -84,7 +84,7 @@ impl TargetRecord {
         }
     }
 
-    /// FOLD-S2, FOLD-S6 and FOLD-S8: takes the newest receipt, before the rest of the record does.
+    /// FOLD-S2, FOLD-S6, FOLD-S8 and FOLD-S11: takes the newest receipt, before the rest of the record does.
     pub(in crate::fold) fn track_receipt(
         &mut self,
         receipt: &Receipt,
@@ -99,6 +99,15 @@ impl TargetRecord {
         (tracking.as_of, tracking.unreadable_since) = (tracking.as_of.max(when.stated), None);
         if receipt.plan != self.state.newest_plan {
             return manual;
+        }
+        if receipt.outcome == (Outcome::Applied {})
+            && let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref())
+        {
+            // FOLD-S11. No agent applies an expired plan, whatever time it states.
+            let applied_at = when.latest().min(newest.document().expires_at);
+            if !plan.applied && applied_at.since(plan.at) > genesis.parameters.window.times(2) {
+                plan.at = applied_at;
+            }
         }
         (tracking.withdraw_at, tracking.withdrawal) = (None, None);
         if is_in_force {
