@@ -3,7 +3,7 @@
 use quorate_sim::whole_loop::{Summary, run, run_traced};
 
 #[test]
-fn the_loop_is_sound_responsive_and_honest_with_every_policy_and_fault() {
+fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
     let mut summary = Summary::default();
     for seed in 0..150 {
         let outcome = run(seed);

@@ -1,105 +1,125 @@
-//! The true state of each target, and one agent that serves them all by the production rules of `quorate-execute`.
+//! One fleet agent. Its loop is a model of `quorate-agent`, and every decision is made by the production rules of `quorate-execute`.
 //!
-//! Setting a target never fails here, and the agent reads a target only when it has a plan for it.
+//! Reads and changes take no time here, so the agent never crashes in the middle of one.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     cluster::Cluster,
     fault::FaultKind,
-    root::agent_key,
+    policy::Watch,
+    root::{OWNER, agent_key},
     scenario::Scenario,
+    setup::Holder,
+    target::Target,
     time::{Seconds, wall},
+    worker::{AgentChange, Round, Worker},
 };
 use quorate_documents::{
     certified::Certified,
     head::Head,
-    plan::{DesiredState, Plan},
-    receipt::{Outcome, Refusal},
+    root::Roots,
+    roster::Roster,
+    state_report::{Observation, StateReport},
 };
-use quorate_execute::agent::{
-    Account, AgentState, Aim, Freshness, Progress, Situation, Step, Trust, entry_of, judge, verify_head,
-};
-use quorate_knowledge::log::command::ControlCommand;
-use quorate_types::{CycleNumber, Millis, Shard};
+use quorate_execute::agent::{Freshness, check_entitlement, entry_of, stale_after, verify_head};
+use quorate_knowledge::fold::roster;
+use quorate_types::{Digest, Millis, Shard, TargetId};
 
-/// The agent's default bound for its clock.
-const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
+/// How often targets are read and reported. No cluster here has a shorter `stale_after`.
+pub(super) const OBSERVE_EVERY: Seconds = 20;
 
-/// The steps that one plan needs: fetch, read, apply.
-const STEPS: usize = 3;
+/// How soon everything is sent again after too few replicas took a report.
+const RETRY_AFTER: Seconds = 3;
 
-/// A target, and the agent's memory of it.
-#[derive(Debug)]
-pub(super) struct Target {
-    /// Its true state.
-    pub(super) state: DesiredState,
-    /// Whether a person has changed it since the agent last read it.
-    pub(super) is_changed_by_hand: bool,
-    /// When the agent last brought it into a plan's state, or refused a plan because a person had changed it.
-    pub(super) answered: Option<Seconds>,
-    trust: Trust,
-    memory: AgentState,
-}
+/// The `stale_after` in the agent's file. It fits the first times of a run that changes them.
+const OWN_STALE_AFTER: Millis = Millis::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct Agent {
     /// One for each of the scenario's watches.
-    pub(super) targets: Vec<Target>,
+    workers: Vec<Worker>,
+    owners: BTreeSet<String>,
+    roots: Roots,
     head: Option<Certified<Head>>,
+    /// The newest confirmed roster and its digest. It is saved, so it outlasts a restart.
+    roster: Option<(Roster, Digest)>,
     /// `None` while the agent is down.
     freshness: Option<Freshness>,
+    /// When all observations are sent again.
+    all_due: Seconds,
 }
 
 impl Agent {
     pub(super) fn new(scenario: &Scenario, cluster: &Cluster) -> Self {
-        let roots = &cluster.replicas[0].roots;
-        let targets = scenario.watches.iter().map(|watch| Target {
-            state: watch.target().kind.first_state(),
-            is_changed_by_hand: false,
-            answered: None,
-            memory: AgentState::new(roots.newest().committee().cluster(), watch.target_id()),
-            trust: Trust {
-                roots: roots.clone(),
-                target: watch.target_id(),
-                shard: Shard::new(0),
-                stale_after: Millis::from_secs(90),
-                clock_tolerance: CLOCK_TOLERANCE,
-            },
-        });
-        Self { targets: targets.collect(), head: None, freshness: None }
+        let roots = cluster.replicas[0].roots.clone();
+        let worker = |(index, watch): (_, &Watch)| Worker::new(index, watch.target_id(), &roots);
+        Self {
+            workers: scenario.watches.iter().enumerate().map(worker).collect(),
+            owners: [OWNER.to_owned()].into(),
+            roots,
+            head: None,
+            roster: None,
+            freshness: None,
+            all_due: 0,
+        }
     }
 
-    /// Asks the replicas for a newer head, acts on it, and submits the receipts.
-    pub(super) fn step(&mut self, scenario: &Scenario, cluster: &mut Cluster, now: Seconds) {
+    /// Runs for one second. Returns the changes that it made to targets.
+    pub(super) fn step(
+        &mut self,
+        scenario: &Scenario,
+        targets: &mut [Target],
+        cluster: &mut Cluster,
+        now: Seconds,
+    ) -> Vec<AgentChange> {
         if scenario.is_active(FaultKind::AgentDown, now) {
             (self.head, self.freshness) = (None, None);
-            return;
+            return Vec::new();
         }
         let monotonic = Millis::from_secs(now);
         let mut freshness = self.freshness.unwrap_or_else(|| self.start(monotonic));
-        let processes = cluster.replicas.iter_mut().filter_map(|replica| replica.process.as_mut());
-        processes.for_each(|process| process.status.agent_seen = Some(now));
         if let Some(head) = self.newer_head(cluster) {
             freshness.notice(&head, monotonic);
-            let is_named = |target: &&mut Target| entry_of(head.document(), &target.trust.target).is_some();
-            for target in self.targets.iter_mut().filter(is_named) {
-                target.follow(&head, freshness, cluster, now);
-            }
+            self.workers.iter_mut().for_each(|worker| worker.admit(&head));
             self.head = Some(head);
+            self.fetch_roster(cluster);
+        } else if !self.is_roster_confirmed() {
+            self.fetch_roster(cluster);
         }
         self.freshness = Some(freshness);
+        let (head, roster) = (self.head.as_ref(), self.roster.as_ref().map(|(roster, _)| roster));
+        let of_cluster = head.and_then(|it| it.document().stale_after).or(roster.map(|it| it.stale_after));
+        let stale_after = stale_after(Some(OWN_STALE_AFTER), of_cluster).unwrap_or(OWN_STALE_AFTER);
+        // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
+        let may_act = self.is_roster_confirmed() || freshness.is_stale(stale_after, monotonic);
+        let round = Round { scenario, head, freshness, stale_after, now };
+        let (key, mut changes) = (agent_key().public().id(), Vec::new());
+        for ((worker, target), watch) in self.workers.iter_mut().zip(targets).zip(&scenario.watches) {
+            let entry = roster.and_then(|roster| roster.targets.get(&target.id));
+            let is_served = watch.setup.holder != Holder::Uncovered
+                && head.is_none_or(|head| entry_of(head.document(), &target.id).is_some())
+                && entry.is_some_and(|entry| check_entitlement(entry, Some(key), &self.owners).is_ok());
+            if is_served && may_act {
+                changes.extend(worker.act(round, target, cluster));
+                worker.send_receipts(cluster, now);
+            } else {
+                worker.forget_observation();
+            }
+        }
+        self.report(cluster, now);
+        changes
     }
 
     /// Reads the state files back.
     fn start(&mut self, monotonic: Millis) -> Freshness {
-        for Target { memory, trust, .. } in &mut self.targets {
-            *memory = AgentState::from_bytes(&memory.to_bytes(), &trust.roots, &trust.target)
-                .expect("it is its own");
-        }
-        Freshness::start(self.targets.iter().find_map(|target| target.memory.head()), monotonic)
+        self.workers.iter_mut().for_each(Worker::restart);
+        self.all_due = 0;
+        Freshness::start(self.workers[0].head_mark(), monotonic)
     }
 
     fn newer_head(&mut self, cluster: &Cluster) -> Option<Certified<Head>> {
-        if cluster.running().count() < cluster.size.one_honest() {
+        if !cluster.answers_agents() {
             return None;
         }
         let rank = |head: &Certified<Head>| (head.document().epoch, head.document().number);
@@ -109,86 +129,57 @@ impl Agent {
         if self.head.as_ref().is_some_and(|known| rank(known) >= rank(head)) {
             return None;
         }
-        for Target { trust, .. } in &mut self.targets {
-            if trust.roots.of(head.document().epoch).is_none() {
-                trust
-                    .roots
-                    .follow(&replica.roots.newest().envelope().to_json())
-                    .expect("the owner has signed it");
-            }
+        if self.roots.of(head.document().epoch).is_none() {
+            let root = replica.roots.newest().envelope().to_json();
+            self.roots.follow(&root).expect("the owner has signed it");
+            self.workers.iter_mut().for_each(|worker| worker.trust(&self.roots));
         }
-        verify_head(&self.targets[0].trust.roots, &head.envelope().to_json()).ok()
-    }
-}
-
-impl Target {
-    /// Makes the change of a person who does not use quorate.
-    pub(super) fn change_by_hand(&mut self) {
-        self.is_changed_by_hand = true;
-        self.state = match self.state.amount() {
-            Some(slots) => DesiredState::Slots { slots: if slots > 8 { slots - 2 } else { slots + 2 } },
-            None if self.state == (DesiredState::Paused {}) => DesiredState::Running {},
-            None => DesiredState::Paused {},
-        };
+        verify_head(&self.roots, &head.envelope().to_json()).ok()
     }
 
-    fn follow(&mut self, head: &Certified<Head>, freshness: Freshness, cluster: &mut Cluster, now: Seconds) {
-        self.memory.raise_head(head);
-        let (mut plan, mut observed) = (None, None);
-        for _ in 0..STEPS {
-            let (monotonic, wall) = (Millis::from_secs(now), wall(now, 0));
-            let situation =
-                Situation { head: Some(head), plan: plan.as_deref(), observed, freshness, monotonic, wall };
-            let before = self.state;
-            let (concluded, outcome) = match judge(&self.trust, &self.memory, &situation) {
-                Step::Fetch { seq, .. } => {
-                    plan = self.fetch(cluster, seq);
-                    continue;
-                }
-                Step::Read(_) => {
-                    observed = Some(self.state);
-                    continue;
-                }
-                Step::Apply { plan, before, aim } => {
-                    assert_eq!(aim, Aim::Desired, "no policy here rolls back");
-                    self.memory.begin(Certified::clone(&plan), before, aim);
-                    self.state = aim.of(plan.document());
-                    (plan, Outcome::Applied {})
-                }
-                Step::AlreadyThere { plan, .. } => (plan, Outcome::Noop {}),
-                Step::Refuse { plan, why } => (plan, Outcome::Refused { why }),
-                Step::AlreadyBack { .. } | Step::Wait(_) | Step::Discard(_) | Step::Stop(_) => return,
-            };
-            return self.conclude(*concluded, outcome, before, cluster, now);
+    fn is_roster_confirmed(&self) -> bool {
+        let named = self.head.as_ref().and_then(|head| head.document().roster);
+        self.roster.as_ref().is_some_and(|(_, digest)| named.is_none_or(|named| named == *digest))
+    }
+
+    /// Fetches the roster that the head names. A head of rules 2 names none, so it is fetched with each of them.
+    fn fetch_roster(&mut self, cluster: &Cluster) {
+        let Some(named) = self.head.as_ref().map(|head| head.document().roster) else { return };
+        if named.is_some() && self.is_roster_confirmed() {
+            return;
+        }
+        let mut served = cluster.running().map(|(_, process)| {
+            let state = process.cycle.state();
+            let roster = roster(0, state.genesis(), state.operations());
+            let digest = roster.digest();
+            (roster, digest)
+        });
+        if let Some(confirmed) = served.find(|(_, digest)| named.is_none_or(|named| named == *digest)) {
+            self.roster = Some(confirmed);
         }
     }
 
-    fn fetch(&self, cluster: &Cluster, seq: CycleNumber) -> Option<Vec<u8>> {
-        let before = CycleNumber::new(seq.number().saturating_sub(1));
-        cluster.running().find_map(|(_, process)| {
-            let plans = process.feed.plans_after(&self.trust.target, before)?;
-            plans.first().filter(|plan| plan.document().seq == seq).map(|plan| plan.envelope().to_json())
-        })
-    }
-
-    fn conclude(
-        &mut self,
-        plan: Certified<Plan>,
-        outcome: Outcome,
-        before: DesiredState,
-        cluster: &mut Cluster,
-        now: Seconds,
-    ) {
-        let was_changed = std::mem::take(&mut self.is_changed_by_hand);
-        let is_outdated = was_changed && outcome == Outcome::Refused { why: Refusal::Precondition };
-        if is_outdated || self.state == plan.document().desired {
-            self.answered = Some(now);
+    /// Sends the changed observations at once, and all of them regularly.
+    fn report(&mut self, cluster: &mut Cluster, now: Seconds) {
+        let is_all_due = now >= self.all_due;
+        if is_all_due {
+            self.all_due = now + OBSERVE_EVERY;
         }
-        let account = Account { outcome: outcome.clone(), before, after: self.state, at: wall(now, 0) };
-        self.memory.conclude(plan, Progress::Done { outcome }, account, agent_key());
-        while let Some(envelope) = self.memory.outbox().first() {
-            cluster.submit(ControlCommand::Receipt { envelope: envelope.to_json() }.encode(), now);
-            self.memory.receipt_accepted();
+        let due = self.workers.iter_mut().filter_map(|worker| worker.observation_to_send(is_all_due));
+        let targets: BTreeMap<TargetId, Observation> = due.collect();
+        if targets.is_empty() {
+            return;
+        }
+        if !cluster.answers_agents() {
+            self.all_due = self.all_due.min(now + RETRY_AFTER);
+            return;
+        }
+        let id = self.roots.newest().committee().cluster();
+        let mut report = StateReport { v: 1, cluster: id, at: wall(now, 0), targets };
+        let news = cluster.post_state_report(&report, now);
+        if !news.is_empty() {
+            report.targets.retain(|target, _| news.contains(target));
+            cluster.post_state_report(&report, now);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! The replicas and an ideal ordered log between them. The log loses nothing, and commits only while a quorum is up.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use super::{
     fault::FaultKind,
@@ -12,9 +15,9 @@ use super::{
 };
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
 use quorate_cycle::Output;
-use quorate_documents::root::Roots;
-use quorate_knowledge::log::command::EncodedCommand;
-use quorate_types::{CommitteeSize, ReplicaIndex, View};
+use quorate_documents::{root::Roots, state_report::StateReport};
+use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
+use quorate_types::{CommitteeSize, ReplicaIndex, TargetId, View};
 
 #[derive(Debug)]
 pub(super) struct Cluster {
@@ -47,6 +50,30 @@ impl Cluster {
 
     pub(super) fn has_quorum(&self) -> bool {
         self.running().count() >= self.size.quorum()
+    }
+
+    /// Returns whether f + 1 replicas are up, without which an agent accepts no answer.
+    pub(super) fn answers_agents(&self) -> bool {
+        self.running().count() >= self.size.one_honest()
+    }
+
+    /// Posts the agent's report to all replicas. It is ordered if all of it is news to one. Returns the news of the others.
+    pub(super) fn post_state_report(&mut self, report: &StateReport, now: Seconds) -> BTreeSet<TargetId> {
+        let (mut all_news, mut is_ordered) = (BTreeSet::new(), false);
+        for process in self.replicas.iter_mut().filter_map(|replica| replica.process.as_mut()) {
+            let news = process.receive_state_report(report, now);
+            if news.len() == report.targets.len() {
+                is_ordered = true;
+            } else {
+                all_news.extend(news);
+            }
+        }
+        // Signing only the reports that are ordered saves CPU time.
+        if is_ordered {
+            let envelope = report.sign(root::agent_key()).to_json();
+            self.submit(ControlCommand::StateReport { envelope }.encode(), now);
+        }
+        all_news
     }
 
     pub(super) fn submit(&mut self, command: EncodedCommand, now: Seconds) {

@@ -28,6 +28,8 @@ pub(super) enum IncidentKind {
     PollersLost,
     /// Many jobs of this DAG fail.
     Failing(usize),
+    /// Most jobs of this DAG fail.
+    Broken(usize),
     /// Jobs have high latencies.
     Slow,
 }
@@ -71,7 +73,8 @@ pub(super) struct Moment {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Controls {
     pub(super) slots: u32,
-    pub(super) paused: [bool; DAGS],
+    /// The DAGs whose jobs do not fail.
+    pub(super) quiet: [bool; DAGS],
 }
 
 #[derive(Debug)]
@@ -112,7 +115,11 @@ impl Engine {
         };
         let (fastest, slowest) = if has(Kind::Slow) { (3_100, 4_500) } else { (20, 950) };
         let failure_rates: [u64; DAGS] =
-            std::array::from_fn(|dag| if has(Kind::Failing(dag)) { 300 } else { 10 });
+            std::array::from_fn(|dag| match (has(Kind::Broken(dag)), has(Kind::Failing(dag))) {
+                (true, _) => 800,
+                (false, true) => 300,
+                (false, false) => 10,
+            });
         for (worker, (queue, measurement)) in (0..).zip(self.queues.iter_mut().zip(&mut self.measurements)) {
             let arrived = self.random.between(fewest, most);
             *queue = (*queue + arrived).min(MAX_QUEUE);
@@ -124,7 +131,7 @@ impl Engine {
             measurement.beats += u64::from(!is_hung);
             for _ in 0..done {
                 let (dag, latency) = (self.random.index(DAGS), self.random.between(fastest, slowest));
-                let fails = self.random.chance(failure_rates[dag]) && !controls.paused[dag];
+                let fails = self.random.chance(failure_rates[dag]) && !controls.quiet[dag];
                 measurement.failed[dag] += u64::from(fails);
                 moment.failed[dag] += u64::from(fails);
                 measurement.latencies.push(latency);

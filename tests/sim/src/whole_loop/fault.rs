@@ -65,9 +65,40 @@ pub(super) enum FaultKind {
     NewRoot,
     /// The cluster starts with rules 2, and the owner signs a root with rules 3.
     Upgrade,
+    /// A target starts in another state than its declared one. This is the first of the faults around targets.
+    WrongInitial,
+    /// A person pauses a target whose policy resumes it.
+    ResumingPolicy,
+    /// A person fixes a DAG that a plan has paused, and resumes it.
+    FixAndResume,
+    /// A DAG's running tasks fail for `amount` seconds after a plan has paused it.
+    RunningTasksFail,
+    /// A controller resets a target after each plan. When it is gone, an operator resumes the target.
+    Controller,
+    /// People undo each plan of a template. Afterwards an operator resumes it.
+    MassUndo,
+    /// The agent cannot read a target.
+    Unreadable,
+    /// The agent can read a target, but not change it.
+    Unchangeable,
+    /// The agent's file does not cover a target.
+    NotServed,
+    /// A target's name matches, but it has another owner or key, from the start or after a removal.
+    NotEntitled,
+    /// An operator removes a target, and adds it again.
+    Removal,
+    /// An operator raises `head_slot` and `stale_after` above the agent's own value, while plans have `on_stale = "rollback"`.
+    NewTimes,
+    /// The agent is down while all DAGs of a template with `changing_at_once` fail.
+    LimitedOutage,
 }
 
 impl FaultKind {
+    /// Returns the faults that need no setup of their own, and those around targets.
+    pub(super) const fn groups() -> (&'static [Self], &'static [Self]) {
+        Self::VARIANTS.split_at(Self::WrongInitial as usize)
+    }
+
     /// Returns whether it concerns the relay of its engine.
     pub(super) const fn needs_relay(self) -> bool {
         self.stops_relay() || matches!(self, Self::RelayCut)
@@ -96,6 +127,8 @@ pub(super) struct Fault {
     pub(super) engine: usize,
     /// The only worker that it affects, if not all.
     pub(super) worker: Option<usize>,
+    /// The watch whose target it affects, if it affects one.
+    pub(super) watch: usize,
     /// A number whose meaning depends on the kind.
     pub(super) amount: u64,
     pub(super) during: Range<Seconds>,
@@ -117,12 +150,22 @@ impl Fault {
         };
         let worker = random.chance(500).then(|| random.index(2));
         let end = if is_for_good { RUN } else { (start + length).min(RUN - 30) };
-        Self { kind, engine, worker, amount, during: start..end }
+        Self { kind, engine, worker, watch: 0, amount, during: start..end }
     }
 
     /// Returns whether the replicas that it stops keep their memory.
     pub(super) fn is_suspension(&self) -> bool {
         self.kind == FaultKind::ClusterDown && self.during.start.is_multiple_of(2)
+    }
+
+    /// Returns how long after a plan a person or a controller undoes it.
+    pub(super) const fn reaction_time(&self) -> Seconds {
+        self.amount / if matches!(self.kind, FaultKind::FixAndResume) { 2 } else { 10 }
+    }
+
+    /// Returns whether it is active, or has ended at most so many seconds ago.
+    pub(super) fn is_recent(&self, seconds: Seconds, now: Seconds) -> bool {
+        (self.during.start..self.during.end + seconds).contains(&now)
     }
 
     pub(super) fn affects(&self, worker: usize) -> bool {

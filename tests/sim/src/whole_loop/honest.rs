@@ -9,9 +9,29 @@ use super::{
     network::IN_TIME,
     policy::{PolicyKind, Watch},
     scenario::Scenario,
-    status::{OVERDUE, Status},
+    status::{OVERDUE, Obstacle, Status},
+    target::Target,
     time::{Seconds, WINDOW},
 };
+use quorate_cycle::health::TargetFault;
+
+/// Checks that a status names a target if and only if it has no agent that serves it and can read it.
+pub(super) fn check_target(target: &Target, status: &Status, now: Seconds) -> Result<(), String> {
+    let has_lasted = |since: Seconds| since.max(status.started) + OVERDUE + 2 * WINDOW <= now;
+    let named = [
+        Obstacle::SilentAgent(target.id.clone()),
+        Obstacle::Faulty(target.id.clone(), TargetFault::Unreadable),
+    ];
+    let is_named = named.iter().any(|obstacle| status.obstacles.contains(obstacle));
+    let (replica, id) = (status.replica, &target.id);
+    if target.unserved_since.is_some_and(has_lasted) && (status.is_full || !is_named) {
+        Err(format!("the status of r{replica} does not name {id}, which has no agent"))
+    } else if target.observable_since.is_some_and(has_lasted) && is_named {
+        Err(format!("the status of r{replica} names {id}, although its agent reads it"))
+    } else {
+        Ok(())
+    }
+}
 
 /// Checks one replica's status. `watched_since` gives the time since when policies under rules 3 have read each engine.
 pub(super) fn check(
@@ -31,12 +51,6 @@ pub(super) fn check(
     };
     if has_lasted(FaultKind::LogDelay, OVERDUE + 2 * WINDOW).is_some() {
         return fail("nothing is committed");
-    }
-    // A replica misses an agent only if that has asked it before.
-    let was_seen =
-        |fault: &Fault| (status.started..fault.during.start).any(|it| !scenario.is_active(fault.kind, it));
-    if has_lasted(FaultKind::AgentDown, OVERDUE + 2 * WINDOW).is_some_and(was_seen) {
-        return fail("the agent is down");
     }
     let replicas = scenario.clocks.len();
     for (engine, settings) in scenario.engines.iter().enumerate() {

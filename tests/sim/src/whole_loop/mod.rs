@@ -5,6 +5,7 @@
 
 mod agent;
 mod cluster;
+mod contained;
 mod engine;
 mod exporter;
 mod fault;
@@ -13,16 +14,20 @@ mod ledger;
 mod network;
 mod obstruction;
 mod operator;
+mod people;
 mod policy;
 mod relay;
 mod replica;
 mod responsive;
 mod root;
 mod scenario;
+mod setup;
 mod sound;
 mod status;
 mod summary;
+mod target;
 mod time;
+mod worker;
 mod world;
 
 pub use summary::{Outcome, Summary};

@@ -1,4 +1,4 @@
-//! The world's view of when a fault may hide an engine's telemetry, or keep the loop from acting. All three invariants use it.
+//! The world's view of when a fault may hide an engine's telemetry, or keep the loop from acting. The invariants share it.
 
 use super::{
     fault::{Fault, FaultKind as Kind},
@@ -29,6 +29,19 @@ impl Fault {
             Kind::HandChange | Kind::PolicyChange | Kind::TargetChange | Kind::NewRoot | Kind::Upgrade => {
                 false
             }
+            Kind::WrongInitial
+            | Kind::ResumingPolicy
+            | Kind::FixAndResume
+            | Kind::RunningTasksFail
+            | Kind::Controller
+            | Kind::MassUndo
+            | Kind::Unreadable
+            | Kind::Unchangeable
+            | Kind::NotServed
+            | Kind::NotEntitled
+            | Kind::Removal
+            | Kind::NewTimes
+            | Kind::LimitedOutage => false,
         }
     }
 
@@ -40,6 +53,16 @@ impl Fault {
             Kind::HeartbeatFlood | Kind::NoisyNeighbour | Kind::HandChange | Kind::AgentDown | Kind::Stop => {
                 false
             }
+            Kind::WrongInitial
+            | Kind::ResumingPolicy
+            | Kind::FixAndResume
+            | Kind::RunningTasksFail
+            | Kind::Controller
+            | Kind::MassUndo
+            | Kind::Unreadable
+            | Kind::Unchangeable
+            | Kind::NotServed
+            | Kind::LimitedOutage => false,
             Kind::ReplicaDown | Kind::ReplicaClock | Kind::ReplicaUntold => {
                 is_active && scenario.tolerated() == 0
             }
@@ -62,19 +85,29 @@ impl Fault {
                     && direct.iter().all(|it| it.accepted_by.len() < scenario.clocks.len())
             }
             Kind::ClusterDown | Kind::LogDelay => is_active,
-            Kind::PolicyChange | Kind::TargetChange | Kind::NewRoot | Kind::Upgrade => {
+            Kind::PolicyChange | Kind::TargetChange | Kind::NewRoot | Kind::Upgrade | Kind::NewTimes => {
                 now == self.during.start
             }
+            Kind::NotEntitled | Kind::Removal => now == self.during.start || now == self.during.end,
         }
     }
 
-    /// Returns whether it may keep plans from being applied. A plan that was issued meanwhile still starts a cooldown.
-    pub(super) fn blocks_plans(&self, now: Seconds) -> bool {
+    /// Returns whether it may keep a watch's plans from being applied. A plan that was issued meanwhile still starts a cooldown, or a
+    /// backoff if the target failed.
+    pub(super) fn blocks_plans(&self, scenario: &Scenario, watch: usize, now: Seconds) -> bool {
+        if matches!(self.kind, Kind::Unreadable | Kind::Unchangeable) {
+            // A backoff that doubles is never longer than its first one and the time for which the target has failed.
+            let backoff = 2 * scenario.longest_stale_after() + (self.during.end - self.during.start);
+            return self.watch == watch && self.is_recent(backoff, now);
+        }
         matches!(self.kind, Kind::AgentDown | Kind::Stop) && self.is_recent(COOLDOWN, now)
     }
 
-    fn is_recent(&self, seconds: Seconds, now: Seconds) -> bool {
-        (self.during.start..self.during.end + seconds).contains(&now)
+    /// Returns whether it may keep a watch's state from reaching the log at this time.
+    pub(super) fn hides_state(&self, watch: usize, now: Seconds) -> bool {
+        let hides = matches!(self.kind, Kind::AgentDown | Kind::LogDelay | Kind::ClusterDown)
+            || self.kind == Kind::Unreadable && self.watch == watch;
+        hides && self.during.contains(&now)
     }
 }
 

@@ -1,28 +1,30 @@
-//! The operator and owner, who bring the cluster's root, stops, policies and targets in line with the scenario, one request at a time.
+//! The operators and owners, who bring the cluster's root, stops, policies and targets in line with the scenario, one request at a time.
 
 use super::{
     cluster::Cluster,
     fault::FaultKind,
-    policy::{wanted_policies, wanted_targets},
-    root::{self, operator_key},
+    policy::{wanted_parameters, wanted_policies, wanted_targets},
+    root::{self, OWNER, operator_key, other_operator_key},
     scenario::Scenario,
-    time::{RUN, Seconds, wall},
+    time::{RUN, Seconds, WINDOW, wall},
 };
+use quorate_documents::policy::Target;
 use quorate_knowledge::{
     fold::{Permit, State},
     log::command::ControlCommand,
     operator_request::{
         All, OperatorAction, OperatorRequest, Selection, StopMode, policy_list::PolicyList,
-        target_list::TargetChange,
+        target_list::TargetChange, times_change::TimesChange,
     },
 };
+use quorate_types::SecretKey;
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     /// Whether the cluster may differ from what the scenario wants.
     pub(super) has_work: bool,
     /// When the last request was submitted.
-    submitted: Option<Seconds>,
+    pub(super) submitted: Option<Seconds>,
     counter: u64,
 }
 
@@ -30,6 +32,8 @@ impl Operator {
     pub(super) fn step(&mut self, scenario: &Scenario, cluster: &mut Cluster, now: Seconds) {
         self.has_work |=
             scenario.faults.iter().any(|fault| [fault.during.start, fault.during.end].contains(&now));
+        self.has_work |=
+            cluster.running().next().is_some_and(|(_, it)| wants_resume(scenario, it.cycle.state(), now));
         if !self.has_work || self.submitted.is_some_and(|submitted| cluster.has_pending(submitted)) {
             return;
         }
@@ -39,7 +43,7 @@ impl Operator {
         let wants_root = scenario.faults.iter().any(|fault| is_root(fault.kind) && fault.during.start <= now);
         let command = if wants_root && replica.roots.former().is_empty() {
             ControlCommand::Root { envelope: root::next(replica.roots.newest()) }
-        } else if let Some(request) = self.next_action(scenario, state, now) {
+        } else if let Some((request, key)) = self.next_action(scenario, state, now) {
             self.counter += 1;
             let (cluster, epoch) = (state.committee().cluster(), state.committee().epoch());
             let request = OperatorRequest {
@@ -50,7 +54,7 @@ impl Operator {
                 expires_at: wall(RUN, 0),
                 request,
             };
-            ControlCommand::OperatorRequest { envelope: request.sign(operator_key()).to_json() }
+            ControlCommand::OperatorRequest { envelope: request.sign(key).to_json() }
         } else {
             self.has_work = false;
             return;
@@ -59,30 +63,58 @@ impl Operator {
         self.submitted = Some(now);
     }
 
-    fn next_action(&self, scenario: &Scenario, state: &State, now: Seconds) -> Option<OperatorAction> {
+    /// Returns the next request, and the key of the operator who must sign it.
+    fn next_action(
+        &self,
+        scenario: &Scenario,
+        state: &State,
+        now: Seconds,
+    ) -> Option<(OperatorAction, &'static SecretKey)> {
         let (genesis, targets) = (state.genesis(), Selection::All(All::All));
         let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
-        match (
-            scenario.is_active(FaultKind::Stop, now),
-            genesis.present_targets().any(|(place, _)| is_stopped(place)),
-        ) {
-            (true, false) => return Some(OperatorAction::Stop { targets, mode: StopMode::Hold }),
-            (false, true) => {
-                return Some(OperatorAction::Resume {
-                    targets,
-                    seen: [(operator_key().public().id(), self.counter)].into(),
-                });
-            }
-            (true, true) | (false, false) => {}
+        let has_stops = genesis.present_targets().any(|(place, _)| is_stopped(place));
+        let wants_stop = scenario.is_active(FaultKind::Stop, now);
+        if wants_stop && !has_stops {
+            return Some((OperatorAction::Stop { targets, mode: StopMode::Hold }, operator_key()));
+        }
+        if !wants_stop && has_stops || wants_resume(scenario, state, now) {
+            let seen = [(operator_key().public().id(), self.counter)].into();
+            return Some((OperatorAction::Resume { targets, seen }, operator_key()));
         }
         let (in_force, wanted) = (genesis.declared(), wanted_policies(scenario, genesis.rules, now));
-        let targets = TargetChange::between(&genesis.targets, &wanted_targets(scenario, now));
-        (targets.is_some() || in_force != wanted).then(|| OperatorAction::ChangePolicies {
+        let times =
+            TimesChange::between(&genesis.parameters, &wanted_parameters(scenario, &genesis.parameters, now));
+        // A target gets another owner or key only after its removal, and only its owner's operator can add it.
+        let is_own_step =
+            |target: &&Target| match genesis.place(&target.id).map(|place| &genesis.targets[place]) {
+                Some(known) => (&known.owner, known.agent) == (&target.owner, target.agent),
+                None => target.owner == OWNER,
+            };
+        let all = wanted_targets(scenario, now);
+        let own: Vec<Target> = all.iter().filter(is_own_step).cloned().collect();
+        let (targets, key) = match TargetChange::between(&genesis.targets, &own) {
+            None if in_force == wanted && times.is_none() => {
+                (Some(TargetChange::between(&genesis.targets, &all)?), other_operator_key())
+            }
+            targets => (targets, operator_key()),
+        };
+        let change = OperatorAction::ChangePolicies {
             in_force: genesis.policies_digest(),
             policies: PolicyList::between(&in_force, &wanted),
             targets,
             sources: None,
-            times: None,
-        })
+            times: times.map(Box::new),
+        };
+        Some((change, key))
     }
+}
+
+/// Returns whether the status asks for a resume, and whatever undid the plans has stopped. A request needs time before the run ends.
+fn wants_resume(scenario: &Scenario, state: &State, now: Seconds) -> bool {
+    let is_contested = |place| state.belief(place).is_some_and(|belief| belief.restraints.is_contested());
+    let waits_for = [FaultKind::Controller, FaultKind::MassUndo, FaultKind::Stop];
+    now + 3 * WINDOW <= RUN
+        && scenario.active(now).all(|fault| !waits_for.contains(&fault.kind))
+        && (!state.halts().is_empty()
+            || state.genesis().present_targets().any(|(place, _)| is_contested(place)))
 }

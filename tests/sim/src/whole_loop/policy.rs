@@ -6,14 +6,14 @@ use strum::VariantArray;
 use super::{
     engine::{IncidentKind, MIN_SLOTS, SLOTS},
     exporter::{Metric, source},
-    root::{OWNER, agent_key},
+    root::{OTHER_OWNER, OWNER, agent_key, other_agent_key},
     scenario::Scenario,
+    setup::{Holder, Setup},
     time::{Seconds, WINDOW},
 };
 use quorate_documents::{
     genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
     observation::{AttributeValue, Attributes},
-    plan::OnStale,
     policy::{
         Action, Capacity, Change, Combine, Condition, Controls, Detection, ForEach, Indicator, Judged,
         Labels, Mode, Policy, Risk, Selector, Side, Statistic, Target, TargetKind,
@@ -36,6 +36,10 @@ pub(super) const FAILURES: u64 = 5;
 pub(super) const SPAN: Seconds = 60;
 /// Every policy's cooldown.
 pub(super) const COOLDOWN: Seconds = 60;
+/// Every target's cooldown. It is shorter than the policies', so it shows only after a manual change.
+pub(super) const TARGET_COOLDOWN: Seconds = 30;
+/// The `verify_within` of a template that is limited or judged.
+pub(super) const VERIFY_FLEET_WITHIN: Seconds = SPAN;
 /// The most series in a report.
 pub(super) const SERIES_LIMIT: u32 = 40;
 
@@ -113,6 +117,7 @@ pub(super) struct Watch {
     pub(super) latency: u64,
     /// When the operator wants it in force.
     pub(super) wanted: Range<Seconds>,
+    pub(super) setup: Setup,
 }
 
 impl Watch {
@@ -132,20 +137,38 @@ impl Watch {
         TargetId::new(id).expect("a valid name")
     }
 
+    pub(super) fn max_slots(&self) -> u32 {
+        if self.kind == PolicyKind::Scale { 24 } else { 100 }
+    }
+
+    /// Returns its target as the agent's owner declares it.
     pub(super) fn target(&self) -> Target {
-        let max = if self.kind == PolicyKind::Scale { 24 } else { 100 };
+        let (max, is_switch) =
+            (self.max_slots(), self.kind == PolicyKind::Failures || self.setup.resume.is_some());
         let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: 24 };
-        let switch = TargetKind::Switch { initially_paused: false };
+        let switch = TargetKind::Switch { initially_paused: self.setup.is_declared_paused };
         Target {
             id: self.target_id(),
-            kind: if self.kind == PolicyKind::Failures { switch } else { pool },
-            cooldown: Millis::ZERO,
+            kind: if is_switch { switch } else { pool },
+            cooldown: Millis::from_secs(TARGET_COOLDOWN),
             plans_per_hour: MAX_PLANS_PER_HOUR,
             owner: OWNER.to_owned(),
             agent: agent_key().public(),
             seen: Vec::new(),
             labels: Labels::new(),
             mode: Mode::Act,
+        }
+    }
+
+    /// Returns its target with the owner and the key that it is to have at this time.
+    fn target_at(&self, now: Seconds) -> Target {
+        let (own, holder) = (self.target(), self.setup.holder);
+        let (owner, agent) = (OTHER_OWNER.to_owned(), other_agent_key().public());
+        match if now < self.setup.removed.start { Holder::Own } else { holder } {
+            Holder::Own | Holder::Uncovered => own,
+            Holder::OtherKey => Target { agent, ..own },
+            Holder::OtherOwner => Target { owner, ..own },
+            Holder::OtherOwnerAndKey => Target { owner, agent, ..own },
         }
     }
 
@@ -187,16 +210,26 @@ impl Watch {
         let is_template = self.kind == PolicyKind::Failures;
         let own_target = || TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
         let change = if self.kind == PolicyKind::Scale { Change::Scale } else { Change::AddSlots(1) };
+        let Setup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
         let action = Action {
             target: if is_template { own_target() } else { self.target_id() },
-            change: if is_template { Change::Pause } else { change },
+            change: if is_template { Change::Pause } else { resume.unwrap_or(change) },
             cooldown: Millis::from_secs(COOLDOWN),
-            expiry: Millis::from_secs(COOLDOWN),
+            // An unanswered plan can exceed `changing_at_once` only if it outlasts `verify_within`.
+            expiry: Millis::from_secs(if is_limited { 5 * VERIFY_FLEET_WITHIN } else { COOLDOWN }),
             risk: Risk::Low,
-            on_stale: OnStale::Hold,
-            verify_within: Millis::from_secs(WINDOW),
-            // Most actions do not end their symptom here, and would be rolled back.
-            controls: Controls { judged: Judged::ByNothing, ..Controls::ACTING },
+            on_stale,
+            verify_within: Millis::from_secs(if is_limited || is_judged {
+                VERIFY_FLEET_WITHIN
+            } else {
+                WINDOW
+            }),
+            controls: Controls {
+                // Most actions do not end their symptom here, and would be rolled back.
+                judged: if is_judged { Judged::BySymptom } else { Judged::ByNothing },
+                changing_milli: is_limited.then_some(100),
+                ..Controls::ACTING
+            },
             witnesses: Vec::new(),
         };
         let for_each = || ForEach { target: format!("{}/dag/*", self.name()), except: BTreeSet::new() };
@@ -206,7 +239,7 @@ impl Watch {
             condition: self.condition(),
             action: Some(action),
             for_each: is_template.then(|| Box::new(for_each())),
-            over: (is_template || self.kind == PolicyKind::FewJobs).then_some(Millis::from_secs(SPAN)),
+            over: (is_template || self.kind == PolicyKind::FewJobs).then_some(Millis::from_secs(span)),
         }
     }
 }
@@ -250,21 +283,25 @@ pub(super) fn wanted_policies(scenario: &Scenario, rules: Rules, now: Seconds) -
 
 /// Returns the targets that the operator wants at this time, sorted by name.
 pub(super) fn wanted_targets(scenario: &Scenario, now: Seconds) -> Vec<Target> {
-    let is_wanted = |watch: &&Watch| watch.kind != PolicyKind::Failures || watch.wanted.contains(&now);
-    let mut targets: Vec<Target> = scenario.watches.iter().filter(is_wanted).map(Watch::target).collect();
+    let is_wanted = |watch: &&Watch| {
+        watch.kind != PolicyKind::Failures
+            || watch.wanted.contains(&now) && !watch.setup.removed.contains(&now)
+    };
+    let mut targets: Vec<Target> =
+        scenario.watches.iter().filter(is_wanted).map(|watch| watch.target_at(now)).collect();
     targets.sort_by(|one, other| one.id.cmp(&other.id));
     targets
 }
 
+/// Returns these parameters with the times that the operator wants at this time.
+pub(super) fn wanted_parameters(scenario: &Scenario, parameters: &Parameters, now: Seconds) -> Parameters {
+    let head_slot = Millis::from_secs(scenario.head_slot(now));
+    Parameters { series_limit: SERIES_LIMIT, head_slot, stale_after: head_slot.times(3), ..*parameters }
+}
+
 pub(super) fn genesis(scenario: &Scenario) -> Genesis {
-    let window = Millis::from_secs(WINDOW);
-    let parameters = Parameters {
-        series_limit: SERIES_LIMIT,
-        // Signing heads would otherwise take much of a run's CPU time. A new plan gets its head at once anyway.
-        head_slot: window.times(3),
-        stale_after: window.times(9),
-        ..Parameters::default_times(scenario.first_rules, window)
-    };
+    let defaults = Parameters::default_times(scenario.first_rules, Millis::from_secs(WINDOW));
+    let parameters = wanted_parameters(scenario, &defaults, 0);
     Genesis::new(scenario.first_rules, parameters, wanted_targets(scenario, 0), Vec::new())
         .with_policies(&wanted_policies(scenario, scenario.first_rules, 0))
         .expect("the policies fit their targets")

@@ -8,7 +8,7 @@ use super::{
     fault::{Fault, FaultKind},
     ledger::Ledger,
     network::Request,
-    root::replica_key,
+    root::{agent_key, replica_key},
     scenario::Scenario,
     status::StatusBuilder,
     time::{Seconds, wall},
@@ -20,11 +20,12 @@ use quorate_documents::{
     genesis::Genesis,
     root::{Roots, VerifiedRoot},
     rules::Rules,
+    state_report::{Found, StateReport},
 };
 use quorate_execute::feed::Feed;
 use quorate_knowledge::log::change::Change;
 use quorate_monitor::{Client, Loss, Monitor, MonitorParameters, Origins, heartbeat::Heartbeat};
-use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
+use quorate_types::{ReplicaIndex, SourceId, TargetId, UnixMillis};
 
 /// A source's series quota. The production quotas are too large to fill in a short run.
 pub(super) const SERIES_QUOTA: usize = 96;
@@ -164,7 +165,7 @@ impl Replica {
     }
 
     fn new_feed(&self, cycle: &Cycle) -> Feed {
-        let targets = cycle.state().genesis().targets.iter().map(|target| target.id.clone());
+        let targets = cycle.state().genesis().present_targets().map(|(_, target)| target.id.clone());
         let mut feed = Feed::of(self.roots.clone(), targets);
         feed.restart_plans(cycle.state().newest_plans().cloned());
         feed
@@ -218,6 +219,7 @@ impl Replica {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
         let Process { cycle, monitor, origins, reporting, status, .. } = process;
         status.progress.record_time(cycle.state().now().unwrap_or_default());
+        status.expect_agents(cycle.state(), self.now.0);
         monitor.note_running(now);
         while let Some(window) = reporting.due(now) {
             monitor.note_relays(window, origins, now);
@@ -286,11 +288,34 @@ impl Replica {
 }
 
 impl Process {
+    /// Handles the agent's state report, as its endpoint does. Returns the targets whose observations are news.
+    pub(super) fn receive_state_report(&mut self, report: &StateReport, now: Seconds) -> Vec<TargetId> {
+        let (state, key, mut news) = (self.cycle.state(), agent_key().public().id(), Vec::new());
+        let genesis = state.genesis();
+        for (target, observation) in &report.targets {
+            let is_bound =
+                |place: &usize| state.operations().target(*place).is_some_and(|it| it.is_bound(key));
+            let Some(place) = genesis.place(target).filter(is_bound) else { continue };
+            if observation.found != Found::Unreadable {
+                self.status.agent_seen.insert(target.clone(), now);
+            }
+            let is_news =
+                state.belief(place).is_some_and(|it| it.is_news(&genesis.targets[place].kind, observation));
+            if is_news && genesis.rules.observes_targets() {
+                news.push(target.clone());
+            }
+        }
+        news
+    }
+
     fn apply(&mut self, change: &Change) {
         if let Change::PlanLogged(plan) = change {
             self.feed.log_plan(Certified::clone(plan));
-        } else if let Change::PoliciesChanged(change) = change {
-            self.feed.know(change.targets.iter().cloned());
+        } else if let Change::PoliciesChanged(_) = change {
+            let state = self.cycle.state();
+            self.feed.set_targets(state.genesis().present_targets().map(|(_, it)| it.id.clone()).collect());
+            state.newest_plans().for_each(|plan| self.feed.insert_plan(Arc::clone(plan)));
+            self.status.agent_seen.retain(|target, _| state.genesis().place(target).is_some());
             self.follow_policies();
         } else if let Change::WindowClosed(closed) = change {
             self.status.record_window(closed, self.cycle.state().genesis());

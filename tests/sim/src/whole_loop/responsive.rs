@@ -3,18 +3,22 @@
 //! The status excuses only a real obstacle. Otherwise a replica could satisfy this by calling every source unknown.
 
 use super::{
-    agent::Target,
+    contained::MAX_UNDONE,
     engine::{DAGS, MIN_SLOTS, Measurement, Moment, WORKERS},
     exporter::{BOUNDS, Metric, source},
-    fault::Fault,
+    fault::{Fault, FaultKind},
     ledger::{Export, Ledger},
     obstruction::is_undisturbed,
-    policy::{BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, SPAN, Watch},
+    policy::{
+        BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, SPAN, VERIFY_FLEET_WITHIN, Watch,
+    },
     scenario::Scenario,
+    setup::Holder,
     status::{OVERDUE, Obstacle, Status},
+    target::{OBSERVED_WITHIN, Target},
     time::{Seconds, WINDOW, window_end},
 };
-use quorate_documents::plan::DesiredState;
+use quorate_documents::{plan::DesiredState, policy::Change};
 use quorate_monitor::Temporality;
 
 /// The time from a window's last sample to the applied plan, with slack: the grace period, settling, ordering and signing.
@@ -43,7 +47,11 @@ pub(super) struct Situation<'a> {
     pub(super) ledger: &'a Ledger,
     pub(super) watch: &'a Watch,
     pub(super) history: &'a [Moment],
-    pub(super) target: &'a Target,
+    /// The watch's index, which is also its target's.
+    pub(super) index: usize,
+    pub(super) targets: &'a [Target],
+    /// Whether the agent covers the target and is entitled to it.
+    pub(super) is_served: bool,
     /// Whether the policy is in force under rules 3.
     pub(super) is_in_force: bool,
     pub(super) now: Seconds,
@@ -52,14 +60,23 @@ pub(super) struct Situation<'a> {
 impl Deadline {
     /// Follows the world for one second. `statuses` is empty in the seconds in which nobody reads the status.
     pub(super) fn check(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
-        let Situation { scenario, ledger, watch, target, now, .. } = situation;
+        let Situation { scenario, ledger, watch, index, targets, now, .. } = situation;
+        let target = &targets[index];
         if !situation.is_in_force || !situation.has_symptom() {
             self.due = now;
         }
         // A cooldown is up to a quarter longer than the policy says.
         self.due = self.due.max(target.answered.map_or(0, |answered| answered + COOLDOWN * 5 / 4));
-        let obstructs = |it: &Fault| it.blocks_plans(now) || it.obscures(scenario, ledger, watch.engine, now);
-        if scenario.faults.iter().any(obstructs) {
+        // A plan for the state that the cluster had before is refused, and still starts a cooldown.
+        if target.unobserved_since.is_some() || target.moved == Some(now) {
+            self.due = self.due.max(now + COOLDOWN * 5 / 4);
+        }
+        let changed = situation.rivals().filter_map(|rival| targets[rival].answered).max();
+        self.due = self.due.max(changed.map_or(0, |changed| changed + VERIFY_FLEET_WITHIN + WINDOW));
+        let obstructs = |it: &Fault| {
+            it.blocks_plans(scenario, index, now) || it.obscures(scenario, ledger, watch.engine, now)
+        };
+        if scenario.faults.iter().any(obstructs) || !situation.is_served || situation.awaits_resume() {
             self.obstructed = now;
         }
         if situation.is_in_force {
@@ -108,32 +125,74 @@ impl Deadline {
 }
 
 impl Situation<'_> {
+    /// Returns the other watches with which it shares the one slot of `changing_at_once`.
+    fn rivals(&self) -> impl Iterator<Item = usize> {
+        self.scenario.fleet_of(self.index).filter(|dag| self.watch.setup.is_limited && *dag != self.index)
+    }
+
+    /// Returns how long rivals whose plans nobody answers may hold the slot: each once until no agent can apply its plan, and once
+    /// more after each resume, which ends its backoff.
+    fn wait_for_slot(&self) -> Seconds {
+        let scenario = self.scenario;
+        let is_stuck = |rival: &usize| {
+            scenario.watches[*rival].setup.holder != Holder::Own
+                || scenario.faults_of(*rival, FaultKind::Unreadable).next().is_some()
+        };
+        let stuck = self.rivals().filter(is_stuck).count() as u64;
+        let resumes = [FaultKind::Stop, FaultKind::Controller, FaultKind::MassUndo];
+        let is_resumed = |fault: &&Fault| resumes.contains(&fault.kind) && fault.during.end <= self.now;
+        let turns = 1 + scenario.faults.iter().filter(is_resumed).count() as u64;
+        turns * stuck * (VERIFY_FLEET_WITHIN + scenario.longest_stale_after() + 2 * WINDOW)
+    }
+
+    /// Returns whether people have undone so many plans that the cluster may wait for an operator, who comes when they have stopped.
+    fn awaits_resume(&self) -> bool {
+        let undone_in_fleet = self.scenario.fleet_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
+        let undoes = |fault: &Fault| {
+            matches!(fault.kind, FaultKind::Controller | FaultKind::MassUndo)
+                && fault.is_recent(OBSERVED_WITHIN, self.now)
+        };
+        (self.targets[self.index].undone >= MAX_UNDONE || undone_in_fleet.count() == DAGS)
+            && self.scenario.faults.iter().any(undoes)
+    }
+
+    /// Returns whether a policy that resumes must resume its target. Without `undo_manual_pause`, only its declared pause is certain
+    /// not to be a person's.
+    fn must_resume(&self, change: Change) -> bool {
+        let target = &self.targets[self.index];
+        let is_declared =
+            self.watch.setup.is_declared_paused && target.moved.is_none() && target.answered.is_none();
+        target.state == (DesiredState::Paused {}) && (change == Change::ResumeManualPause || is_declared)
+    }
+
     /// Returns whether the engine clearly has the symptom now, and the action would change the target.
     fn has_symptom(&self) -> bool {
         let newest = self.history[self.history.len() - 1];
         let ago = |seconds| self.history.get(usize::try_from(self.now.checked_sub(seconds)?).ok()?);
-        let (dag, state) = (self.watch.dag, self.target.state);
+        let (dag, state) = (self.watch.dag, self.targets[self.index].state);
         match self.watch.kind {
             PolicyKind::Absent => newest.is_dead,
             PolicyKind::Inactive => newest.is_dead || newest.is_hung,
             PolicyKind::Backlog => newest.queue >= BACKLOG,
-            PolicyKind::FewPollers => !newest.is_dead && newest.pollers <= FEW_POLLERS,
+            PolicyKind::FewPollers => {
+                let would_change = self.watch.setup.resume.is_none_or(|change| self.must_resume(change));
+                !newest.is_dead && newest.pollers <= FEW_POLLERS && would_change
+            }
             PolicyKind::FewCompletions => {
                 !newest.is_dead && ago(1).is_some_and(|before| newest.completed == before.completed)
             }
             PolicyKind::FewJobs => {
                 ago(SPAN).is_some_and(|before| newest.completed - before.completed <= FEW_JOBS - 50)
             }
-            // The cluster does not observe targets, so it misses that a person has resumed a DAG.
             PolicyKind::Failures => {
                 let fails = ago(SPAN / 2)
                     .is_some_and(|before| newest.failed[dag] - before.failed[dag] >= 2 * FAILURES);
-                fails && state == DesiredState::Running {} && !self.target.is_changed_by_hand
+                fails && state == DesiredState::Running {}
             }
             PolicyKind::Latency => newest.fastest >= self.watch.latency,
             PolicyKind::Scale => {
                 let is_idle = !newest.is_dead && newest.queue == 0;
-                is_idle && state.amount() > Some(MIN_SLOTS) && !self.target.is_changed_by_hand
+                is_idle && state.amount() > Some(MIN_SLOTS)
             }
             PolicyKind::Stall => !newest.is_dead && newest.is_hung && newest.queue > 0,
         }
@@ -152,7 +211,7 @@ impl Situation<'_> {
             PolicyKind::Stall => 3 * self.longest_pause().max(gap),
         };
         // A counter needs two samples after a restart.
-        own + 2 * gap + PIPELINE
+        own + 2 * gap + PIPELINE + self.wait_for_slot()
     }
 
     /// Returns the longest time between two exports with completions. A stall is defined relative to that.
@@ -228,14 +287,15 @@ impl Situation<'_> {
 
     fn concerns(&self, obstacle: &Obstacle) -> bool {
         match obstacle {
-            Obstacle::Replica
-            | Obstacle::Windows
-            | Obstacle::Agent
-            | Obstacle::UnevenTelemetry
-            | Obstacle::Series => true,
+            Obstacle::Replica | Obstacle::Windows | Obstacle::UnevenTelemetry | Obstacle::Series => true,
             Obstacle::Source(named) => *named == source(self.watch.engine),
-            Obstacle::Undecided(policy) | Obstacle::Unprepared { policy, .. } => *policy == self.watch.name(),
-            Obstacle::Stopped(target) => *target == self.watch.target_id(),
+            Obstacle::Undecided(policy) | Obstacle::Halted(policy) | Obstacle::Unprepared { policy, .. } => {
+                *policy == self.watch.name()
+            }
+            Obstacle::Stopped(target)
+            | Obstacle::SilentAgent(target)
+            | Obstacle::MissingReceipt(target)
+            | Obstacle::Faulty(target, _) => *target == self.targets[self.index].id,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The keys and signed roots of a run. One owner, with one operator, runs everything.
+//! The keys and signed roots of a run. One owner runs everything, and a second one may own a target. Each has one operator.
 
 use std::sync::LazyLock;
 
@@ -10,10 +10,11 @@ use quorate_documents::{
 use quorate_types::{Digest, Envelope, Epoch, Protocol, SecretKey, UnixMillis, pae};
 
 pub(super) const OWNER: &str = "owner";
+pub(super) const OTHER_OWNER: &str = "other";
 
-/// The keys of the owner, the operator, the agent and the replicas. Deriving them in each run would be slow.
+/// The keys of the owner, the operator, the agent, the replicas, and the other owner, operator and agent. Deriving them in each run would be slow.
 static KEYS: LazyLock<Vec<SecretKey>> =
-    LazyLock::new(|| (1..=10).map(|seed| SecretKey::from_seed(&[seed; 32])).collect());
+    LazyLock::new(|| (1..=13).map(|seed| SecretKey::from_seed(&[seed; 32])).collect());
 
 fn owner_key() -> &'static SecretKey {
     &KEYS[0]
@@ -31,6 +32,18 @@ pub(super) fn replica_key(replica: usize) -> &'static SecretKey {
     &KEYS[3 + replica]
 }
 
+fn other_owner_key() -> &'static SecretKey {
+    &KEYS[10]
+}
+
+pub(super) fn other_operator_key() -> &'static SecretKey {
+    &KEYS[11]
+}
+
+pub(super) fn other_agent_key() -> &'static SecretKey {
+    &KEYS[12]
+}
+
 pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
     let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
     let replica = |key: &SecretKey| RootReplica {
@@ -39,15 +52,19 @@ pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
         owner: OWNER.to_owned(),
         address: None,
     };
-    let operator =
-        RootOperator { name: "operator".to_owned(), ed25519: raw(operator_key()), owner: OWNER.to_owned() };
+    let owner = |name: &str, key| RootOwner { name: name.to_owned(), ed25519: raw(key) };
+    let operator = |owner: &str, key| RootOperator {
+        name: format!("{owner}-operator"),
+        ed25519: raw(key),
+        owner: owner.to_owned(),
+    };
     let root = Root {
         v: 1,
         cluster: Digest::ZERO,
         epoch: Epoch::new(1),
         replicas: (0..replicas).map(replica_key).map(replica).collect(),
-        owners: vec![RootOwner { name: OWNER.to_owned(), ed25519: raw(owner_key()) }],
-        operators: vec![operator],
+        owners: vec![owner(OWNER, owner_key()), owner(OTHER_OWNER, other_owner_key())],
+        operators: vec![operator(OWNER, operator_key()), operator(OTHER_OWNER, other_operator_key())],
         owner_threshold: 1,
         genesis: genesis.digest(),
         not_after: UnixMillis::new(u64::MAX),
@@ -78,10 +95,10 @@ pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
     sign(&root, root.replicas.len())
 }
 
-/// Signs a root with the keys of the owner and of so many replicas.
+/// Signs a root with the keys of the owners and of so many replicas.
 fn sign(root: &Root, replicas: usize) -> Vec<u8> {
     let body = root.to_bytes();
-    let signers = std::iter::once(owner_key()).chain((0..replicas).map(replica_key));
+    let signers = [owner_key(), other_owner_key()].into_iter().chain((0..replicas).map(replica_key));
     let signatures = signers.map(|key| (key.public().id(), key.sign(&pae(ROOT_TYPE, &body)))).collect();
     Envelope::new(ROOT_TYPE, body, signatures).to_json()
 }

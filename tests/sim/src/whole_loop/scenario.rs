@@ -1,11 +1,13 @@
 //! Everything that a seed decides before its run: the cluster, engines, policies, incidents and faults.
 
+use std::ops::Range;
 use strum::VariantArray as _;
 
 use super::{
     engine::{DAGS, Incident, WORKERS},
     fault::{Fault, FaultKind},
     policy::{PolicyKind, Watch},
+    setup::Setup,
     time::{RUN, Seconds, WINDOW},
 };
 use crate::rng::{Cause, Stream};
@@ -103,13 +105,22 @@ impl Scenario {
                 scenario.add_policy(kinds.swap_remove(random.index(kinds.len())), engine, random);
             }
         }
+        let (general, around_targets) = FaultKind::groups();
         for _ in 0..random.between(1, 4) {
-            scenario.add_fault(FaultKind::VARIANTS[random.index(FaultKind::VARIANTS.len())], random);
+            scenario.add_fault(general[random.index(general.len())], random);
+        }
+        if scenario.first_rules == Rules::Three && random.chance(500) {
+            for _ in 0..random.between(1, 2) {
+                scenario.add_target_fault(around_targets[random.index(around_targets.len())], random);
+            }
+        }
+        for fault in scenario.faults.iter_mut().filter(|fault| fault.kind == FaultKind::HandChange) {
+            fault.watch = random.index(scenario.watches.len());
         }
         scenario
     }
 
-    fn add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) {
+    pub(super) fn add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) {
         let watch = Watch {
             kind,
             engine,
@@ -120,6 +131,7 @@ impl Scenario {
             milli_intervals: [1_500, 1_500, 2_000, 3_000][random.index(4)],
             latency: if random.chance(750) { 1_000 } else { 3_000 },
             wanted: 0..RUN,
+            setup: Setup::default(),
         };
         let instances = if kind == PolicyKind::Failures { DAGS } else { 1 };
         self.watches.extend((0..instances).map(|dag| Watch { dag, ..watch.clone() }));
@@ -179,6 +191,36 @@ impl Scenario {
 
     pub(super) fn is_active(&self, kind: FaultKind, now: Seconds) -> bool {
         self.active(now).any(|fault| fault.kind == kind)
+    }
+
+    /// Returns the faults of one kind around a watch's target, whether or not they are active.
+    pub(super) fn faults_of(&self, watch: usize, kind: FaultKind) -> impl Iterator<Item = &Fault> {
+        self.faults.iter().filter(move |fault| fault.kind == kind && fault.watch == watch)
+    }
+
+    /// Returns whether such a fault is active at a watch's target.
+    pub(super) fn affects(&self, watch: usize, kind: FaultKind, now: Seconds) -> bool {
+        self.faults_of(watch, kind).any(|fault| fault.during.contains(&now))
+    }
+
+    /// Returns the watches of all instances of a watch's template, or none if it is not an instance.
+    pub(super) fn fleet_of(&self, index: usize) -> Range<usize> {
+        let Watch { kind, dag, .. } = self.watches[index];
+        if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
+    }
+
+    /// Returns the `head_slot` that the operator wants at this time. `stale_after` is three times as long.
+    pub(super) fn head_slot(&self, now: Seconds) -> Seconds {
+        match self.faults.iter().find(|fault| fault.kind == FaultKind::NewTimes) {
+            Some(fault) if now < fault.during.start => WINDOW,
+            Some(_) => 4 * WINDOW,
+            // Signing heads would otherwise take much of a run's CPU time. A new plan gets its head at once anyway.
+            None => 3 * WINDOW,
+        }
+    }
+
+    pub(super) fn longest_stale_after(&self) -> Seconds {
+        3 * self.head_slot(RUN)
     }
 
     /// Returns the active faults of a relay.

@@ -50,6 +50,8 @@ pub(super) struct Claim<'a> {
     pub(super) upgraded: Option<Seconds>,
     /// The target's slots before and after the plan, if it has any.
     pub(super) slots: Option<(u32, u32)>,
+    /// The time before which exported failures do not count.
+    pub(super) answered_until: Seconds,
 }
 
 /// A claim under at most one exception.
@@ -95,7 +97,10 @@ impl<'a> Claim<'a> {
                 view.least(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
             }),
             PolicyKind::FewJobs => view.count(SPAN, |it| it.completed) <= FEW_JOBS,
-            PolicyKind::Failures => view.count(SPAN, |it| it.failed[watch.dag]) >= FAILURES,
+            PolicyKind::Failures => {
+                let span = watch.setup.span.min(self.end.saturating_sub(self.answered_until));
+                view.count(span, |it| it.failed[watch.dag]) >= FAILURES
+            }
             PolicyKind::Latency => view.lasts(0, |end, _| view.is_slow(end)),
             PolicyKind::Scale => match self.slots {
                 Some((before, after)) if after < before => view.fits_into(after),

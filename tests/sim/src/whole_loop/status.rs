@@ -1,5 +1,7 @@
 //! A replica's status. The production code in `quorate_cycle::health` decides it, from the facts that this file collects.
 
+use std::collections::BTreeMap;
+
 use super::{
     cluster::Cluster,
     replica::{Process, Replica},
@@ -7,12 +9,16 @@ use super::{
 };
 use quorate_cycle::{
     Visibility,
-    health::{Facts, Level, Problem, Progress, UnservedTarget},
+    health::{Facts, Level, Problem, Progress, TargetFault, UnservedTarget, needs_agent},
     hindered::{self, BlockedPolicy},
 };
-use quorate_documents::genesis::Genesis;
-use quorate_knowledge::{fold::Permit, log::change::ClosedWindow, windows::uneven::Difference};
-use quorate_types::{SourceId, TargetId};
+use quorate_documents::{genesis::Genesis, head::Mode};
+use quorate_knowledge::{
+    fold::{Permit, State},
+    log::change::ClosedWindow,
+    windows::uneven::Difference,
+};
+use quorate_types::{Millis, SourceId, TargetId};
 
 /// How long an agent may be silent, or the newest window old, before the status shows it.
 pub(super) const OVERDUE: Seconds = 60;
@@ -26,8 +32,14 @@ pub(super) enum Obstacle {
     Windows,
     /// No series arrive at all.
     Series,
-    /// The agent is silent.
-    Agent,
+    /// A target has no live agent.
+    SilentAgent(TargetId),
+    /// A target's receipt is overdue.
+    MissingReceipt(TargetId),
+    /// A target is unreadable, contested or backing off.
+    Faulty(TargetId, TargetFault),
+    /// A template has halted.
+    Halted(String),
     /// A source's silence is unknown.
     Source(SourceId),
     /// A replica lacks a source that the others receive.
@@ -64,13 +76,45 @@ pub(super) struct StatusBuilder {
     pub(super) visibility: Visibility,
     /// The policies that were blocked in the newest control cycle.
     pub(super) blocked: Vec<BlockedPolicy>,
-    /// When the agent last asked this replica for a head.
-    pub(super) agent_seen: Option<Seconds>,
+    /// When the agent last reported that it can read each target, or else since when the target has needed an agent.
+    pub(super) agent_seen: BTreeMap<TargetId, Seconds>,
 }
 
 impl StatusBuilder {
     pub(super) fn new(started: Seconds) -> Self {
         Self { started, ..Self::default() }
+    }
+
+    /// Starts the time within which each new target's agent must report.
+    pub(super) fn expect_agents(&mut self, state: &State, now: Seconds) {
+        let genesis = state.genesis();
+        for (place, target) in genesis.present_targets().filter(|_| genesis.rules.observes_targets()) {
+            if !self.agent_seen.contains_key(&target.id) && needs_agent(state, place) {
+                self.agent_seen.insert(target.id.clone(), now);
+            }
+        }
+    }
+
+    /// Returns what the target at this place lacks, if anything.
+    fn unserved<'a>(&self, state: &'a State, place: usize, now: Seconds) -> Option<UnservedTarget<'a>> {
+        let (target, agreed) = (&state.genesis().targets[place].id, state.now().unwrap_or_default());
+        let belief = state.belief(place)?;
+        let fault = TargetFault::of(
+            belief.unreadable_since.is_some(),
+            belief.restraints.is_contested(),
+            belief.restraints.backoff_until.is_some_and(|until| agreed < until),
+        );
+        let may_act = state.operations().target(place)?.mode() == Mode::Act;
+        let unreported = state.unreported(place).filter(|_| may_act).map(|plan| plan.document());
+        let overdue = unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE));
+        let unapplied = overdue.map(|plan| (plan.seq, plan.issued_at));
+        let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE);
+        (is_agent_silent || fault.is_some() || unapplied.is_some()).then_some(UnservedTarget {
+            target,
+            is_agent_silent,
+            fault,
+            unapplied,
+        })
     }
 
     pub(super) fn record_window(&mut self, closed: &ClosedWindow, genesis: &Genesis) {
@@ -88,8 +132,7 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         (!cluster.has_quorum()).then_some(("a quorum", true)),
         replica.is_clock_off.then_some(("a correct clock", false)),
     ];
-    let is_agent_silent = builder.agent_seen.is_some_and(|seen| now >= seen + OVERDUE);
-    let unserved = genesis.present_targets().filter(|_| is_agent_silent).take(1);
+    let unserved = genesis.present_targets().filter_map(|(place, _)| builder.unserved(state, place, now));
     let sources = process.monitor.sources().by_source.iter();
     let facts = Facts {
         not_ready: not_ready.into_iter().flatten().collect(),
@@ -98,14 +141,7 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         without_series_since: builder.progress.without_series_since(),
         is_settled: builder.progress.is_settled(agreed, parameters),
         unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running().count()],
-        unserved_targets: unserved
-            .map(|(_, target)| UnservedTarget {
-                target: &target.id,
-                is_agent_silent,
-                fault: None,
-                unapplied: None,
-            })
-            .collect(),
+        unserved_targets: unserved.collect(),
         unknown_sources: sources
             .filter_map(|(id, it)| it.incomplete.as_ref().map(|_| (id, "a loss")))
             .collect(),
@@ -117,7 +153,8 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
     };
     let (level, problems) = facts.assess(parameters);
     let mut obstacles: Vec<Obstacle> = problems.into_iter().flat_map(obstacles_of).collect();
-    let unprepared = builder.blocked.iter().filter(|it| !hindered::is_blind(it.by));
+    let unprepared =
+        builder.blocked.iter().filter(|it| !hindered::is_blind(it.by) && it.by != hindered::HALTED);
     obstacles.extend(unprepared.map(|it| Obstacle::Unprepared { policy: it.policy.clone(), by: it.by }));
     let is_stopped = |place| state.operations().target(place).is_some_and(Permit::is_stopped);
     let stopped = genesis.present_targets().filter(|(place, _)| is_stopped(*place));
@@ -136,15 +173,18 @@ fn obstacles_of(problem: Problem<'_>) -> Vec<Obstacle> {
         Problem::NotReady(_) | Problem::UnreachablePeer(_) => vec![Obstacle::Replica],
         Problem::StaleWindows(_) => vec![Obstacle::Windows],
         Problem::NoSeries(_) => vec![Obstacle::Series],
-        Problem::SilentAgent(_) | Problem::MissingReceipt(..) | Problem::MoreTargets(_) => {
-            vec![Obstacle::Agent]
-        }
+        Problem::SilentAgent(target) => vec![Obstacle::SilentAgent(target.clone())],
+        Problem::MissingReceipt(target, ..) => vec![Obstacle::MissingReceipt(target.clone())],
+        Problem::FaultyTarget(target, fault) => vec![Obstacle::Faulty(target.clone(), fault)],
         Problem::UnknownSources(_, sources) => sources.into_iter().cloned().map(Obstacle::Source).collect(),
         Problem::ReplicaWithoutTelemetry(_) => vec![Obstacle::UnevenTelemetry],
         Problem::BlindPolicies(policies) => {
             policies.into_iter().map(|it| Obstacle::Undecided(it.to_owned())).collect()
         }
-        Problem::FaultyTarget(..) | Problem::HaltedPolicies(_) => vec![Obstacle::Agent],
-        Problem::FailingCollector(_) => Vec::new(),
+        Problem::HaltedPolicies(policies) => {
+            policies.into_iter().map(|it| Obstacle::Halted(it.to_owned())).collect()
+        }
+        // No run has so many targets that the status leaves some out.
+        Problem::MoreTargets(_) | Problem::FailingCollector(_) => Vec::new(),
     }
 }

@@ -14,6 +14,14 @@ pub(super) enum Count {
     ScaleDown,
     /// A plan that the agent answered.
     Answered,
+    /// A plan that the agent rolled back because heads were stale.
+    StaleRollback,
+    /// A status that named a contested target.
+    Contested,
+    /// A status that named a halted template.
+    Halted,
+    /// A plan that was withdrawn because no agent answered it.
+    Withdrawn,
     /// A plan that needed an exception.
     Excused(Exception),
     Fault(FaultKind),
@@ -58,7 +66,13 @@ impl Summary {
     pub fn unexercised(&self) -> Vec<String> {
         let plans = PolicyKind::VARIANTS.iter().copied().map(Count::Plan);
         let faults = FaultKind::VARIANTS.iter().copied().map(Count::Fault);
-        let all = plans.chain(faults).chain([Count::ScaleDown, Count::Answered, Count::Full, Count::NotFull]);
+        let all = plans.chain(faults).chain([
+            Count::ScaleDown,
+            Count::Answered,
+            Count::Withdrawn,
+            Count::Full,
+            Count::NotFull,
+        ]);
         all.filter(|what| !self.counts.contains_key(what)).map(|what| format!("{what:?}")).collect()
     }
 }

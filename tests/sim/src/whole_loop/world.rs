@@ -6,22 +6,30 @@ use strum::VariantArray as _;
 use super::{
     agent::Agent,
     cluster::Cluster,
+    contained::Containment,
     engine::{Controls, DAGS, Engine, SLOTS},
     fault::FaultKind,
     honest,
     network::Network,
     operator::Operator,
+    people,
     policy::{PolicyKind, SPAN},
     responsive::{Deadline, Situation},
+    root::{OWNER, agent_key},
     scenario::Scenario,
+    setup::Holder,
     sound::{Claim, Exception},
-    status::{self, Status},
+    status::{self, Obstacle, Status},
     summary::{Count, Outcome},
+    target::Target,
     time::{RUN, Seconds, WINDOW, end_of},
 };
-use quorate_cycle::{Decided, Output};
-use quorate_documents::{plan::DesiredState, rules::Rules};
-use quorate_knowledge::log::change::Change;
+use quorate_cycle::{Decided, Output, health::TargetFault};
+use quorate_documents::{plan::Reason, rules::Rules};
+use quorate_knowledge::{
+    fold::Permit,
+    log::change::{Change, TargetFact},
+};
 use quorate_types::CycleNumber;
 
 struct World<'a, 't> {
@@ -30,6 +38,11 @@ struct World<'a, 't> {
     engines: Vec<Engine>,
     network: Network,
     cluster: Cluster,
+    /// One for each of the scenario's watches.
+    targets: Vec<Target>,
+    /// How the cluster's newest state lists each of them.
+    listings: Vec<Listing>,
+    containment: Containment,
     agent: Agent,
     operator: Operator,
     /// For each watch: its deadline, and whether it is in force under rules 3.
@@ -38,10 +51,22 @@ struct World<'a, 't> {
     watched_since: Vec<Seconds>,
     /// The last time at which the cluster had rules 2, if it ever did.
     upgraded: Option<Seconds>,
+    /// The last time at which an operator's request may have taken effect.
+    forgiven: Seconds,
     /// The newest control cycle that was checked, and the number of blocks that were.
     checked: (CycleNumber, u64),
     counts: BTreeMap<Count, u64>,
     trace: Option<&'t mut dyn FnMut(&str)>,
+}
+
+/// How the cluster lists a target.
+#[derive(Clone, Copy, Debug, Default)]
+struct Listing {
+    /// Whether it is there, under rules 3.
+    is_tracked: bool,
+    /// Whether it is there, and has the agent's owner and key.
+    is_agents: bool,
+    is_stopped: bool,
 }
 
 pub(super) fn run(scenario: &Scenario, trace: Option<&mut dyn FnMut(&str)>) -> Outcome {
@@ -51,12 +76,16 @@ pub(super) fn run(scenario: &Scenario, trace: Option<&mut dyn FnMut(&str)>) -> O
         now: 0,
         engines: (0..scenario.engines.len()).map(|index| Engine::new(scenario.seed, index)).collect(),
         network: Network::new(scenario),
+        targets: (0..scenario.watches.len()).map(|index| Target::new(scenario, index)).collect(),
+        listings: vec![Listing::default(); scenario.watches.len()],
+        containment: Containment::new(scenario),
         agent: Agent::new(scenario, &cluster),
         cluster,
         operator: Operator::default(),
         deadlines: vec![Default::default(); scenario.watches.len()],
         watched_since: vec![0; scenario.engines.len()],
         upgraded: None,
+        forgiven: 0,
         checked: (CycleNumber::ZERO, 0),
         counts: BTreeMap::new(),
         trace,
@@ -79,12 +108,8 @@ impl World<'_, '_> {
         let (scenario, now) = (self.scenario, self.now);
         for fault in scenario.faults.iter().filter(|fault| fault.during.start == now) {
             self.count(Count::Fault(fault.kind));
-            if fault.kind == FaultKind::HandChange {
-                let targets = &mut self.agent.targets;
-                let index = usize::try_from(fault.amount).expect("it is small") % targets.len();
-                targets[index].change_by_hand();
-            }
         }
+        people::step(scenario, &mut self.targets, now);
         self.cluster.replicas.iter_mut().for_each(|replica| replica.follow_faults(scenario, now));
         for index in 0..self.engines.len() {
             let controls = self.controls(index);
@@ -92,22 +117,70 @@ impl World<'_, '_> {
             self.network.export(scenario, index, &mut self.engines[index], now);
         }
         self.network.deliver(scenario, &mut self.cluster.replicas, now);
+        if self.operator.submitted.is_some_and(|at| self.cluster.has_pending(at)) {
+            self.forgiven = now;
+            self.containment.forgive();
+        }
         for (replica, output) in self.cluster.step(scenario, now) {
             self.observe(replica, &output)?;
         }
-        self.agent.step(scenario, &mut self.cluster, now);
+        self.follow_targets();
+        for change in self.agent.step(scenario, &mut self.targets, &mut self.cluster, now) {
+            self.containment.check(scenario, &mut self.targets, change, now)?;
+            if change.is_rollback {
+                self.count(Count::StaleRollback);
+            }
+        }
         self.operator.step(scenario, &mut self.cluster, now);
         self.check_status_and_deadlines()
     }
 
+    /// Records for each target whether the cluster has it, and whether the agent may and can serve it.
+    fn follow_targets(&mut self) {
+        let (scenario, now) = (self.scenario, self.now);
+        if let Some((_, process)) = self.cluster.running().next() {
+            let (state, key) = (process.cycle.state(), agent_key().public());
+            let genesis = state.genesis();
+            for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
+                *listing = genesis.place(&target.id).map_or_else(Listing::default, |place| Listing {
+                    is_tracked: genesis.rules == Rules::Three,
+                    is_agents: genesis.targets[place].owner == OWNER && genesis.targets[place].agent == key,
+                    is_stopped: state.operations().target(place).is_some_and(Permit::is_stopped),
+                });
+            }
+        }
+        for index in 0..self.targets.len() {
+            let (listing, is_served) = (self.listings[index], self.is_served(index));
+            let target = &mut self.targets[index];
+            if !listing.is_tracked {
+                target.note_untracked(now);
+                self.containment.forget(index);
+            }
+            let is_hidden = scenario.faults.iter().any(|fault| fault.hides_state(index, now));
+            let is_observable = listing.is_tracked && is_served && !is_hidden && self.cluster.has_quorum();
+            let lacks_agent = !is_served
+                || scenario.is_active(FaultKind::AgentDown, now)
+                || scenario.affects(index, FaultKind::Unreadable, now);
+            // A suspended replica starts its wait for a new target's agent only when it resumes.
+            let is_missed =
+                listing.is_tracked && !listing.is_stopped && !scenario.is_active(FaultKind::ClusterDown, now);
+            target.follow(is_observable, lacks_agent && is_missed, now);
+            self.containment.follow(index, target, listing.is_agents, self.forgiven, now);
+        }
+    }
+
+    fn is_served(&self, watch: usize) -> bool {
+        self.listings[watch].is_agents && self.scenario.watches[watch].setup.holder != Holder::Uncovered
+    }
+
     /// Returns the true state of the targets that control an engine.
     fn controls(&self, engine: usize) -> Controls {
-        let mut controls = Controls { slots: SLOTS, paused: [false; DAGS] };
-        for (watch, target) in self.scenario.watches.iter().zip(&self.agent.targets) {
+        let mut controls = Controls { slots: SLOTS, quiet: [false; DAGS] };
+        for (index, (watch, target)) in self.scenario.watches.iter().zip(&self.targets).enumerate() {
             if watch.engine == engine && watch.kind == PolicyKind::Scale {
                 controls.slots = target.state.amount().unwrap_or(SLOTS);
             } else if watch.engine == engine && watch.kind == PolicyKind::Failures {
-                controls.paused[watch.dag] = target.state == DesiredState::Paused {};
+                controls.quiet[watch.dag] = people::is_quiet(self.scenario, index, target, self.now);
             }
         }
         controls
@@ -141,11 +214,19 @@ impl World<'_, '_> {
             if self.upgraded.is_some_and(|upgraded| end < upgraded + SPAN + 3 * WINDOW) {
                 continue;
             }
-            let watch =
-                scenario.watches.iter().find(|watch| watch.target_id() == plan.target).expect("it has one");
-            let slots = before.amount().zip(after.amount());
-            let claim =
-                Claim { scenario, ledger: &self.network.ledger, watch, end, upgraded: self.upgraded, slots };
+            let index = self.targets.iter().position(|target| target.id == plan.target).expect("it has one");
+            let (watch, slots) = (&scenario.watches[index], before.amount().zip(after.amount()));
+            let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
+            let claim = Claim { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
+            let fresh = Claim {
+                answered_until: self.containment.answered_until(index, &self.targets[index]),
+                ..claim
+            };
+            let is_repeated = watch.kind == PolicyKind::Failures
+                && plan.reason != Reason::Rollback
+                && !fresh.holds(None)
+                && !Exception::VARIANTS.iter().any(|it| fresh.holds(Some(*it)));
+            self.containment.note_plan(scenario, index, (plan.seq, after), is_repeated, self.now);
             if claim.holds(None) {
                 self.count(Count::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
@@ -173,10 +254,18 @@ impl World<'_, '_> {
         }
         for status in &statuses {
             self.count(if status.is_full { Count::Full } else { Count::NotFull });
+            for obstacle in &status.obstacles {
+                if matches!(obstacle, Obstacle::Faulty(_, TargetFault::Contested)) {
+                    self.count(Count::Contested);
+                } else if matches!(obstacle, Obstacle::Halted(_)) {
+                    self.count(Count::Halted);
+                }
+            }
             if !status.obstacles.is_empty() {
                 self.note(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
             }
             honest::check(scenario, &self.network.ledger, &self.watched_since, status, now)
+                .and_then(|()| self.targets.iter().try_for_each(|it| honest::check_target(it, status, now)))
                 .map_err(|why| format!("not honest: {why}"))?;
         }
         // A cluster without any running replica has no status, which an operator notices.
@@ -186,14 +275,16 @@ impl World<'_, '_> {
                 started: now,
                 closed: 0,
                 is_full: false,
-                obstacles: vec![status::Obstacle::Replica],
+                obstacles: vec![Obstacle::Replica],
             });
         }
-        let watches = scenario.watches.iter().zip(&self.agent.targets);
-        for ((watch, target), (deadline, is_in_force)) in watches.zip(&mut self.deadlines) {
+        for (index, (watch, target)) in scenario.watches.iter().zip(&self.targets).enumerate() {
             let (ledger, history) = (&self.network.ledger, &self.engines[watch.engine].history[..]);
+            let (targets, is_served) = (&self.targets[..], self.is_served(index));
+            let (deadline, is_in_force) = &mut self.deadlines[index];
+            let is_in_force = *is_in_force;
             let situation =
-                Situation { scenario, ledger, watch, history, target, is_in_force: *is_in_force, now };
+                Situation { scenario, ledger, watch, history, index, targets, is_served, is_in_force, now };
             deadline.check(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
             if target.answered == Some(now) {
                 *self.counts.entry(Count::Answered).or_default() += 1;
@@ -255,13 +346,21 @@ impl World<'_, '_> {
             self.note(|| format!("window up to {end} s, {reports} reports: {}", readings()));
         } else if let Change::ReceiptLogged { receipt, .. } = change {
             self.note(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
+        } else if let Change::Target { target, fact } = change {
+            self.note(|| format!("{target}: {fact:?}"));
+            if matches!(**fact, TargetFact::PlanWithdrawn(_)) {
+                self.count(Count::Withdrawn);
+            }
         } else if let Change::PoliciesChanged(_) = change {
             self.note(|| "new policies or targets".to_owned());
         } else if let Change::EpochEnded(_) = change {
             self.note(|| "new root".to_owned());
         } else if matches!(
             change,
-            Change::PlanRefused { .. } | Change::OperatorRequestRefused { .. } | Change::RootRefused(_)
+            Change::PlanRefused { .. }
+                | Change::ReceiptRefused { .. }
+                | Change::OperatorRequestRefused { .. }
+                | Change::RootRefused(_)
         ) {
             self.note(|| format!("{change:?}"));
         }

@@ -1,0 +1,213 @@
+//! The invariants **Contained** and **Entitled**: every change that the agent makes to a target is one that it may make.
+//!
+//! They are checked where plans take effect, against the world's record. `docs/simulator.md` lists the exceptions.
+
+use super::{
+    engine::{DAGS, MIN_SLOTS},
+    fault::FaultKind,
+    policy::{COOLDOWN, PolicyKind, TARGET_COOLDOWN, VERIFY_FLEET_WITHIN},
+    scenario::Scenario,
+    target::Target,
+    time::{Seconds, WINDOW},
+    worker::AgentChange,
+};
+use quorate_documents::{plan::DesiredState, policy::Change};
+use quorate_types::CycleNumber;
+
+/// How much shorter a limit may be in true time. Limits count in agreed time, which lags and moves in windows.
+const AGREED_LAG: Seconds = 2 * WINDOW + 2;
+
+/// How soon after its decision a plan must be undone for the cluster to learn of that within the policy's cooldown.
+const UNDONE_WITHIN: Seconds = 15;
+
+/// When, after a plan's decision, the cluster has learned that it was undone.
+const UNDO_KNOWN_AFTER: Seconds = 50;
+
+/// After how many undone plans in a row a target must be left alone.
+pub(super) const MAX_UNDONE: usize = 3;
+
+/// The world's record of all targets' plans, by watch.
+#[derive(Debug)]
+pub(super) struct Containment(Vec<Record>);
+
+#[derive(Clone, Debug, Default)]
+struct Record {
+    /// The plans that were decided under rules 3, oldest first.
+    plans: Vec<DecidedPlan>,
+    /// The last plan that changed the target, and when it first did.
+    applied: Option<(CycleNumber, Seconds)>,
+    /// Since when the agent has no right to change the target.
+    unentitled_since: Option<Seconds>,
+    /// How many plans in a row were undone, as far as the cluster must know.
+    undone_in_a_row: usize,
+    /// Whether any was.
+    is_setback: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct DecidedPlan {
+    seq: CycleNumber,
+    at: Seconds,
+    desired: DesiredState,
+    /// Why it must not change its target. A plan that finds the target in its state already does no harm.
+    objection: Option<&'static str>,
+}
+
+impl Containment {
+    pub(super) fn new(scenario: &Scenario) -> Self {
+        Self(vec![Record::default(); scenario.watches.len()])
+    }
+
+    /// Returns the time before which a target's failures are answered, by a plan or by a person.
+    pub(super) fn answered_until(&self, watch: usize, target: &Target) -> Seconds {
+        self.0[watch].applied.map(|(_, at)| at).max(target.changed_by_hand).unwrap_or(0)
+    }
+
+    /// Records a plan. `is_repeated` says that its reason holds only with failures that were answered.
+    pub(super) fn note_plan(
+        &mut self,
+        scenario: &Scenario,
+        watch: usize,
+        (seq, desired): (CycleNumber, DesiredState),
+        is_repeated: bool,
+        now: Seconds,
+    ) {
+        let setbacks = scenario.fleet_of(watch).filter(|dag| self.0[*dag].is_setback).count();
+        let objections = [
+            (is_repeated, "for failures that were already answered"),
+            (self.0[watch].undone_in_a_row >= MAX_UNDONE, "although something keeps resetting it"),
+            (setbacks == DAGS, "although people have undone its template's plans on every target"),
+        ];
+        let objection = objections.into_iter().find_map(|(holds, why)| holds.then_some(why));
+        self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, objection });
+    }
+
+    /// Forgets the plans of a target that was removed. If it returns, it is a new one.
+    pub(super) fn forget(&mut self, watch: usize) {
+        self.0[watch] = Record { unentitled_since: self.0[watch].unentitled_since, ..Record::default() };
+    }
+
+    /// Forgets what people have undone, because an operator has resumed the targets or changed the policies.
+    pub(super) fn forgive(&mut self) {
+        for record in &mut self.0 {
+            (record.undone_in_a_row, record.is_setback) = (0, false);
+        }
+    }
+
+    /// Follows one target for one second. `forgiven` is the last time at which an operator's request was in flight.
+    pub(super) fn follow(
+        &mut self,
+        watch: usize,
+        target: &mut Target,
+        is_entitled: bool,
+        forgiven: Seconds,
+        now: Seconds,
+    ) {
+        let record = &mut self.0[watch];
+        record.unentitled_since = (!is_entitled).then(|| record.unentitled_since.unwrap_or(now));
+        let Some(plan) = record.plans.last() else { return };
+        let is_applied = record.applied.is_some_and(|(seq, _)| seq == plan.seq);
+        if !is_applied && plan.desired == target.state {
+            // Another agent could have applied the plan.
+            target.changed_by_hand = None;
+        }
+        if now == plan.at + UNDO_KNOWN_AFTER {
+            let is_undone = is_applied
+                && forgiven < plan.at
+                && target.observable_since.is_some_and(|since| since < plan.at)
+                && target.changed_by_hand.is_some_and(|at| (plan.at..=plan.at + UNDONE_WITHIN).contains(&at))
+                // No plan here removes slots from a pool that people reset.
+                && target.state.amount() <= plan.desired.amount();
+            record.undone_in_a_row = if is_undone { record.undone_in_a_row + 1 } else { 0 };
+            record.is_setback |= is_undone;
+        }
+    }
+
+    /// Checks a change that the agent has just made.
+    pub(super) fn check(
+        &mut self,
+        scenario: &Scenario,
+        targets: &mut [Target],
+        change: AgentChange,
+        now: Seconds,
+    ) -> Result<(), String> {
+        let (target, record) = (&targets[change.watch], &self.0[change.watch]);
+        let what = format!("the agent changed {} from {} to {}", target.id, change.before, target.state);
+        // The head that shows a removal follows it.
+        if record.unentitled_since.is_some_and(|since| since + WINDOW < now) {
+            return Err(format!("not entitled: {what}"));
+        }
+        let max = scenario.watches[change.watch].max_slots();
+        let is_first = record.applied.is_none_or(|(seq, _)| seq != change.seq);
+        let plan = record.plans.iter().find(|plan| plan.seq == change.seq);
+        let objection = if target.state.amount().is_some_and(|slots| !(MIN_SLOTS..=max).contains(&slots)) {
+            Some("beyond its bounds")
+        } else if change.is_rollback {
+            (!scenario.may_have_stale_heads(now)).then_some("as a rollback, although heads were not stale")
+        } else {
+            plan.filter(|_| is_first)
+                .and_then(|it| it.objection.or(self.object(scenario, targets, change, now)))
+        };
+        if let Some(why) = objection {
+            return Err(format!("not contained: {what} {why}"));
+        }
+        if is_first && plan.is_some() {
+            self.0[change.watch].applied = Some((change.seq, now));
+        }
+        targets[change.watch].changed_by_hand = None;
+        Ok(())
+    }
+
+    /// Returns why a plan must not take effect now, if there is a reason.
+    fn object(
+        &self,
+        scenario: &Scenario,
+        targets: &[Target],
+        change: AgentChange,
+        now: Seconds,
+    ) -> Option<&'static str> {
+        let (watch, target) = (&scenario.watches[change.watch], &targets[change.watch]);
+        let is_within = |at: Seconds, limit: Seconds| now + AGREED_LAG < at + limit;
+        let is_changing = |dag: usize| {
+            let applied =
+                self.0[dag].applied.filter(|_| dag != change.watch && targets[dag].planned.is_some());
+            // A late plan's time starts again only if it is more than a window late.
+            applied.is_some_and(|(_, at)| is_within(at, VERIFY_FLEET_WITHIN - WINDOW))
+        };
+        let resumes = target.state == DesiredState::Running {};
+        // A target that is declared to be running can only have been paused by a person, unless a rollback did it.
+        let is_manual_pause = target.changed_by_hand.is_some()
+            || !watch.setup.is_declared_paused && self.0[change.watch].applied.is_none();
+        let objections = [
+            (resumes && watch.kind == PolicyKind::Failures, "and so ended a protective pause"),
+            (
+                resumes && is_manual_pause && watch.setup.resume == Some(Change::Resume),
+                "and so undid a person's pause",
+            ),
+            (
+                self.0[change.watch].applied.is_some_and(|(_, at)| is_within(at, COOLDOWN)),
+                "within the cooldown of its last change",
+            ),
+            (
+                target.changed_by_hand.is_some_and(|at| now + 2 < at + TARGET_COOLDOWN),
+                "within the cooldown of a manual change",
+            ),
+            (
+                watch.setup.is_limited && scenario.fleet_of(change.watch).any(is_changing),
+                "while another of its template's targets was changing",
+            ),
+        ];
+        objections.into_iter().find_map(|(holds, why)| holds.then_some(why))
+    }
+}
+
+impl Scenario {
+    /// Returns whether a fault may have kept heads from the agent shortly before this time.
+    fn may_have_stale_heads(&self, now: Seconds) -> bool {
+        self.faults.iter().any(|fault| {
+            let stops_heads = matches!(fault.kind, FaultKind::ClusterDown | FaultKind::LogDelay)
+                || fault.kind == FaultKind::ReplicaDown && self.tolerated() == 0;
+            stops_heads && fault.is_recent(4 * WINDOW, now)
+        })
+    }
+}

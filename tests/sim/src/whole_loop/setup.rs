@@ -1,0 +1,155 @@
+//! The situations around targets. Each gets the policies and incidents without which it would have no effect.
+
+use std::ops::Range;
+
+use super::{
+    engine::{DAGS, Incident, IncidentKind},
+    fault::{Fault, FaultKind},
+    policy::{PolicyKind, SPAN},
+    scenario::Scenario,
+    time::{RUN, Seconds},
+};
+use crate::rng::Stream;
+use quorate_documents::{plan::OnStale, policy::Change};
+
+/// How a watch's policy and target differ from the usual ones.
+#[derive(Clone, Debug)]
+pub(super) struct Setup {
+    /// The change of a policy that resumes a switch instead of adding slots.
+    pub(super) resume: Option<Change>,
+    pub(super) is_declared_paused: bool,
+    /// Whether `changing_at_once` lets only one of the template's targets change at a time.
+    pub(super) is_limited: bool,
+    /// Whether its plans are judged by its symptom.
+    pub(super) is_judged: bool,
+    /// The `over` of a template.
+    pub(super) span: Seconds,
+    pub(super) on_stale: OnStale,
+    /// When the operator wants the target removed.
+    pub(super) removed: Range<Seconds>,
+    /// Who has the target from the start of `removed` on.
+    pub(super) holder: Holder,
+}
+
+/// Who owns a target, and which agent may serve it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Holder {
+    /// The agent's owner, with the agent's key.
+    Own,
+    /// The same, but the agent's file does not cover it.
+    Uncovered,
+    /// The agent's owner, with another key.
+    OtherKey,
+    /// Another owner, who has bound the agent's key.
+    OtherOwner,
+    /// Another owner, with another key.
+    OtherOwnerAndKey,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            resume: None,
+            is_declared_paused: false,
+            is_limited: false,
+            is_judged: false,
+            span: SPAN,
+            on_stale: OnStale::Hold,
+            removed: 0..0,
+            holder: Holder::Own,
+        }
+    }
+}
+
+impl Scenario {
+    /// Adds one of the faults from [`FaultKind::WrongInitial`] on.
+    pub(super) fn add_target_fault(&mut self, kind: FaultKind, random: &mut Stream) {
+        use FaultKind as Kind;
+        let changes_fleet = matches!(kind, Kind::Removal | Kind::NotEntitled);
+        let conflicts = |it: &Fault| it.kind == kind || changes_fleet && it.kind == Kind::TargetChange;
+        if self.faults.iter().any(conflicts) {
+            return;
+        }
+        let mut fault = Fault::draw(kind, random.index(self.engines.len()), self.clocks.len() as u64, random);
+        let takes_any =
+            [Kind::WrongInitial, Kind::Controller, Kind::Unreadable, Kind::Unchangeable, Kind::NotServed];
+        let is_single = kind == Kind::ResumingPolicy
+            || (kind == Kind::NewTimes || takes_any.contains(&kind)) && random.chance(400);
+        fault.watch =
+            if is_single { self.lose_pollers(fault.engine, random) } else { self.break_dags(&fault, random) };
+        let lasts_to_end = kind == Kind::Unreadable && random.chance(400);
+        if lasts_to_end || kind == Kind::FixAndResume {
+            fault.during = if lasts_to_end { random.between(50, 150) } else { 50 }..RUN;
+        } else if matches!(kind, Kind::Controller | Kind::MassUndo) {
+            fault.during = 50..random.between(200, RUN - 40);
+        } else if changes_fleet {
+            fault.during = random.between(50, 200)..random.between(230, 300);
+        } else if kind == Kind::NewTimes {
+            fault.during.start = fault.during.start.min(random.between(50, 200));
+        } else if kind == Kind::LimitedOutage {
+            let start = random.between(50, 120);
+            let during = start..start + random.between(20, 250);
+            self.faults.push(Fault { kind: Kind::AgentDown, during, ..fault });
+        }
+        self.adapt_watches(&fault, random);
+        self.faults.push(fault);
+    }
+
+    fn adapt_watches(&mut self, fault: &Fault, random: &mut Stream) {
+        use FaultKind as Kind;
+        let (kind, fleet): (_, Vec<usize>) = (fault.kind, self.fleet_of(fault.watch).collect());
+        let is_limited = kind == Kind::LimitedOutage || kind != Kind::MassUndo && random.chance(400);
+        for dag in fleet {
+            let setup = &mut self.watches[dag].setup;
+            setup.is_limited |= is_limited;
+            setup.is_judged |= kind == Kind::RunningTasksFail;
+            // Old failures can trigger a policy again only if they outlast its cooldown. A judgement waits for the whole span.
+            let span = if kind == Kind::FixAndResume { 3 * SPAN } else { setup.span };
+            setup.span = if setup.is_judged { SPAN } else { span };
+        }
+        let setup = &mut self.watches[fault.watch].setup;
+        if kind == Kind::WrongInitial {
+            setup.is_declared_paused = random.chance(700);
+        } else if kind == Kind::ResumingPolicy {
+            setup.resume = Some(if random.chance(700) { Change::Resume } else { Change::ResumeManualPause });
+            setup.is_declared_paused = random.chance(500);
+        } else if kind == Kind::NotServed {
+            setup.holder = Holder::Uncovered;
+        } else if kind == Kind::NotEntitled {
+            setup.holder = [Holder::OtherKey, Holder::OtherOwner, Holder::OtherOwnerAndKey][random.index(3)];
+            setup.removed = if random.chance(500) { fault.during.clone() } else { 0..0 };
+        } else if kind == Kind::Removal && setup.holder == Holder::Own {
+            setup.removed = fault.during.clone();
+        } else if kind == Kind::NewTimes {
+            self.watches.iter_mut().for_each(|watch| watch.setup.on_stale = OnStale::Rollback);
+        }
+    }
+
+    /// Returns the first watch of this kind on an engine, and adds it if there is none.
+    fn find_or_add(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) -> usize {
+        let found = self.watches.iter().position(|watch| watch.kind == kind && watch.engine == engine);
+        found.unwrap_or_else(|| {
+            let next = self.watches.len();
+            self.add_policy(kind, engine, random);
+            next
+        })
+    }
+
+    /// Adds a symptom that no plan ends, and returns its watch.
+    fn lose_pollers(&mut self, engine: usize, random: &mut Stream) -> usize {
+        let during = random.between(60, 120)..RUN;
+        self.incidents.push(Incident { kind: IncidentKind::PollersLost, engine, during });
+        self.find_or_add(PolicyKind::FewPollers, engine, random)
+    }
+
+    /// Breaks one DAG or all, and returns the watch of a broken one. That is never the last, which is never removed.
+    fn break_dags(&mut self, fault: &Fault, random: &mut Stream) -> usize {
+        let (engine, own, start) = (fault.engine, random.index(DAGS - 1), random.between(60, 150));
+        let are_all =
+            matches!(fault.kind, FaultKind::MassUndo | FaultKind::LimitedOutage) || random.chance(500);
+        for dag in (0..DAGS).filter(|dag| are_all || *dag == own) {
+            self.incidents.push(Incident { kind: IncidentKind::Broken(dag), engine, during: start..RUN });
+        }
+        self.find_or_add(PolicyKind::Failures, engine, random) + own
+    }
+}
