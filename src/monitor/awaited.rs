@@ -62,8 +62,8 @@ impl Cadence {
         self.gaps.into_iter().flatten().min()
     }
 
-    /// Returns what it counts as in a later window that ends at `end`. Until it has an interval of its own, it has its metric's.
-    /// If that has none either, its next sample may come at any time up to `limit`.
+    /// Returns what it counts as in a later window that ends at `end`. Until it has an interval of its own, its next sample may come at
+    /// any time up to `limit`, because it may be slower than its siblings.
     fn awaited(
         &self,
         kind: MetricKind,
@@ -72,7 +72,7 @@ impl Cadence {
         end: UnixMillis,
     ) -> Option<Awaited> {
         let age = end.since(self.time);
-        let longest = self.gaps.into_iter().flatten().max().or(of_metric);
+        let longest = self.gaps.into_iter().flatten().max();
         if longest.map_or(age > limit, |longest| age.times(2) >= longest.times(3)) {
             return None;
         }

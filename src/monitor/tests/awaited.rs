@@ -202,3 +202,10 @@ fn a_wider_selector_awaits_the_workers_that_were_not_read() {
     }
     assert_eq!(bounded, [12]);
 }
+
+#[test]
+fn a_slow_worker_does_not_expire_by_the_interval_of_a_fast_one() {
+    let fast = Vec::from_iter((1..80).step_by(10));
+    let seen = run(&mut monitor(Rules::Three, 100), &[&fast, &[2, 62]], 8, gauge);
+    assert_eq!(seen[1..], ["2?", "2?", "2?", "2?", "2?", "", "62"]);
+}
