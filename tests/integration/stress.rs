@@ -204,7 +204,6 @@ impl Expected {
             | Change::OperatorRequestRefused { .. }
             | Change::EvidenceRefused { .. }
             | Change::RootRefused(_)
-            | Change::Target { .. }
             | Change::Malformed => self.count("refusals", 1),
             _ => {}
         }
