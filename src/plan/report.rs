@@ -289,7 +289,7 @@ pub enum Hold {
     },
     /// Something else keeps resetting the target.
     Contested {
-        /// How many plans in a row it has undone.
+        /// How many plans it has undone.
         times: u32,
     },
     /// A person has paused the target, and the policy would resume it.
@@ -458,7 +458,7 @@ impl fmt::Display for Hold {
             }
             Self::Contested { times } => write!(
                 f,
-                "something else has reset the target after {times} plans in a row; it gets no plan until `quorate resume`"
+                "something else has reset the target after {times} plans; it gets no plan until `quorate resume`"
             ),
             Self::PausedByHand => {
                 f.write_str("a person has paused the target, and the policy lacks `undo_manual_pause = true`")

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{TargetId, UnixMillis};
 
-/// After how many plans in a row that something else has reset a target gets no more.
+/// How many plans something else may undo before the target gets no more.
 pub const MAX_RESETS: u32 = 3;
 
 /// All that holds planning back, beside limits and stops.
@@ -26,7 +26,7 @@ pub struct TargetRestraints {
     pub changed_by_hand: Option<UnixMillis>,
     /// Whether it is paused, and not by a plan (FOLD-S4).
     pub is_paused_by_hand: bool,
-    /// How many plans in a row something else has reset (FOLD-S5).
+    /// How many recent plans something else has undone (FOLD-S5).
     pub resets: u32,
     /// How many plans in a row were not applied (FOLD-S8).
     pub unapplied: u32,

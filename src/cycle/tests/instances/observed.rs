@@ -7,6 +7,7 @@ use quorate_documents::{
     genesis::Genesis,
     head::Mode,
     plan::{DesiredState, Plan},
+    policy::TargetKind,
     receipt::{Outcome, Refusal},
     rules::Rules,
     state_report::{Found, Observation, StateReport},
@@ -157,6 +158,15 @@ fn only_a_policy_that_says_so_undoes_a_manual_pause() {
         fleet.observe("a", PAUSED);
         assert_eq!(fleet.keep_failing(&["a"], 9), expected);
     }
+}
+
+#[test]
+fn a_target_that_was_paused_before_it_was_added_stays_paused() {
+    let mut founded = genesis(&quick("").replace("pause = true\ncool", "resume = true\ncool"), "a");
+    founded.targets[0].kind = TargetKind::Switch { initially_paused: true };
+    let mut fleet = Fleet::of(&founded);
+    fleet.observe("a", PAUSED);
+    assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
 }
 
 #[test]

@@ -44,8 +44,7 @@ impl TargetRecord {
 
     /// FOLD-S5: a new plan is about to be logged.
     pub(in crate::fold) fn track_plan(&mut self, now: UnixMillis) {
-        let last = self.state.recent_plans.last().filter(|plan| now.since(plan.at) < REMEMBERED);
-        if last.is_none_or(|plan| plan.applied && plan.to == self.state.state) {
+        if self.tracking.undone.is_none_or(|at| now.since(at) >= REMEMBERED) {
             self.tracking.restraints.resets = 0;
         }
         (self.tracking.withdrawal, self.tracking.restraints.backoff_until) = (None, None);
@@ -138,7 +137,8 @@ impl TargetRecord {
         let is_open = self.is_unanswered() && (self.pending.is_some() || self.tracking.withdrawal.is_some());
         let is_asked = is_open && self.newest.as_ref().is_some_and(|plan| plan.document().desired == to);
         self.set_state(to, when);
-        if from == to || is_asked {
+        let is_unplanned = is_first && self.newest.is_none();
+        if from == to && !is_unplanned || is_asked {
             return None;
         }
         self.tracking.restraints.is_paused_by_hand = to == DesiredState::Paused {};

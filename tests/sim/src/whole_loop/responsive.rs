@@ -156,13 +156,9 @@ impl Situation<'_> {
             && self.scenario.faults.iter().any(undoes)
     }
 
-    /// Returns whether a policy that resumes must resume its target. Without `undo_manual_pause`, only its declared pause is certain
-    /// not to be a person's.
+    /// Returns whether a policy that resumes must resume its target. No plan pauses it, so every pause is a person's.
     fn must_resume(&self, change: Change) -> bool {
-        let target = &self.targets[self.index];
-        let is_declared =
-            self.watch.setup.is_declared_paused && target.moved.is_none() && target.answered.is_none();
-        target.state == (DesiredState::Paused {}) && (change == Change::ResumeManualPause || is_declared)
+        self.targets[self.index].state == (DesiredState::Paused {}) && change == Change::ResumeManualPause
     }
 
     /// Returns whether the engine clearly has the symptom now, and the action would change the target.
