@@ -91,7 +91,7 @@ impl CycleTracer {
     }
 
     /// Records nothing.
-    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
     pub const fn off() -> Self {
         Self::new(None)
     }
