@@ -703,7 +703,9 @@ impl Monitor {
 /// How many series of each source a report leaves out because their identity has another kind too, which is no matter of room.
 fn second_kinds(kinds: &Kinds) -> BTreeMap<SourceId, usize> {
     let mut counts = BTreeMap::new();
-    for ((key, _), _) in kinds.keys().zip(kinds.keys().skip(1)).filter(|((key, _), (next, _))| key == next) {
+    let pairs = kinds.keys().zip(kinds.keys().skip(1));
+    // The kinds are compared first, because that is much cheaper than comparing keys.
+    for ((key, _), _) in pairs.filter(|((key, kind), (next, next_kind))| kind != next_kind && key == next) {
         *counts.entry(key.source.clone()).or_default() += 1;
     }
     counts
