@@ -16,6 +16,7 @@ FIRST_ROOT = {"v": {1}, "cluster": {"0" * 64}, "epoch": {1}, "prev": {"0" * 64},
               "operators": [{"name": "[A-Za-z0-9._/:@-]{1,64}", "ed25519": HEX, "owner": TEXT}], "owner_threshold": U32, "genesis": HEX, "not_after": U64}
 HEAD = {"v": {1}, "shard": U16, "number": U64, "time": U64, "log_size": U64, "log_root": HEX,
         "targets": [{"target": NAME, "seq": U64, "plan": HEX, "mode": {"act", "waiting", "hold", "revoked"}}]}
+HEAD_OF_RULES_3 = HEAD | {"roster": HEX, "stale_after": U64}
 VERIFY = {"series": TEXT, "op": {"at_most", "at_least", "present", "ended"}, "by": U64, "else": {"finding"}, "value": {"value": I64, "scale": U32, "unit": TEXT}}
 PLAN = {"v": {1}, "target": NAME, "seq": U64, "prev": HEX, "issued_at": U64, "not_before": U64, "expires_at": U64, "desired": STATE,
         "preconditions": {"state": STATE}, "limits": LIMITS, "verify": VERIFY, "rollback": STATE, "evidence": HEX, "policy": HEX,
@@ -68,10 +69,10 @@ def main(root_file, plan_file, head_file=None):
     need(all(one["owner"] in names for one in root["operators"]), "root: an operator of nobody")
     signed("root", signatures, message, {digest(raw): key(raw) for raw in owners}, root["owner_threshold"])
     keys, quorum = {digest(raw): key(raw) for raw in replicas}, (n + (n - 1) // 3) // 2 + 1
-    def certified(path, kind, shape):
+    def certified(path, kind, *shapes):
         body, signatures, message = opened(path, kind)
         signed(kind, signatures, message, keys, quorum)
-        return parse(body, shape | {"cluster": {cluster}, "epoch": {1}}, kind), digest(body), len(signatures)
+        return parse(body, tuple(shape | {"cluster": {cluster}, "epoch": {1}} for shape in shapes), kind), digest(body), len(signatures)
     plan, plan_digest, count = certified(plan_file, "plan", PLAN)
     need(plan["issued_at"] <= plan["not_before"] <= plan["expires_at"], "plan: its times contradict each other")
     states, limits = (plan["preconditions"]["state"], plan["desired"], plan["rollback"]), plan["limits"]
@@ -85,7 +86,7 @@ def main(root_file, plan_file, head_file=None):
     need("values" not in limits or new["choice"] in limits["values"] and (back == old or back["choice"] in limits["values"]), "plan: breaks its limits")
     need(limits["kind"] != "notice" or new["kind"] == "told" and back == old, "plan: breaks its limits")
     if head_file:
-        lines = [one for one in certified(head_file, "head", HEAD)[0]["targets"] if one["target"] == plan["target"]]
+        lines = [one for one in certified(head_file, "head", HEAD, HEAD_OF_RULES_3)[0]["targets"] if one["target"] == plan["target"]]
         need(len(lines) == 1 and (lines[0]["seq"], lines[0]["plan"]) == (plan["seq"], plan_digest), "head: it names another plan")
     print(f"verified: plan {plan['seq']} for {plan['target']}, signed by {count} of {n} replicas ({quorum} needed): {states[0]} -> {states[1]}")
 if len(sys.argv) not in (3, 4): sys.exit(2)
