@@ -12,7 +12,7 @@ use quorate_cycle::{
     health::{Facts, Level, Problem, Progress, TargetFault, UnservedTarget, needs_agent},
     hindered::{self, BlockedPolicy},
 };
-use quorate_documents::{genesis::Genesis, head::Mode};
+use quorate_documents::{certified::Certified, genesis::Genesis, head::Mode};
 use quorate_knowledge::{
     fold::{Permit, State},
     log::change::ClosedWindow,
@@ -105,7 +105,7 @@ impl StatusBuilder {
             belief.restraints.backoff_until.is_some_and(|until| agreed < until),
         );
         let may_act = state.operations().target(place)?.mode() == Mode::Act;
-        let unreported = state.unreported(place).filter(|_| may_act).map(|plan| plan.document());
+        let unreported = state.unreported(place).filter(|_| may_act).map(Certified::document);
         let overdue = unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE));
         let unapplied = overdue.map(|plan| (plan.seq, plan.issued_at));
         let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE);
