@@ -13,6 +13,7 @@ use crate::{
     telemetry::{TARGETS, approvals, owner},
 };
 use quorate_cycle::Folded;
+use quorate_documents::receipt::{Outcome, Refusal};
 use quorate_documents::{
     head::{Head, Mode},
     plan::{Plan, Reason},
@@ -85,6 +86,8 @@ struct Book {
     stopped_by: BTreeMap<KeyId, u64>,
     /// The newest control cycle when the last stop was lifted.
     lifted: u64,
+    /// Whether a plan has failed, or was withdrawn or undone, so that the owner may have to resume it without a stop.
+    had_setback: bool,
     /// The newest logged plan's sequence number.
     newest: u64,
     logged: BTreeMap<u64, Digest>,
@@ -229,6 +232,7 @@ impl Orders {
     }
 
     fn change(&mut self, change: &Change, logged: &mut Vec<Logged>) -> Result<(), String> {
+        self.note_setback(change);
         match change {
             Change::TimeMoved(now) => {
                 let rises = self.now.is_none_or(|before| before < *now);
@@ -248,6 +252,10 @@ impl Orders {
                 let (by, request) = self.request(request.digest(), &request.operator().name)?;
                 match self.judge(by, &request) {
                     Verdict::Accepted => {
+                        self.take(by, &request);
+                        Ok(())
+                    }
+                    Verdict::NotPermitted if self.may_end_backoff(by, &request.request) => {
                         self.take(by, &request);
                         Ok(())
                     }
@@ -427,6 +435,33 @@ impl Orders {
             OperatorAction::Conduct { .. } => true,
         };
         if may { Verdict::Accepted } else { Verdict::NotPermitted }
+    }
+
+    fn note_setback(&mut self, change: &Change) {
+        let failed = Outcome::Refused { why: Refusal::TargetFailed };
+        let target = if let Change::Target { target, .. } = change {
+            Some(target)
+        } else if let Change::ReceiptLogged { receipt, .. } = change {
+            (receipt.outcome == failed).then_some(&receipt.target)
+        } else {
+            None
+        };
+        if let Some(book) = target.and_then(|target| self.books.get_mut(target)) {
+            book.had_setback = true;
+        }
+    }
+
+    /// FOLD-S10: returns whether this may be an owner's resume of a target that backs off. How long that lasts is not modelled.
+    fn may_end_backoff(&self, by: u8, request: &OperatorAction) -> bool {
+        let OperatorAction::Resume { targets, seen } = request else { return false };
+        let is_permitted = |book: &Book| {
+            let may_wait = book.had_setback && book.stopped_by.is_empty() && book.owner == acts_for(by);
+            may_wait || !book.lifted_by(by, seen).is_empty()
+        };
+        match targets {
+            Selection::All(_) => self.selected(targets).any(is_permitted),
+            Selection::These(_) => self.selected(targets).all(is_permitted),
+        }
     }
 
     /// The question about this plan, if it is the newest and the answer is awaited.
