@@ -251,18 +251,14 @@ impl Orders {
             Change::OperatorRequestLogged { request, .. } => {
                 let (by, request) = self.request(request.digest(), &request.operator().name)?;
                 match self.judge(by, &request) {
-                    Verdict::Accepted => {
-                        self.take(by, &request);
-                        Ok(())
-                    }
-                    Verdict::NotPermitted if self.may_end_backoff(by, &request.request) => {
-                        self.take(by, &request);
-                        Ok(())
-                    }
+                    Verdict::Accepted => {}
+                    Verdict::NotPermitted if self.may_end_backoff(by, &request.request) => {}
                     refused @ (Verdict::Stale | Verdict::NotPermitted) => {
-                        Err(format!("{request:?} of operator {by} took effect, but is {refused:?}"))
+                        return Err(format!("{request:?} of operator {by} took effect, but is {refused:?}"));
                     }
                 }
+                self.take(by, &request);
+                Ok(())
             }
             // One that no operator signed has no digest.
             Change::OperatorRequestRefused { request: None, .. } => Ok(()),
@@ -493,6 +489,7 @@ impl Orders {
                 }
                 OperatorAction::Resume { targets, seen } if names(targets, target) => {
                     book.resume(by, seen, cycle);
+                    book.had_setback &= book.owner != acts_for(by) || !book.stopped_by.is_empty();
                 }
                 OperatorAction::BindAgent { target: of, ed25519, replaces } if of == target => {
                     if let Some(replaced) = replaces {
