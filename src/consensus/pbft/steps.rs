@@ -127,6 +127,8 @@ impl Machine<Pbft> {
         else {
             return false;
         };
+        // The others' prepares can be a quorum before this replica has prepared, and so stored, the block.
+        self.store_block(&block);
         let prepared = Prepared { header: block.header(), certificate: certificate.into_inner() };
         self.protocol.prepared = Some(prepared.clone());
         let vote = self.say(StatementKind::Commit, &block, |vote| PbftRecord::Commit { vote, prepared });
