@@ -10,7 +10,7 @@ use quorate_documents::{
     certified::{CertificateError, Certified},
     head::{Head, HeadEntry, Mode},
     plan::{DesiredState, Limits, OnStale, Plan},
-    receipt::Refusal,
+    receipt::{Outcome, Refusal},
     root::Roots,
 };
 use quorate_types::{
@@ -430,26 +430,29 @@ fn when_stale(trust: &Trust, state: &AgentState, observed: Option<DesiredState>)
         (OnStale::Hold, _) | (OnStale::Rollback, false) => return Step::Wait(Idle::Stale),
         (OnStale::Rollback, true) => {}
     }
+    // It was verified when it was admitted, and outlasts a restart.
+    let head = state.head().and_then(HeadMark::head);
+    // AGENT-12: a target that has returned without a plan has none to roll back.
+    let entry = head.as_ref().and_then(|head| entry_of(head, &trust.target));
     // A stop outlasts the silence after it: who stopped the target wants nobody to change it.
-    match newest_mode(trust, state) {
+    match entry.filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode) {
         Some(Mode::Act | Mode::Waiting) => {}
         Some(Mode::Hold | Mode::Revoked) | None => return Step::Wait(Idle::StaleOnHold),
+    }
+    let respects_people = head.is_some_and(|head| head.roster.is_some());
+    let was_found_paused = mark.progress == (Progress::Done { outcome: Outcome::Noop {} })
+        && document.desired == (DesiredState::Paused {});
+    if respects_people && was_found_paused {
+        return Step::Wait(Idle::Stale);
     }
     let plan = Box::new(mark.plan.clone());
     match observed {
         None => Step::Read(plan),
-        Some(state) if state == document.rollback => Step::AlreadyBack { plan, state },
+        Some(state) if state == document.rollback && !respects_people => Step::AlreadyBack { plan, state },
         Some(before) if before == document.desired => Step::Apply { plan, before, aim: Aim::Rollback },
         // Somebody who is not cut off has moved the target on since: another agent by a newer plan, or a person.
         Some(_) => Step::Refuse { plan, why: Refusal::Precondition },
     }
-}
-
-/// What the newest admitted head lets an agent do, also after a restart. It was verified when it was admitted.
-fn newest_mode(trust: &Trust, state: &AgentState) -> Option<Mode> {
-    let head = state.head()?.head()?;
-    // AGENT-12: a target that has returned without a plan has none to take back.
-    entry_of(&head, &trust.target).filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode)
 }
 
 /// AGENT-4, and the root's own end.

@@ -228,6 +228,23 @@ fn rule_3_a_stale_head_takes_an_applied_plan_back_only_when_the_plan_says_so() {
 }
 
 #[test]
+fn stale_heads_undo_nothing_that_a_person_may_have_done_under_rules_3() {
+    let step = |plan: &Plan, outcome, observed| {
+        let mut state = state_with(plan, Progress::Done { outcome });
+        state
+            .raise_head(&certified_head(&Head { roster: Some(Digest::ZERO), ..head_of(7, Mode::Act, plan) }));
+        Case { state, monotonic: Millis::new(30_001), observed: Some(observed), ..case_of(plan) }.step()
+    };
+    assert_eq!(step(&plan(), Outcome::Applied {}, slots(3)), refused(&plan(), Refusal::Precondition));
+    let (running, paused) = (DesiredState::Running {}, DesiredState::Paused {});
+    let preconditions = Preconditions { state: running };
+    let pause =
+        Plan { desired: paused, rollback: running, preconditions, limits: Limits::Switch {}, ..plan() };
+    assert_eq!(step(&pause, Outcome::Noop {}, paused), Step::Wait(Idle::Stale));
+    assert!(matches!(step(&pause, Outcome::Applied {}, paused), Step::Apply { aim: Aim::Rollback, .. }));
+}
+
+#[test]
 fn rule_3_a_target_that_the_newest_head_holds_is_left_as_it_is_while_heads_are_stale() {
     let back = Step::Apply { plan: Box::new(certified_plan(&plan())), before: slots(6), aim: Aim::Rollback };
     for (mode, expected) in [
