@@ -413,12 +413,16 @@ pub fn judge(trust: &Trust, state: &AgentState, now: &Situation<'_>) -> Step {
         return when_stale(trust, state, now.observed);
     }
     let Some(head) = now.head else { return Step::Wait(Idle::NoHead) };
-    if let Some(fault) = clock_fault(trust, head.document(), now) {
-        return Step::Wait(fault);
-    }
-    match sequence(trust, state, head) {
-        Ok(entry) => judge_plan(trust, state, now, head, entry),
-        Err(step) => step,
+    match (clock_fault(trust, head.document(), now), sequence(trust, state, head)) {
+        // Heads can be further apart than the tolerance. Observing continues, and a new plan comes with a new head.
+        (Some(Idle::HeadOld { .. }), Err(Step::Wait(idle)))
+            if idle.is_at_rest() && now.freshness.rises > 1 =>
+        {
+            Step::Wait(idle)
+        }
+        (Some(fault), _) => Step::Wait(fault),
+        (None, Ok(entry)) => judge_plan(trust, state, now, head, entry),
+        (None, Err(step)) => step,
     }
 }
 
@@ -462,8 +466,9 @@ fn clock_fault(trust: &Trust, head: &Head, now: &Situation<'_>) -> Option<Idle> 
     if behind > trust.clock_tolerance {
         Some(Idle::ClockOff { by: behind, ahead: false })
     } else if ahead > trust.clock_tolerance {
-        let is_current = now.freshness.rises > 1;
-        Some(if is_current {
+        let waited = now.monotonic.as_millis().saturating_sub(now.freshness.risen_at.as_millis());
+        let arrived_late = ahead > trust.clock_tolerance.plus(Millis::new(waited));
+        Some(if now.freshness.rises > 1 && arrived_late {
             Idle::ClockOff { by: ahead, ahead: true }
         } else {
             Idle::HeadOld { age: ahead }

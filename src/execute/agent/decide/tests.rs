@@ -553,6 +553,25 @@ fn the_rules_are_checked_in_their_order() {
 }
 
 #[test]
+fn an_agent_keeps_observing_between_heads_that_are_further_apart_than_its_clock_tolerance() {
+    let (head, trust) =
+        (certified_head(&head(7, Mode::Act)), Trust { stale_after: Millis::from_secs(180), ..trust() });
+    let step = |state: &AgentState, waited| {
+        let freshness = Freshness { newest: None, rises: 2, risen_at: Millis::ZERO };
+        let (monotonic, wall) = (Millis::from_secs(waited), head.document().time.plus(Millis::from_secs(55)));
+        judge(
+            &trust,
+            state,
+            &Situation { head: Some(&head), plan: None, observed: None, freshness, monotonic, wall },
+        )
+    };
+    let (done, by) = (state_with(&plan(), applied()), Millis::from_secs(55));
+    assert_eq!(step(&done, 50), Step::Wait(Idle::UpToDate));
+    assert_eq!(step(&fresh_state(), 50), Step::Wait(Idle::HeadOld { age: by }));
+    assert_eq!(step(&done, 1), Step::Wait(Idle::ClockOff { by, ahead: true }));
+}
+
+#[test]
 fn freshness_follows_the_number_and_not_the_arrival() {
     let mut freshness = Freshness::start(None, Millis::ZERO);
     let limit = Millis::from_secs(30);
