@@ -127,8 +127,8 @@
 //!   by the agents' clocks. Otherwise its state is the target's state. So is that of a receipt by which the agent changed nothing.
 //! - **FOLD-S3** Another state than the known one is a manual change, unless it is the first that an agent reports, or the one that an
 //!   unanswered plan asks for. It starts the target's cooldown, and the plan before it is not rolled back.
-//! - **FOLD-S4** A target is paused by hand from a manual change to paused, or from a first observation that finds it paused although no
-//!   plan has paused it, until its state changes again.
+//! - **FOLD-S4** A target is paused by hand from a manual change to paused, or if it is declared or first observed as paused although its
+//!   newest plan has not paused it, until its state changes again.
 //! - **FOLD-S5** A manual change *undoes* a plan if it moves the target from that plan's state back towards the one before, within an
 //!   hour. After three such plans, each within an hour of the one before, the target is contested and gets no plan until a resume.
 //! - **FOLD-S6** Events are *answered* for a policy with `above` and `over` if their window began before the policy's newest plan was

@@ -165,6 +165,7 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
     let mut founded = genesis(&quick("").replace("pause = true\ncool", "resume = true\ncool"), "a");
     founded.targets[0].kind = TargetKind::Switch { initially_paused: true };
     let mut fleet = Fleet::of(&founded);
+    assert_eq!(fleet.keep_failing(&["a"], 2), NONE);
     fleet.observe("a", PAUSED);
     assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
 }
@@ -182,6 +183,20 @@ fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
     assert_eq!(fleet.keep_failing(&["a"], 9), NONE);
     fleet.resume(0, "a");
     assert_eq!(fleet.keep_failing(&["a"], 1), paused("a"));
+}
+
+#[test]
+fn a_plan_between_two_resets_does_not_restart_their_count() {
+    let mut fleet = Fleet::of(&genesis(&quick(""), "a"));
+    for resets in 1..=2 {
+        assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
+        fleet.observe("a", RUNNING);
+        fleet.is_agent_down = true;
+        assert_eq!(fleet.keep_failing(&["a"], 9), paused("a"));
+        fleet.answer(&fleet.newest_plan("a"), Outcome::Refused { why: Refusal::Precondition });
+        fleet.is_agent_down = false;
+        assert_eq!(fleet.state().belief(0).map(|belief| belief.restraints.resets), Some(resets));
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::{
         tracking::{Belief, Tracking, When, Withdrawal},
     },
     log::change::TargetFact,
+    windows::restraints::TargetRestraints,
 };
 use quorate_documents::{
     genesis::{Genesis, REMEMBERED},
@@ -27,15 +28,27 @@ pub(in crate::fold) struct ManualChange {
 
 impl TargetRecord {
     pub(in crate::fold) fn belief(&self) -> Belief {
-        let Tracking { as_of, is_observed, unreadable_since, restraints, withdrawal, .. } = self.tracking;
+        let Tracking { as_of, is_observed, unreadable_since, withdrawal, .. } = self.tracking;
         Belief {
             state: is_observed.then_some(self.state.state),
             unreadable_since,
             withdrawn: withdrawal.filter(|it| !it.is_confirmed).map(|_| self.state.newest_seq),
-            restraints,
+            restraints: self.restraints(),
             as_of,
             reported: self.reported,
         }
+    }
+
+    /// FOLD-S4: a pause that no plan made is a person's, also before an agent has confirmed it.
+    pub(in crate::fold) fn restraints(&self) -> TargetRestraints {
+        let (mut restraints, paused) = (self.tracking.restraints, DesiredState::Paused {});
+        restraints.is_paused_by_hand |=
+            !self.tracking.is_observed && self.state.state == paused && !self.was_planned(paused);
+        restraints
+    }
+
+    fn was_planned(&self, state: DesiredState) -> bool {
+        self.newest.as_ref().is_some_and(|plan| plan.document().desired == state)
     }
 
     fn is_unanswered(&self) -> bool {
@@ -135,9 +148,9 @@ impl TargetRecord {
     fn learn(&mut self, to: DesiredState, when: When, genesis: &Genesis) -> Option<ManualChange> {
         let (from, is_first) = (self.state.state, !self.tracking.is_observed);
         let is_open = self.is_unanswered() && (self.pending.is_some() || self.tracking.withdrawal.is_some());
-        let is_asked = is_open && self.newest.as_ref().is_some_and(|plan| plan.document().desired == to);
+        let is_asked = is_open && self.was_planned(to);
         self.set_state(to, when);
-        let is_unplanned = is_first && self.newest.is_none();
+        let is_unplanned = is_first && !self.was_planned(to);
         if from == to && !is_unplanned || is_asked {
             return None;
         }

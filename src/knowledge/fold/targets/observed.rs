@@ -154,8 +154,11 @@ impl Targets {
 
     /// Returns what holds planning back.
     pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &Spans) -> Restraints {
+        if !genesis.rules.observes_targets() {
+            return Restraints::default();
+        }
         let tracked = genesis.present_targets().filter_map(|(place, target)| {
-            let restraints = self.records.get(place)?.tracking.restraints;
+            let restraints = self.records.get(place)?.restraints();
             (restraints != TargetRestraints::default()).then(|| (target.id.clone(), restraints))
         });
         let answered_until = |policy: &Policy| {
