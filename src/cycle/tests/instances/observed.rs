@@ -251,7 +251,10 @@ fn a_withdrawn_plan_that_had_been_applied_keeps_its_slot_and_its_receipt_makes_i
     fleet.is_agent_down = true;
     assert_eq!(fleet.fail(&[("a", 3)]), paused("a"));
     fleet.rest(15);
+    let logged = fleet.newest_plan("a").issued_at;
     assert_eq!(fleet.observe("a", PAUSED), ["observed"]);
+    let counts_from = fleet.state().target(0).map(|target| target.recent_plans[0].at);
+    assert!(counts_from >= Some(logged.plus(Millis::from_secs(150))));
     assert!(fleet.observe("a", PAUSED).is_empty());
     assert_eq!(fleet.fail(&[("b", 3)]), NONE);
     fleet.answer(&fleet.newest_plan("a"), Outcome::Applied {});

@@ -83,6 +83,7 @@ impl TargetRecord {
         let is_applied = is_proof && self.newest.as_ref().map(|plan| plan.document().desired) == state;
         if let Some(withdrawal) = self.tracking.withdrawal.as_mut().filter(|_| is_applied) {
             withdrawal.is_confirmed = true;
+            self.date_late_plan(when, genesis);
             self.state.recent_plans.last_mut().into_iter().for_each(|plan| plan.applied = true);
         } else if let Some(withdrawal) = self.tracking.withdrawal.take_if(|_| is_proof) {
             self.state.recent_plans.pop_if(|plan| !plan.applied);
@@ -112,15 +113,10 @@ impl TargetRecord {
         if receipt.plan != self.state.newest_plan {
             return manual;
         }
-        if receipt.outcome == (Outcome::Applied {})
-            && let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref())
-        {
-            // FOLD-S11. No agent applies an expired plan, whatever time it states.
-            let applied_at = when.latest().min(newest.document().expires_at);
-            if !plan.applied && applied_at.since(plan.at) > genesis.parameters.window.times(2) {
-                plan.at = applied_at;
-            }
+        if receipt.outcome == (Outcome::Applied {}) {
+            self.date_late_plan(when, genesis);
         }
+        let tracking = &mut self.tracking;
         (tracking.withdraw_at, tracking.withdrawal) = (None, None);
         if is_in_force {
             (tracking.restraints.unapplied, tracking.restraints.backoff_until) = (0, None);
@@ -130,6 +126,18 @@ impl TargetRecord {
             tracking.back_off(when.agreed, genesis);
         }
         manual
+    }
+
+    /// FOLD-S11: the newest plan turns out to be applied.
+    fn date_late_plan(&mut self, when: When, genesis: &Genesis) {
+        let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref()) else {
+            return;
+        };
+        // No agent applies an expired plan, whatever time it states.
+        let applied_at = when.latest().min(newest.document().expires_at);
+        if !plan.applied && applied_at.since(plan.at) > genesis.parameters.window.times(2) {
+            plan.at = applied_at;
+        }
     }
 
     fn set_state(&mut self, state: DesiredState, when: When) {
