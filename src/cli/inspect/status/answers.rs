@@ -20,7 +20,7 @@ use quorate_api::{
 use quorate_runtime::{causes::with_causes, edges::EdgeStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
-/// How long the other replicas are awaited at least, once most have answered. A stalled one must not hide the status.
+/// How long the other replicas are awaited at least, once one has answered. A stalled one must not hide the status.
 const GRACE: Duration = Duration::from_secs(5);
 
 pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<Vec<Line>, Failure> {
@@ -40,7 +40,7 @@ pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<
         let Some(next) = next else { return Ok(lines) };
         let (nth, said) = next.map_err(Failure::failed)?;
         lines[nth].said = said;
-        if lines.iter().filter(|line| line.said.is_ok()).count() * 2 > lines.len() {
+        if lines[nth].said.is_ok() {
             deadline.get_or_insert_with(|| Instant::now() + began.elapsed().max(GRACE));
         }
     }

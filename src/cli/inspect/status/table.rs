@@ -374,11 +374,9 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
                 Utc(since)
             )?;
         } else if let Some(since) = target.agent_silent_since_ms {
-            writeln!(
-                f,
-                "target {name}: its agent has been silent since {}; nobody applies its plans",
-                Utc(since)
-            )?;
+            let problem =
+                target.agent_asked_ms.map_or("no agent has served it", |_| "its agent has been silent");
+            writeln!(f, "target {name}: {problem} since {}; nobody applies its plans", Utc(since))?;
         }
         if let Some(times) = target.contested {
             writeln!(
