@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{intake::Unseen, point::MetricKind, series::Entry, share::Kinds};
+use crate::{intake::Unseen, origins::Origins, point::MetricKind, series::Entry, share::Kinds};
 use quorate_documents::observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
@@ -16,9 +16,15 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 /// The resource attribute that turns a series' key into one for its unseen siblings, which the same selectors name.
 const SIBLINGS: &str = "quorate.siblings";
 
-/// Returns the longest export interval that is followed: the default `longest_hold`, and at least 90 s.
+/// The default `longest_hold`, in windows.
+const SLOW_WINDOWS: u64 = 9;
+
+/// The most metrics whose intervals are saved.
+const MAX_SAVED_INTERVALS: usize = 4_096;
+
+/// Returns the longest export interval that is followed.
 fn longest_interval(window: Millis) -> Millis {
-    window.times(9).max(Millis::from_secs(90))
+    window.times(SLOW_WINDOWS).max(Millis::from_secs(90))
 }
 
 /// When a series exports, as of the newest closed window.
@@ -104,7 +110,15 @@ pub(crate) struct Rounds {
     selection: Option<Arc<SeriesSelection>>,
     /// The selectors that were added recently, and since when all that they name is kept.
     added: Vec<(UnixMillis, Arc<SeriesSelection>)>,
+    started_at: UnixMillis,
+    /// The intervals from before the start, until every series has had time to show its own.
+    inherited: Option<ExportIntervals>,
+    /// The intervals as of the newest closed window, once the inherited ones have ended.
+    measured: Option<ExportIntervals>,
 }
+
+/// The longest export interval of each metric that has one above a window, by source and name.
+pub(crate) type ExportIntervals = BTreeMap<SourceId, BTreeMap<String, Millis>>;
 
 /// The series of one metric that had a sample in a window, and the others.
 #[derive(Debug, Default)]
@@ -123,7 +137,16 @@ impl Rounds {
             sources: BTreeMap::new(),
             selection: None,
             added: Vec::new(),
+            started_at,
+            inherited: None,
+            measured: None,
         }
+    }
+
+    /// Takes the intervals that were saved before the start, and saves those that were measured since.
+    pub(crate) fn exchange_intervals(&mut self, origins: &mut Origins) {
+        self.inherited.get_or_insert_with(|| origins.intervals().clone());
+        self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
     }
 
     /// Records the selection of a window that closes.
@@ -158,7 +181,7 @@ impl Rounds {
 
     /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is summed over all sources.
     pub(crate) fn awaited<'a>(
-        &self,
+        &mut self,
         entries: impl Iterator<Item = &'a Entry>,
         has_quota: impl Fn(&SourceId) -> bool,
         is_pooled: impl Fn(&str) -> bool,
@@ -175,6 +198,10 @@ impl Rounds {
             } else {
                 metric.others.push((entry, cadence));
             }
+        }
+        if end.since(self.started_at) >= longest_interval(length).times(2) {
+            (self.inherited, self.measured) =
+                (Some(ExportIntervals::new()), Some(slow_intervals(&metrics, length)));
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
@@ -194,20 +221,36 @@ impl Rounds {
             let losses =
                 self.sources.get(source).into_iter().chain((!has_quota(source)).then_some(&self.others));
             // A sixteenth is left for the jitter of the exporter's timer.
-            let is_recent = |since: UnixMillis| {
-                end.since(since).times(16) < interval.unwrap_or(longest_interval(length)).times(15)
-            };
-            if is_recent(losses.fold(self.all, |newest, lost| newest.max(*lost))) {
+            let is_within =
+                |since: UnixMillis, interval: Millis| end.since(since).times(16) < interval.times(15);
+            let interval = interval.unwrap_or(longest_interval(length));
+            let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
+            let lost = losses.fold(self.all, |newest, lost| newest.max(*lost));
+            if is_within(lost, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
                 awaited.extend([unseen(source, name)]);
             }
-            // A new selector may name siblings that have not exported since. Only what it names becomes a bound.
-            for (_, added) in self.added.iter().filter(|(since, _)| is_recent(*since)) {
+            // A new selector may name siblings that have not exported since, and that are slower than any known series.
+            // Only what it names becomes a bound.
+            let slowest = interval.max(length.times(SLOW_WINDOWS));
+            for (_, added) in self.added.iter().filter(|(since, _)| is_within(*since, slowest)) {
                 let named = metric.sampled.iter().filter(|key| added.names(key));
                 awaited.extend(named.map(|key| unseen_like((*key).clone(), SIBLINGS)));
             }
         }
         awaited
     }
+}
+
+fn slow_intervals(metrics: &BTreeMap<(&SourceId, &str), Metric<'_>>, window: Millis) -> ExportIntervals {
+    let slow = metrics.iter().filter_map(|(key, metric)| {
+        let others = metric.others.iter().filter_map(|(_, cadence)| cadence.shortest());
+        others.chain(metric.interval).max().filter(|it| it.times(15) > window.times(16)).map(|it| (key, it))
+    });
+    let mut intervals = ExportIntervals::new();
+    for ((source, name), interval) in slow.take(MAX_SAVED_INTERVALS) {
+        intervals.entry((*source).clone()).or_default().insert((*name).to_owned(), interval);
+    }
+    intervals
 }
 
 /// Returns one entry for each metric among these series, which stands for all of them where a report has no space.

@@ -453,8 +453,10 @@ impl Monitor {
         }
     }
 
-    /// Records the sources whose relays have not confirmed a window. Call it just before that window is closed.
+    /// Records the sources whose relays have not confirmed a window, and keeps export intervals in `origins` across restarts. Call it
+    /// just before that window is closed.
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
+        self.rounds.exchange_intervals(origins);
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
         // A window's samples still reach a relay during the grace period, so the relay must not have failed then either.
         // The second half of a long grace period is left to relays that are slow.
@@ -496,7 +498,7 @@ impl Monitor {
             kinds.retain(|(key, _), _| selection.has(key));
             heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
             self.rounds.note_selection(selection, window, self.parameters.window);
-            let entries = self.shares().flat_map(Share::entries);
+            let entries = self.own.values().chain([&self.others]).flat_map(Share::entries);
             awaited = self.rounds.awaited(
                 entries,
                 |source| self.own.contains_key(source),

@@ -7,7 +7,10 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::heartbeat::{Heartbeat, MAX_CARRIED};
+use crate::{
+    awaited::ExportIntervals,
+    heartbeat::{Heartbeat, MAX_CARRIED},
+};
 use quorate_types::{Digest, Millis, SourceId, UnixMillis};
 
 /// What a saved copy starts with. A digest of the rest follows.
@@ -84,11 +87,13 @@ struct Sent {
     sources: BTreeSet<SourceId>,
 }
 
-/// The routes of each source and the sources of each client.
+/// The routes and export intervals of each source, and the sources of each client.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Origins {
     routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
     clients: BTreeMap<Client, Sent>,
+    /// After a restart, a slow worker is missing from sums until its next export.
+    intervals: ExportIntervals,
     /// Whether a saved copy was unreadable, so that any source may have a relay.
     #[borsh(skip)]
     is_damaged: bool,
@@ -124,6 +129,26 @@ impl Origins {
         self.is_unsaved = false;
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         [MAGIC, Digest::of(&body).as_bytes(), &body].concat()
+    }
+
+    pub(crate) const fn intervals(&self) -> &ExportIntervals {
+        &self.intervals
+    }
+
+    /// Replaces the export intervals, unless they differ only by the jitter of a timer.
+    pub(crate) fn record_intervals(&mut self, measured: ExportIntervals) {
+        fn entries(intervals: &ExportIntervals) -> impl Iterator<Item = ((&SourceId, &String), u64)> {
+            intervals.iter().flat_map(|(source, metrics)| {
+                metrics.iter().map(move |(name, it)| ((source, name), it.as_millis()))
+            })
+        }
+        let is_same = entries(&measured).count() == entries(&self.intervals).count()
+            && entries(&measured)
+                .zip(entries(&self.intervals))
+                .all(|(new, old)| new.0 == old.0 && new.1.abs_diff(old.1) <= old.1 / 16);
+        if !is_same {
+            (self.intervals, self.is_unsaved) = (measured, true);
+        }
     }
 
     /// Takes note of a source that policies name. If the saved copy was damaged, it stays unconfirmed until it arrives.

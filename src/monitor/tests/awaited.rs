@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Batch, Monitor, STARTED_AT, WINDOW, at, cumulative, level, parameters, series, window};
-use crate::{Loss, MonitorParameters, Sample, UnixNanos};
+use crate::{Loss, MonitorParameters, Origins, Sample, UnixNanos};
 use quorate_documents::{
     observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary},
     policy::Selector,
@@ -166,15 +166,17 @@ fn a_selector_without_a_source_awaits_the_other_sources() {
 }
 
 #[test]
-fn a_new_selector_makes_only_its_own_first_value_a_bound() {
+fn a_new_selector_makes_only_its_own_values_bounds_until_slow_workers_have_exported() {
     let (mut monitor, both) = (Monitor::new(parameters(), STARTED_AT), [("a", "old"), ("a", "new")]);
     select(&mut monitor, &["old"]);
     for second in (2..100).step_by(10) {
         awaited_keys(&mut monitor, second, &both);
     }
     select(&mut monitor, &["old", "new"]);
-    assert_eq!(awaited_keys(&mut monitor, 102, &both), ["a new"]);
-    assert_eq!(awaited_keys(&mut monitor, 112, &both), [""; 0]);
+    for second in (102..180).step_by(10) {
+        assert_eq!(awaited_keys(&mut monitor, second, &both), ["a new"]);
+    }
+    assert_eq!(awaited_keys(&mut monitor, 182, &both), [""; 0]);
 }
 
 #[test]
@@ -185,7 +187,7 @@ fn a_wider_selector_awaits_the_workers_that_were_not_read() {
     let narrow = Selector { source: Some(source), name, attributes: worker(0) };
     monitor.select(Arc::new(SeriesSelection::new([&narrow])));
     let mut bounded = Vec::new();
-    for offset in 0..17 {
+    for offset in 0..23 {
         if offset == 11 {
             let wide = Selector { attributes: Attributes::new(), ..narrow.clone() };
             monitor.select(Arc::new(SeriesSelection::new([&narrow, &wide])));
@@ -200,7 +202,7 @@ fn a_wider_selector_awaits_the_workers_that_were_not_read() {
             closed.summary.series.values().any(|it| *it == SeriesSummary::Awaited(Awaited::Unseen));
         bounded.extend((offset > 9 && is_bound).then_some(offset));
     }
-    assert_eq!(bounded, [12]);
+    assert_eq!(bounded, [12, 13, 15, 16, 18]);
 }
 
 #[test]
@@ -208,4 +210,17 @@ fn a_slow_worker_does_not_expire_by_the_interval_of_a_fast_one() {
     let fast = Vec::from_iter((1..80).step_by(10));
     let seen = run(&mut monitor(Rules::Three, 100), &[&fast, &[2, 62]], 8, gauge);
     assert_eq!(seen[1..], ["2?", "2?", "2?", "2?", "2?", "", "62"]);
+}
+
+#[test]
+fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
+    let (fast, slow) = (Vec::from_iter((1..200).step_by(10)), [52, 112, 172]);
+    let (mut before, mut origins) = (monitor(Rules::Three, 100), Origins::default());
+    assert_eq!(run(&mut before, &[&fast, &slow], 20, gauge)[..3], ["unseen", "", ""], "it cannot know yet");
+    before.note_relays(window(20), &mut origins, STARTED_AT);
+    let (mut restarted, mut origins) =
+        (monitor(Rules::Three, 100), Origins::restore(&origins.save()).expect("it is whole"));
+    restarted.note_relays(window(0), &mut origins, STARTED_AT);
+    let seen = run(&mut restarted, &[&fast, &slow], 7, gauge);
+    assert_eq!(seen, ["unseen", "unseen", "unseen", "unseen", "unseen", "", "52?"]);
 }

@@ -65,6 +65,10 @@ impl Deadline {
         if !situation.is_in_force || !situation.has_symptom() {
             self.due = now;
         }
+        // A new selector may name slower workers, so a sum is a lower bound at first.
+        if watch.wanted.start > 0 {
+            self.due = self.due.max(self.in_force_since + 9 * WINDOW);
+        }
         // A cooldown is up to a quarter longer than the policy says.
         self.due = self.due.max(target.answered.map_or(0, |answered| answered + COOLDOWN * 5 / 4));
         // A plan for the state that the cluster had before is refused, and still starts a cooldown.
