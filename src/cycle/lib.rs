@@ -414,6 +414,10 @@ impl Cycle {
 
     /// The next thing to do, in order; `None` when all is done.
     pub fn poll_output(&mut self) -> Option<Output> {
+        if self.outputs.is_empty() {
+            // A window with thousands of plans must not keep its queue's memory.
+            self.outputs.shrink_to(64);
+        }
         self.outputs.pop_front()
     }
 
@@ -524,7 +528,8 @@ impl Cycle {
         self.planned = planned.plans.len();
         let mut plans = Vec::with_capacity(planned.plans.len());
         for plan in planned.plans {
-            let body = plan.to_bytes();
+            let mut body = plan.to_bytes();
+            body.shrink_to_fit();
             let subject = Subject {
                 number: plan.seq.number(),
                 kind: SubjectKind::Plan,
@@ -607,7 +612,8 @@ impl Cycle {
             match certification {
                 Certification::Certified { subject, envelope } => match subject.kind {
                     SubjectKind::Plan => {
-                        let envelope_json = envelope.to_json();
+                        let mut envelope_json = envelope.to_json();
+                        envelope_json.shrink_to_fit();
                         // A peer that comes back may endorse again what was logged long ago.
                         if let Ok(certified) = assume_verified::<Plan>(envelope)
                             && !self.state.is_logged(&certified.document().target, certified.document().seq)

@@ -216,7 +216,7 @@ impl Running {
             stop: stopping,
         };
         let http = config.entrance.url(config.http);
-        let control = tokio::spawn(Control::run(cycle, feed, surroundings, remembered, http));
+        let control = run_apart(Control::run(cycle, feed, surroundings, remembered, http));
         Ok(Self {
             stop,
             later: links.later().subscribe(),
@@ -339,7 +339,8 @@ pub(crate) fn routes(door: Router, agents: AgentApi, metrics: &Metrics, sources:
         .merge(metrics::router(metrics, sources))
 }
 
-/// Runs consensus on a thread of its own: its syncs block, and nothing else should wait for them.
+/// Runs a task on a thread of its own. Nothing else then waits for the journal's syncs or for a large window. The allocator also keeps
+/// freed memory for each thread, so a task that moved between threads would leave its peak behind on each of them.
 fn run_apart<F>(task: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send + 'static> + Send + 'static,

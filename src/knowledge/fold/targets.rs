@@ -68,10 +68,13 @@ type Encoded = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNum
 
 impl BorshSerialize for Targets {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        let envelope =
-            |record: &TargetRecord| record.newest.as_ref().map(|newest| newest.envelope().to_json());
-        let envelopes: Vec<Option<Vec<u8>>> = self.records.iter().map(envelope).collect();
-        (&self.records, envelopes, &self.log, &self.numbers, self.slot).serialize(writer)
+        self.records.serialize(writer)?;
+        // As a `Vec`, but without holding every envelope's JSON at once.
+        u32::try_from(self.records.len()).map_err(io::Error::other)?.serialize(writer)?;
+        for record in &self.records {
+            record.newest.as_ref().map(|newest| newest.envelope().to_json()).serialize(writer)?;
+        }
+        (&self.log, &self.numbers, self.slot).serialize(writer)
     }
 }
 
@@ -655,8 +658,9 @@ fn forget(plans: &mut Vec<RecentPlan>, now: UnixMillis) {
 }
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, most: usize) {
-    queue.push_back(item);
-    if queue.len() > most {
+    // Pushing first would double the capacity of a full queue.
+    if queue.len() >= most {
         queue.pop_front();
     }
+    queue.push_back(item);
 }

@@ -53,7 +53,7 @@ impl Events {
 
     /// Tells what waits. Nobody is waited for: an event that finds no room is missed.
     pub(super) fn tell(&mut self) {
-        for event in self.waiting.drain(..) {
+        for event in std::mem::take(&mut self.waiting) {
             let _ = self.told.try_send(event);
         }
     }
