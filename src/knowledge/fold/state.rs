@@ -9,66 +9,55 @@ mod encoding;
 mod evidence;
 mod heads;
 mod observed;
+mod plans;
+mod reports;
 mod succession;
 
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use super::{
     agreed_time::AgreedTime,
-    approvals::Consent,
     conduct::Conduct,
     offences::EvidenceLog,
     operations::{Consequences, Operations, judge_form},
     parties::Parties,
     permit::Permit,
-    readings::{IndicatorMemory, progress, rises},
+    readings::IndicatorMemory,
     selections::Selections,
     spans::Spans,
     targets::Targets,
-    windows::{Closing, HeldReport, OpenWindows, Reports, awaited, counted, is_incomplete, is_too_new},
+    windows::OpenWindows,
 };
 use crate::{
     conduct::Motion,
     log::{
-        change::{Change, ClosedWindow, Turn},
+        change::{Change, ClosedWindow},
         command::{ControlCommand, SharedBody},
-        refusal::{OperatorRefusal, PlanRefusal, ReceiptRefusal, ReportRefusal},
+        refusal::OperatorRefusal,
     },
     operator_request::{OperatorAction, VerifiedOperatorRequest},
     windows::{
-        merge::{ByReport, CountedReports},
         selection::SeriesSelection,
-        snapshot::{Finality, Seen, Snapshot, TargetState},
-        uneven,
+        snapshot::{Seen, Snapshot, TargetState},
     },
 };
 use quorate_documents::{
     advice::Advice,
-    certified::{CertificateError, Certified},
+    certified::Certified,
     genesis::{Genesis, GenesisError},
     head::{Mode, SHARD_TARGETS},
-    observation::{Missed, SeriesKey, SignedReport, SignedTick, WindowSummary},
     plan::Plan,
-    policy::{Condition, Mode as TargetMode, Policy, Selector, TargetKind},
-    reading::Reading,
-    receipt::{ReceiptError, VerifiedReceipt, claimed_target},
+    policy::{Policy, TargetKind},
     root::{Operators, VerifiedRoot},
 };
-use quorate_types::{
-    Committee, CycleNumber, Digest, Envelope, EnvelopeError, ReplicaIndex, Shard, TargetId, UnixMillis,
-    WindowIndex,
-};
+use quorate_types::{Committee, CycleNumber, Digest, ReplicaIndex, Shard, TargetId, UnixMillis, WindowIndex};
 
 /// The most bytes that a report's body may have: the default limit of 10,000 series at 300 bytes each, which
 /// is what consensus carries in one command. With 8 open windows a replica, it bounds the kept reports.
 pub const MAX_REPORT_BODY_BYTES: usize = 3 * 1024 * 1024;
-
-/// The protocol number of statements that are not consensus messages.
-const NO_PROTOCOL: u8 = 0;
 
 /// The replicated state: equal at all replicas that have applied the same commands.
 #[derive(Clone, Debug)]
@@ -400,293 +389,6 @@ impl State {
     #[must_use]
     pub const fn committee(&self) -> &Committee {
         &self.committee
-    }
-
-    fn report(
-        &mut self,
-        report: &SignedReport,
-        summary: Arc<WindowSummary>,
-        body: &SharedBody<'_>,
-        changes: &mut Vec<Change>,
-    ) {
-        let header = &report.header;
-        let replica = header.replica;
-        let statement = header.statement(&self.committee.domain(NO_PROTOCOL));
-        let key = self.committee.key(replica);
-        if key.is_none_or(|key| key.verify(&statement, &report.signature).is_err()) {
-            changes.push(Change::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
-            return;
-        }
-        self.take_time(replica, header.signed_at, changes); // FOLD-C3, FOLD-T1
-        let series_limit = self.genesis.parameters.series_limit as usize;
-        let kept = if body.size_bytes() > MAX_REPORT_BODY_BYTES
-            || summary.series.len() > series_limit
-            || body.digest() != header.body
-        {
-            Err(ReportRefusal::BadBody)
-        } else {
-            let held = HeldReport { header: header.clone(), summary };
-            self.windows.keep(held, &self.agreed, &self.genesis.parameters)
-        };
-        if let Err(why) = kept {
-            changes.push(Change::ReportRefused { replica, why });
-        }
-        self.close_windows(changes); // FOLD-C4
-    }
-
-    fn tick(&mut self, signed: &SignedTick, changes: &mut Vec<Change>) {
-        let replica = signed.tick.replica;
-        let statement = signed.tick.statement(&self.committee.domain(NO_PROTOCOL));
-        let key = self.committee.key(replica);
-        if key.is_none_or(|key| key.verify(&statement, &signed.signature).is_err()) {
-            changes.push(Change::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
-            return;
-        }
-        self.take_time(replica, signed.tick.signed_at, changes);
-        self.close_windows(changes); // FOLD-C4
-    }
-
-    fn take_time(&mut self, replica: ReplicaIndex, time: UnixMillis, changes: &mut Vec<Change>) {
-        let length = self.genesis.parameters.window;
-        let Some(now) = self.agreed.take(replica, time, length) else { return };
-        changes.push(Change::TimeMoved(now)); // FOLD-T3
-        self.windows.begin(WindowIndex::containing(now, length)); // FOLD-W1
-        for shard in self.targets.enter_slot(&self.genesis, now) {
-            self.renew_head(shard, changes); // FOLD-H2
-        }
-    }
-
-    fn close_windows(&mut self, changes: &mut Vec<Change>) {
-        let Some(now) = self.agreed.now() else { return };
-        let size = self.committee.size();
-        for closing in self.windows.close(size, &self.agreed, &self.genesis.parameters) {
-            if let Some((first, last)) = closing.gap {
-                self.cycle = self.cycle.next(); // FOLD-W9
-                self.memories.iter_mut().for_each(|memory| memory.interrupt(last)); // FOLD-R4
-                changes.push(Change::Gap { first, last, cycle: self.cycle });
-            }
-            let trusted = self.trusted(&closing.reports); // COND-R4
-            let mut closed = self.merge(&closing, &trusted, now);
-            let awaited = LazyCell::new(|| awaited(&trusted, self.genesis.rules));
-            let is_incomplete =
-                |selector: &Selector| is_incomplete(selector, &trusted, &awaited, &self.genesis, size);
-            let is_partial = |selector: &Selector| {
-                is_too_new(selector, &trusted, &self.selections, size) || is_incomplete(selector)
-            };
-            for (policy, reading) in self.genesis.policies.iter().zip(&mut closed.readings) {
-                if let Condition::Conservation { outflow, stock, .. } = &policy.condition
-                    && (is_partial(outflow) || is_partial(stock) || is_incomplete(&policy.indicator.selector))
-                {
-                    *reading = Reading::Unknown; // MERGE-12
-                }
-            }
-            let effects = self.targets.settle_effects(&closed, &self.genesis, &self.operations); // FOLD-E1
-            let contradicted = self.targets.compare_claims(&closed, &self.genesis, size, is_partial); // FOLD-D1
-            let scored = self.targets.score_advice(&closed, &self.genesis); // FOLD-E8
-            changes.push(Change::WindowClosed(closed));
-            changes.extend(effects.into_iter().chain(contradicted).chain(scored));
-            self.review_targets(now, changes);
-            self.judge_conduct(&closing.reports, now, changes);
-        }
-    }
-
-    fn merge(&mut self, closing: &Closing, trusted: &Reports, now: UnixMillis) -> ClosedWindow {
-        let size = self.committee.size();
-        self.cycle = self.cycle.next(); // FOLD-W9
-        let finality = if closing.reports.len() >= size.quorum() {
-            Finality::Confirmed // FOLD-W7
-        } else {
-            Finality::Unconfirmed // FOLD-W7
-        };
-        let reports = counted(trusted, &self.genesis, &self.selections);
-        let named = self.genesis.named_sources();
-        let summaries: Vec<_> =
-            closing.reports.iter().map(|(replica, held)| (*replica, &*held.summary)).collect();
-        let is_read = |key: &SeriesKey| named.contains(&key.source) || self.selections.in_force().names(key);
-        let uneven = uneven::compare(&summaries, is_read, size);
-        let counted = CountedReports::new(self.genesis.rules, size, reports, named);
-        let indicators = self.genesis.indicators().zip(rises(&self.genesis.policies));
-        let readings =
-            indicators.zip(&mut self.memories).enumerate().map(|(place, ((indicator, rises), memory))| {
-                let mut merged = counted.read(indicator, rises);
-                if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
-                    self.genesis.policies.get(place)
-                {
-                    merged = progress(merged); // FOLD-R8
-                }
-                let merged = self.spans.count(&self.genesis, place, (closing.window, finality), merged);
-                memory.read(
-                    closing.window,
-                    finality,
-                    merged,
-                    counted.awaits(&indicator.selector),
-                    &self.genesis,
-                )
-            });
-        ClosedWindow {
-            window: closing.window,
-            cycle: self.cycle,
-            closed_at: now,
-            finality,
-            reporters: closing
-                .reports
-                .values()
-                .map(|held| match self.selections.named(held.header.selection) {
-                    Ok(_) if trusted.contains_key(&held.header.replica) => {
-                        (held.header.replica, held.header.missed.clone())
-                    }
-                    Ok(_) | Err(_) => (held.header.replica, Missed::Anything), // COND-R4, MERGE-12
-                })
-                .collect(),
-            readings: readings.collect(),
-            series: counted.all_series(),
-            by_report: self.compared(&counted),
-            uneven,
-        }
-    }
-
-    /// MERGE-8: what each report says of the series that a policy compares.
-    fn compared(&self, counted: &CountedReports<'_>) -> BTreeMap<usize, ByReport> {
-        let policies = self.genesis.policies.iter().enumerate();
-        let compared = policies.filter_map(|(place, policy)| match &policy.condition {
-            Condition::Expression { others, .. } if !others.is_empty() => {
-                let compared: Vec<_> = std::iter::once(&policy.indicator).chain(others).collect();
-                Some((place, counted.by_report(&compared)?))
-            }
-            Condition::Expression { .. }
-            | Condition::Threshold { .. }
-            | Condition::Absence { .. }
-            | Condition::Inactivity { .. }
-            | Condition::Conservation { .. }
-            | Condition::Capacity(_)
-            | Condition::Detection { .. } => None,
-        });
-        compared.collect()
-    }
-
-    fn certified(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
-        let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
-        if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.copy_of_newest(envelope)) {
-            changes.push(Change::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate }); // FOLD-P2
-            return;
-        }
-        let certified = match envelope
-            .and_then(|envelope| Certified::<Plan>::verify_envelope(envelope, &self.committee))
-        {
-            Ok(certified) => certified,
-            Err(error) => {
-                let why = PlanRefusal::NotCertified(error.to_string());
-                changes.push(Change::PlanRefused { plan: None, why }); // FOLD-P1
-                return;
-            }
-        };
-        let digest = certified.digest();
-        match self.log_plan(&certified) {
-            Ok((place, now, superseded)) => {
-                changes.push(Change::PlanLogged(Box::new(certified))); // FOLD-P4
-                changes.extend(superseded); // FOLD-E1
-                self.targets.recount(place, &self.genesis, &self.operations, now);
-                self.renew_head(place / SHARD_TARGETS, changes); // FOLD-H1, FOLD-H2
-            }
-            Err(why) => changes.push(Change::PlanRefused { plan: Some(digest), why }),
-        }
-    }
-
-    /// FOLD-P2: the digest of a body that is its target's newest logged plan, whoever signed this copy.
-    fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
-        let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
-        let plan: Plan = serde_json::from_slice(body).ok()?;
-        let newest = self.targets.state(self.genesis.place(&plan.target)?)?.newest_plan;
-        (Digest::of(body) == newest).then_some(newest)
-    }
-
-    /// FOLD-P1 to FOLD-P5 and FOLD-O7; the target's place, agreed time, and the effect of the plan before.
-    fn log_plan(
-        &mut self,
-        certified: &Certified<Plan>,
-    ) -> Result<(usize, UnixMillis, Option<Change>), PlanRefusal> {
-        let plan = certified.document();
-        let place = self.genesis.place(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
-        let policy = *self.policies.get(&plan.policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
-        let target = self.genesis.targets.get(place).ok_or(PlanRefusal::UnknownTarget)?;
-        if self.genesis.rules.checks_plan_limits()
-            && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
-        {
-            return Err(PlanRefusal::OtherLimits); // FOLD-F6
-        }
-        let permit = self.operations.target(place).ok_or(PlanRefusal::UnknownTarget)?;
-        if permit.is_stopped() {
-            return Err(PlanRefusal::Stopped); // FOLD-O7
-        }
-        if plan.seq <= permit.lifted() {
-            return Err(PlanRefusal::BeforeResume); // FOLD-O7
-        }
-        let seen = newest_values(&self.memories)(policy); // FOLD-E3
-        let (genesis, operations) = (&self.genesis, &self.operations);
-        let superseded = self.targets.log_plan(place, (policy, seen), certified, genesis, operations, now)?;
-        let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        self.operations.plan_logged(place, Consent::needed(plan, certified.digest(), policy)); // FOLD-O6, FOLD-G1
-        self.note_resumable(place);
-        Ok((place, now, superseded))
-    }
-
-    fn receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<Change>) {
-        let target = match claimed_target(&envelope) {
-            Ok(target) => target,
-            Err(error) => {
-                let why = ReceiptRefusal::NotVerified(error.to_string());
-                changes.push(Change::ReceiptRefused { target: None, why }); // FOLD-A1
-                return;
-            }
-        };
-        let withdrawn = self.genesis.place(&target).filter(|place| self.targets.is_withdrawn(*place));
-        match self.log_receipt(&target, &envelope) {
-            Ok((verified, turn, fact)) => {
-                let receipt = Box::new(verified.receipt().clone());
-                changes.push(Change::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
-                changes.extend(fact);
-                if let Some(place) = withdrawn {
-                    self.reinstate(place, verified.receipt(), changes);
-                }
-            }
-            Err(why) => changes.push(Change::ReceiptRefused { target: Some(target), why }),
-        }
-    }
-
-    fn log_receipt(
-        &mut self,
-        id: &TargetId,
-        envelope: &[u8],
-    ) -> Result<(VerifiedReceipt, Turn, Option<Change>), ReceiptRefusal> {
-        let place = self.genesis.place(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
-        let target = self.genesis.targets.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
-        let permit = self.operations.target(place).ok_or(ReceiptRefusal::UnknownTarget)?;
-        let verified = VerifiedReceipt::verify_of_any(envelope, permit.agents(), self.committee.cluster())
-            .map_err(|error| match error {
-                ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
-                other @ (ReceiptError::Envelope(_)
-                | ReceiptError::Signatures(_)
-                | ReceiptError::Body(_)
-                | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
-            })?; // FOLD-A1
-        let receipt = verified.receipt();
-        self.targets.check_receipt(place, target, receipt)?; // FOLD-A1, FOLD-A2
-        let digest = verified.digest();
-        if self.targets.has_heard(place, digest) {
-            return Err(ReceiptRefusal::Replayed); // FOLD-A3
-        }
-        let taken = self.operations.take_receipt_counter(place, verified.signer(), receipt.counter);
-        let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
-        let fact = (turn == Turn::Newest).then(|| self.observe_receipt(place, receipt)).flatten();
-        let is_applied = self.targets.log_receipt(place, receipt, digest, turn); // FOLD-A4
-        if let Some(now) = self.agreed.now() {
-            if is_applied {
-                self.targets.begin_late(place, now, &self.genesis, newest_values(&self.memories)); // FOLD-E10
-            }
-            self.targets.recount(place, &self.genesis, &self.operations, now);
-        }
-        Ok((verified, turn, fact))
     }
 
     fn operator_request(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {

@@ -1,0 +1,145 @@
+//! Routes certified plans and their receipts (rules FOLD-P1 to FOLD-P5, FOLD-A1 to FOLD-A4).
+
+use super::{State, newest_values};
+use crate::{
+    fold::approvals::Consent,
+    log::{
+        change::{Change, Turn},
+        refusal::{PlanRefusal, ReceiptRefusal},
+    },
+};
+use quorate_documents::{
+    certified::{CertificateError, Certified},
+    head::SHARD_TARGETS,
+    plan::Plan,
+    policy::Mode as TargetMode,
+    receipt::{ReceiptError, VerifiedReceipt, claimed_target},
+};
+use quorate_types::{Digest, Envelope, EnvelopeError, TargetId, UnixMillis};
+
+impl State {
+    pub(super) fn certified(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
+        let envelope = Envelope::from_json(envelope).map_err(CertificateError::from);
+        if let Some(plan) = envelope.as_ref().ok().and_then(|envelope| self.copy_of_newest(envelope)) {
+            changes.push(Change::PlanRefused { plan: Some(plan), why: PlanRefusal::Duplicate }); // FOLD-P2
+            return;
+        }
+        let certified = match envelope
+            .and_then(|envelope| Certified::<Plan>::verify_envelope(envelope, &self.committee))
+        {
+            Ok(certified) => certified,
+            Err(error) => {
+                let why = PlanRefusal::NotCertified(error.to_string());
+                changes.push(Change::PlanRefused { plan: None, why }); // FOLD-P1
+                return;
+            }
+        };
+        let digest = certified.digest();
+        match self.log_plan(&certified) {
+            Ok((place, now, superseded)) => {
+                changes.push(Change::PlanLogged(Box::new(certified))); // FOLD-P4
+                changes.extend(superseded); // FOLD-E1
+                self.targets.recount(place, &self.genesis, &self.operations, now);
+                self.renew_head(place / SHARD_TARGETS, changes); // FOLD-H1, FOLD-H2
+            }
+            Err(why) => changes.push(Change::PlanRefused { plan: Some(digest), why }),
+        }
+    }
+
+    /// FOLD-P2: the digest of a body that is its target's newest logged plan, whoever signed this copy.
+    fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
+        let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
+        let plan: Plan = serde_json::from_slice(body).ok()?;
+        let newest = self.targets.state(self.genesis.place(&plan.target)?)?.newest_plan;
+        (Digest::of(body) == newest).then_some(newest)
+    }
+
+    /// FOLD-P1 to FOLD-P5 and FOLD-O7; the target's place, agreed time, and the effect of the plan before.
+    fn log_plan(
+        &mut self,
+        certified: &Certified<Plan>,
+    ) -> Result<(usize, UnixMillis, Option<Change>), PlanRefusal> {
+        let plan = certified.document();
+        let place = self.genesis.place(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
+        let policy = *self.policies.get(&plan.policy).ok_or(PlanRefusal::UnknownPolicy)?;
+        let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
+        let target = self.genesis.targets.get(place).ok_or(PlanRefusal::UnknownTarget)?;
+        if self.genesis.rules.checks_plan_limits()
+            && (plan.limits != target.kind.limits() || target.mode == TargetMode::Shadow)
+        {
+            return Err(PlanRefusal::OtherLimits); // FOLD-F6
+        }
+        let permit = self.operations.target(place).ok_or(PlanRefusal::UnknownTarget)?;
+        if permit.is_stopped() {
+            return Err(PlanRefusal::Stopped); // FOLD-O7
+        }
+        if plan.seq <= permit.lifted() {
+            return Err(PlanRefusal::BeforeResume); // FOLD-O7
+        }
+        let seen = newest_values(&self.memories)(policy); // FOLD-E3
+        let (genesis, operations) = (&self.genesis, &self.operations);
+        let superseded = self.targets.log_plan(place, (policy, seen), certified, genesis, operations, now)?;
+        let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
+        self.operations.plan_logged(place, Consent::needed(plan, certified.digest(), policy)); // FOLD-O6, FOLD-G1
+        self.note_resumable(place);
+        Ok((place, now, superseded))
+    }
+
+    pub(super) fn receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<Change>) {
+        let target = match claimed_target(&envelope) {
+            Ok(target) => target,
+            Err(error) => {
+                let why = ReceiptRefusal::NotVerified(error.to_string());
+                changes.push(Change::ReceiptRefused { target: None, why }); // FOLD-A1
+                return;
+            }
+        };
+        let withdrawn = self.genesis.place(&target).filter(|place| self.targets.is_withdrawn(*place));
+        match self.log_receipt(&target, &envelope) {
+            Ok((verified, turn, fact)) => {
+                let receipt = Box::new(verified.receipt().clone());
+                changes.push(Change::ReceiptLogged { receipt, envelope, turn }); // FOLD-A4
+                changes.extend(fact);
+                if let Some(place) = withdrawn {
+                    self.reinstate(place, verified.receipt(), changes);
+                }
+            }
+            Err(why) => changes.push(Change::ReceiptRefused { target: Some(target), why }),
+        }
+    }
+
+    fn log_receipt(
+        &mut self,
+        id: &TargetId,
+        envelope: &[u8],
+    ) -> Result<(VerifiedReceipt, Turn, Option<Change>), ReceiptRefusal> {
+        let place = self.genesis.place(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
+        let target = self.genesis.targets.get(place).ok_or(ReceiptRefusal::UnknownTarget)?;
+        let permit = self.operations.target(place).ok_or(ReceiptRefusal::UnknownTarget)?;
+        let verified = VerifiedReceipt::verify_of_any(envelope, permit.agents(), self.committee.cluster())
+            .map_err(|error| match error {
+                ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
+                other @ (ReceiptError::Envelope(_)
+                | ReceiptError::Signatures(_)
+                | ReceiptError::Body(_)
+                | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
+            })?; // FOLD-A1
+        let receipt = verified.receipt();
+        self.targets.check_receipt(place, target, receipt)?; // FOLD-A1, FOLD-A2
+        let digest = verified.digest();
+        if self.targets.has_heard(place, digest) {
+            return Err(ReceiptRefusal::Replayed); // FOLD-A3
+        }
+        let taken = self.operations.take_receipt_counter(place, verified.signer(), receipt.counter);
+        let turn = taken.ok_or(ReceiptRefusal::Replayed)?; // FOLD-A3
+        let fact = (turn == Turn::Newest).then(|| self.observe_receipt(place, receipt)).flatten();
+        let is_applied = self.targets.log_receipt(place, receipt, digest, turn); // FOLD-A4
+        if let Some(now) = self.agreed.now() {
+            if is_applied {
+                self.targets.begin_late(place, now, &self.genesis, newest_values(&self.memories)); // FOLD-E10
+            }
+            self.targets.recount(place, &self.genesis, &self.operations, now);
+        }
+        Ok((verified, turn, fact))
+    }
+}
