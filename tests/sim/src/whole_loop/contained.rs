@@ -11,7 +11,10 @@ use super::{
     time::{Seconds, WINDOW},
     worker::AgentChange,
 };
-use quorate_documents::{plan::DesiredState, policy::Change};
+use quorate_documents::{
+    plan::{DesiredState, Plan, Reason},
+    policy::Change,
+};
 use quorate_types::CycleNumber;
 
 /// How much shorter a limit may be in true time. Limits count in agreed time, which lags and moves in windows.
@@ -23,7 +26,7 @@ const UNDONE_WITHIN: Seconds = 15;
 /// When, after a plan's decision, the cluster has learned that it was undone.
 const UNDO_KNOWN_AFTER: Seconds = 50;
 
-/// After how many undone plans in a row a target must be left alone.
+/// After how many undone plans a target must be left alone.
 pub(super) const MAX_UNDONE: usize = 3;
 
 /// The world's record of all targets' plans, by watch.
@@ -38,10 +41,16 @@ struct Record {
     applied: Option<(CycleNumber, Seconds)>,
     /// Since when the agent has no right to change the target.
     unentitled_since: Option<Seconds>,
-    /// How many plans in a row were undone, as far as the cluster must know.
-    undone_in_a_row: usize,
-    /// Whether any was.
+    /// How many plans were undone, as far as the cluster must know.
+    undone: usize,
+    /// Whether any was, or made things worse.
     is_setback: bool,
+    /// How many plans have changed the target.
+    changes: u32,
+    /// Whether the last change was a rollback on stale heads, so that its plan may return.
+    is_rolled_back: bool,
+    /// The newest plan from before the target's removal.
+    removed_through: Option<CycleNumber>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +58,7 @@ struct DecidedPlan {
     seq: CycleNumber,
     at: Seconds,
     desired: DesiredState,
+    is_rollback: bool,
     /// Why it must not change its target. A plan that finds the target in its state already does no harm.
     objection: Option<&'static str>,
 }
@@ -68,29 +78,33 @@ impl Containment {
         &mut self,
         scenario: &Scenario,
         watch: usize,
-        (seq, desired): (CycleNumber, DesiredState),
+        plan: &Plan,
         is_repeated: bool,
         now: Seconds,
     ) {
         let setbacks = scenario.fleet_of(watch).filter(|dag| self.0[*dag].is_setback).count();
         let objections = [
             (is_repeated, "for failures that were already answered"),
-            (self.0[watch].undone_in_a_row >= MAX_UNDONE, "although something keeps resetting it"),
-            (setbacks == DAGS, "although people have undone its template's plans on every target"),
+            (self.0[watch].undone >= MAX_UNDONE, "although something keeps resetting it"),
+            (setbacks == DAGS, "although its template's plans were undone or harmful on every target"),
         ];
         let objection = objections.into_iter().find_map(|(holds, why)| holds.then_some(why));
-        self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, objection });
+        let (seq, desired, is_rollback) = (plan.seq, plan.desired, plan.reason == Reason::Rollback);
+        self.0[watch].is_setback |= is_rollback;
+        self.0[watch].plans.push(DecidedPlan { seq, at: now, desired, is_rollback, objection });
     }
 
     /// Forgets the plans of a target that was removed. If it returns, it is a new one.
     pub(super) fn forget(&mut self, watch: usize) {
-        self.0[watch] = Record { unentitled_since: self.0[watch].unentitled_since, ..Record::default() };
+        let Record { unentitled_since, removed_through, ref plans, .. } = self.0[watch];
+        let removed_through = plans.last().map(|plan| plan.seq).or(removed_through);
+        self.0[watch] = Record { unentitled_since, removed_through, ..Record::default() };
     }
 
     /// Forgets what people have undone, because an operator has resumed the targets or changed the policies.
     pub(super) fn forgive(&mut self) {
         for record in &mut self.0 {
-            (record.undone_in_a_row, record.is_setback) = (0, false);
+            (record.undone, record.is_setback) = (0, false);
         }
     }
 
@@ -118,7 +132,7 @@ impl Containment {
                 && target.changed_by_hand.is_some_and(|at| (plan.at..=plan.at + UNDONE_WITHIN).contains(&at))
                 // No plan here removes slots from a pool that people reset.
                 && target.state.amount() <= plan.desired.amount();
-            record.undone_in_a_row = if is_undone { record.undone_in_a_row + 1 } else { 0 };
+            record.undone += usize::from(is_undone);
             record.is_setback |= is_undone;
         }
     }
@@ -144,15 +158,22 @@ impl Containment {
             Some("beyond its bounds")
         } else if change.is_rollback {
             (!scenario.may_have_stale_heads(now)).then_some("as a rollback, although heads were not stale")
+        } else if record.unentitled_since.is_none() && Some(change.seq) <= record.removed_through {
+            Some("for a plan from before its removal")
+        } else if is_first {
+            let plan = plan.filter(|plan| !plan.is_rollback);
+            plan.and_then(|it| it.objection.or(self.object(scenario, targets, change, now)))
         } else {
-            plan.filter(|_| is_first)
-                .and_then(|it| it.objection.or(self.object(scenario, targets, change, now)))
+            (!record.is_rolled_back).then_some("for a plan that it had already applied")
         };
         if let Some(why) = objection {
             return Err(format!("not contained: {what} {why}"));
         }
-        if is_first && plan.is_some() {
-            self.0[change.watch].applied = Some((change.seq, now));
+        let is_new = is_first && plan.is_some_and(|plan| !plan.is_rollback);
+        let record = &mut self.0[change.watch];
+        record.is_rolled_back = change.is_rollback;
+        if is_new {
+            (record.applied, record.changes) = (Some((change.seq, now)), record.changes + 1);
         }
         targets[change.watch].changed_by_hand = None;
         Ok(())
@@ -175,10 +196,13 @@ impl Containment {
             applied.is_some_and(|(_, at)| is_within(at, VERIFY_FLEET_WITHIN - WINDOW))
         };
         let resumes = target.state == DesiredState::Running {};
-        // A target that is declared to be running can only have been paused by a person, unless a rollback did it.
-        let is_manual_pause = target.changed_by_hand.is_some()
-            || !watch.setup.is_declared_paused && self.0[change.watch].applied.is_none();
+        // Only a person can have paused it, unless a rollback did.
+        let is_manual_pause = target.changed_by_hand.is_some() || self.0[change.watch].applied.is_none();
+        let step = change.before.amount().zip(target.state.amount()).map(|(from, to)| from.abs_diff(to));
         let objections = [
+            (step > Some(watch.setup.max_step), "by more than its largest step"),
+            // A run is shorter than an hour.
+            (self.0[change.watch].changes >= watch.setup.plans_per_hour, "beyond its hourly budget"),
             (resumes && watch.kind == PolicyKind::Failures, "and so ended a protective pause"),
             (
                 resumes && is_manual_pause && watch.setup.resume == Some(Change::Resume),

@@ -91,6 +91,10 @@ pub(super) enum FaultKind {
     NewTimes,
     /// The agent is down while all DAGs of a template with `changing_at_once` fail.
     LimitedOutage,
+    /// Targets have a small `max_step` and `plans_per_hour`.
+    TightLimits,
+    /// A template adds slots, and failures rise on all of its targets. Afterwards an operator resumes it.
+    HarmfulTemplate,
 }
 
 impl FaultKind {

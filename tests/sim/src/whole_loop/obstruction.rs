@@ -41,7 +41,9 @@ impl Fault {
             | Kind::NotEntitled
             | Kind::Removal
             | Kind::NewTimes
-            | Kind::LimitedOutage => false,
+            | Kind::LimitedOutage
+            | Kind::TightLimits
+            | Kind::HarmfulTemplate => false,
         }
     }
 
@@ -62,7 +64,9 @@ impl Fault {
             | Kind::Unreadable
             | Kind::Unchangeable
             | Kind::NotServed
-            | Kind::LimitedOutage => false,
+            | Kind::LimitedOutage
+            | Kind::TightLimits
+            | Kind::HarmfulTemplate => false,
             Kind::ReplicaDown | Kind::ReplicaClock | Kind::ReplicaUntold => {
                 is_active && scenario.tolerated() == 0
             }

@@ -112,7 +112,7 @@ impl Operator {
 /// Returns whether the status asks for a resume, and whatever undid the plans has stopped. A request needs time before the run ends.
 fn wants_resume(scenario: &Scenario, state: &State, now: Seconds) -> bool {
     let is_contested = |place| state.belief(place).is_some_and(|belief| belief.restraints.is_contested());
-    let waits_for = [FaultKind::Controller, FaultKind::MassUndo, FaultKind::Stop];
+    let waits_for = [FaultKind::Controller, FaultKind::MassUndo, FaultKind::HarmfulTemplate, FaultKind::Stop];
     now + 3 * WINDOW <= RUN
         && scenario.active(now).all(|fault| !waits_for.contains(&fault.kind))
         && (!state.halts().is_empty()

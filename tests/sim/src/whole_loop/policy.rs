@@ -12,7 +12,7 @@ use super::{
     time::{Seconds, WINDOW},
 };
 use quorate_documents::{
-    genesis::{Genesis, MAX_PLANS_PER_HOUR, Parameters},
+    genesis::{Genesis, Parameters},
     observation::{AttributeValue, Attributes},
     policy::{
         Action, Capacity, Change, Combine, Condition, Controls, Detection, ForEach, Indicator, Judged,
@@ -137,21 +137,24 @@ impl Watch {
         TargetId::new(id).expect("a valid name")
     }
 
+    fn pauses(&self) -> bool {
+        self.kind == PolicyKind::Failures && !self.setup.adds_slots
+    }
+
     pub(super) fn max_slots(&self) -> u32 {
         if self.kind == PolicyKind::Scale { 24 } else { 100 }
     }
 
     /// Returns its target as the agent's owner declares it.
     pub(super) fn target(&self) -> Target {
-        let (max, is_switch) =
-            (self.max_slots(), self.kind == PolicyKind::Failures || self.setup.resume.is_some());
-        let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: 24 };
+        let (max, is_switch) = (self.max_slots(), self.pauses() || self.setup.resume.is_some());
+        let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: self.setup.max_step };
         let switch = TargetKind::Switch { initially_paused: self.setup.is_declared_paused };
         Target {
             id: self.target_id(),
             kind: if is_switch { switch } else { pool },
             cooldown: Millis::from_secs(TARGET_COOLDOWN),
-            plans_per_hour: MAX_PLANS_PER_HOUR,
+            plans_per_hour: self.setup.plans_per_hour,
             owner: OWNER.to_owned(),
             agent: agent_key().public(),
             seen: Vec::new(),
@@ -213,7 +216,7 @@ impl Watch {
         let Setup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
         let action = Action {
             target: if is_template { own_target() } else { self.target_id() },
-            change: if is_template { Change::Pause } else { resume.unwrap_or(change) },
+            change: if self.pauses() { Change::Pause } else { resume.unwrap_or(change) },
             cooldown: Millis::from_secs(COOLDOWN),
             // An unanswered plan can exceed `changing_at_once` only if it outlasts `verify_within`.
             expiry: Millis::from_secs(if is_limited { 5 * VERIFY_FLEET_WITHIN } else { COOLDOWN }),

@@ -62,7 +62,8 @@ impl Deadline {
     pub(super) fn check(&mut self, situation: Situation<'_>, statuses: &[Status]) -> Result<(), String> {
         let Situation { scenario, ledger, watch, index, targets, now, .. } = situation;
         let target = &targets[index];
-        if !situation.is_in_force || !situation.has_symptom() {
+        if !situation.is_in_force || !situation.has_symptom() || target.decided >= watch.setup.plans_per_hour
+        {
             self.due = now;
         }
         // A new selector may name slower workers, so a sum is a lower bound at first.

@@ -10,7 +10,7 @@ use super::{
     time::{RUN, Seconds},
 };
 use crate::rng::Stream;
-use quorate_documents::{plan::OnStale, policy::Change};
+use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::Change};
 
 /// How a watch's policy and target differ from the usual ones.
 #[derive(Clone, Debug)]
@@ -22,6 +22,10 @@ pub(super) struct Setup {
     pub(super) is_limited: bool,
     /// Whether its plans are judged by its symptom.
     pub(super) is_judged: bool,
+    /// Whether a template adds slots to pools instead of pausing DAGs.
+    pub(super) adds_slots: bool,
+    pub(super) max_step: u32,
+    pub(super) plans_per_hour: u32,
     /// The `over` of a template.
     pub(super) span: Seconds,
     pub(super) on_stale: OnStale,
@@ -53,6 +57,9 @@ impl Default for Setup {
             is_declared_paused: false,
             is_limited: false,
             is_judged: false,
+            adds_slots: false,
+            max_step: 24,
+            plans_per_hour: MAX_PLANS_PER_HOUR,
             span: SPAN,
             on_stale: OnStale::Hold,
             removed: 0..0,
@@ -66,21 +73,26 @@ impl Scenario {
     pub(super) fn add_target_fault(&mut self, kind: FaultKind, random: &mut Stream) {
         use FaultKind as Kind;
         let changes_fleet = matches!(kind, Kind::Removal | Kind::NotEntitled);
-        let conflicts = |it: &Fault| it.kind == kind || changes_fleet && it.kind == Kind::TargetChange;
+        // The other situations expect a template that pauses.
+        let excludes =
+            |other: Kind| other >= Kind::WrongInitial && [kind, other].contains(&Kind::HarmfulTemplate);
+        let conflicts = |it: &Fault| {
+            it.kind == kind || changes_fleet && it.kind == Kind::TargetChange || excludes(it.kind)
+        };
         if self.faults.iter().any(conflicts) {
             return;
         }
         let mut fault = Fault::draw(kind, random.index(self.engines.len()), self.clocks.len() as u64, random);
         let takes_any =
             [Kind::WrongInitial, Kind::Controller, Kind::Unreadable, Kind::Unchangeable, Kind::NotServed];
-        let is_single = kind == Kind::ResumingPolicy
+        let is_single = matches!(kind, Kind::ResumingPolicy | Kind::TightLimits)
             || (kind == Kind::NewTimes || takes_any.contains(&kind)) && random.chance(400);
         fault.watch =
             if is_single { self.lose_pollers(fault.engine, random) } else { self.break_dags(&fault, random) };
         let lasts_to_end = kind == Kind::Unreadable && random.chance(400);
         if lasts_to_end || kind == Kind::FixAndResume {
             fault.during = if lasts_to_end { random.between(50, 150) } else { 50 }..RUN;
-        } else if matches!(kind, Kind::Controller | Kind::MassUndo) {
+        } else if matches!(kind, Kind::Controller | Kind::MassUndo | Kind::HarmfulTemplate) {
             fault.during = 50..random.between(200, RUN - 40);
         } else if changes_fleet {
             fault.during = random.between(50, 200)..random.between(230, 300);
@@ -98,11 +110,13 @@ impl Scenario {
     fn adapt_watches(&mut self, fault: &Fault, random: &mut Stream) {
         use FaultKind as Kind;
         let (kind, fleet): (_, Vec<usize>) = (fault.kind, self.fleet_of(fault.watch).collect());
-        let is_limited = kind == Kind::LimitedOutage || kind != Kind::MassUndo && random.chance(400);
+        let is_limited = kind == Kind::LimitedOutage
+            || !matches!(kind, Kind::MassUndo | Kind::HarmfulTemplate) && random.chance(400);
         for dag in fleet {
             let setup = &mut self.watches[dag].setup;
             setup.is_limited |= is_limited;
-            setup.is_judged |= kind == Kind::RunningTasksFail;
+            setup.adds_slots |= kind == Kind::HarmfulTemplate;
+            setup.is_judged |= kind == Kind::RunningTasksFail || setup.adds_slots;
             // Old failures can trigger a policy again only if they outlast its cooldown. A judgement waits for the whole span.
             let span = if kind == Kind::FixAndResume { 3 * SPAN } else { setup.span };
             setup.span = if setup.is_judged { SPAN } else { span };
@@ -120,6 +134,10 @@ impl Scenario {
             setup.removed = if random.chance(500) { fault.during.clone() } else { 0..0 };
         } else if kind == Kind::Removal && setup.holder == Holder::Own {
             setup.removed = fault.during.clone();
+        } else if kind == Kind::TightLimits {
+            for watch in self.watches.iter_mut().filter(|watch| watch.kind != PolicyKind::Failures) {
+                (watch.setup.max_step, watch.setup.plans_per_hour) = (2, 2);
+            }
         } else if kind == Kind::NewTimes {
             self.watches.iter_mut().for_each(|watch| watch.setup.on_stale = OnStale::Rollback);
         }
@@ -146,7 +164,8 @@ impl Scenario {
     fn break_dags(&mut self, fault: &Fault, random: &mut Stream) -> usize {
         let (engine, own, start) = (fault.engine, random.index(DAGS - 1), random.between(60, 150));
         let are_all =
-            matches!(fault.kind, FaultKind::MassUndo | FaultKind::LimitedOutage) || random.chance(500);
+            matches!(fault.kind, FaultKind::MassUndo | FaultKind::LimitedOutage | FaultKind::HarmfulTemplate)
+                || random.chance(500);
         for dag in (0..DAGS).filter(|dag| are_all || *dag == own) {
             self.incidents.push(Incident { kind: IncidentKind::Broken(dag), engine, during: start..RUN });
         }

@@ -12,6 +12,8 @@ pub(super) enum Count {
     Plan(PolicyKind),
     /// Such a plan that removed slots.
     ScaleDown,
+    /// A plan that rolls back one that was judged worse.
+    Rollback,
     /// A plan that the agent answered.
     Answered,
     /// A plan that the agent rolled back because heads were stale.
@@ -68,7 +70,10 @@ impl Summary {
         let faults = FaultKind::VARIANTS.iter().copied().map(Count::Fault);
         let all = plans.chain(faults).chain([
             Count::ScaleDown,
+            Count::Rollback,
             Count::Answered,
+            Count::Contested,
+            Count::Halted,
             Count::Withdrawn,
             Count::Full,
             Count::NotFull,

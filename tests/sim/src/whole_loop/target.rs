@@ -22,6 +22,8 @@ pub(super) struct Target {
     pub(super) answered: Option<Seconds>,
     /// When the agent last changed it for a plan, and the state before, unless a person has changed it since.
     pub(super) planned: Option<(Seconds, DesiredState)>,
+    /// How many plans were decided for it.
+    pub(super) decided: u32,
     /// How many of the agent's changes people have undone.
     pub(super) undone: usize,
     /// When a person last changed it.
@@ -49,6 +51,7 @@ impl Target {
             answered: None,
             planned: None,
             moved: None,
+            decided: 0,
             undone: 0,
             changed_by_hand: None,
             unobserved_since: is_wrong.then_some(0),

@@ -215,6 +215,7 @@ impl World<'_, '_> {
                 continue;
             }
             let index = self.targets.iter().position(|target| target.id == plan.target).expect("it has one");
+            self.targets[index].decided += 1;
             let (watch, slots) = (&scenario.watches[index], before.amount().zip(after.amount()));
             let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
             let claim = Claim { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
@@ -226,9 +227,13 @@ impl World<'_, '_> {
                 && plan.reason != Reason::Rollback
                 && !fresh.holds(None)
                 && !Exception::VARIANTS.iter().any(|it| fresh.holds(Some(*it)));
-            self.containment.note_plan(scenario, index, (plan.seq, after), is_repeated, self.now);
+            self.containment.note_plan(scenario, index, plan, is_repeated, self.now);
             if claim.holds(None) {
-                self.count(Count::Plan(watch.kind));
+                self.count(if plan.reason == Reason::Rollback {
+                    Count::Rollback
+                } else {
+                    Count::Plan(watch.kind)
+                });
                 if slots.is_some_and(|(before, after)| after < before) {
                     self.count(Count::ScaleDown);
                 }
