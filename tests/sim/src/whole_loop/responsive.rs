@@ -30,7 +30,7 @@ const STALL_WARM_UP: usize = 20;
 /// The deadlines of one policy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadline {
-    /// When the policy came into force under rules 3.
+    /// Since when the policy is in force under rules 3 and can read its series.
     in_force_since: Seconds,
     /// Since when the symptom has called for a plan.
     due: Seconds,
@@ -66,10 +66,7 @@ impl Deadline {
         {
             self.due = now;
         }
-        // A new selector may name slower workers, so a sum is a lower bound at first.
-        if watch.wanted.start > 0 {
-            self.due = self.due.max(self.in_force_since + 9 * WINDOW);
-        }
+        self.due = self.due.max(self.in_force_since);
         // A cooldown is up to a quarter longer than the policy says.
         self.due = self.due.max(target.answered.map_or(0, |answered| answered + COOLDOWN * 5 / 4));
         // A plan for the state that the cluster had before is refused, and still starts a cooldown.
@@ -87,7 +84,11 @@ impl Deadline {
         if situation.is_in_force {
             self.check_unprepared(situation, statuses)?;
         } else {
-            self.in_force_since = now;
+            // A new selector may name slower workers, so its sum is a lower bound at first.
+            let needs_whole_sum =
+                !matches!(watch.kind, PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency);
+            self.in_force_since =
+                now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
         }
         let mut named = statuses.iter().flat_map(|status| &status.obstacles);
         if named.any(|obstacle| situation.concerns(obstacle)) || situation.is_unknowable() {
@@ -204,7 +205,9 @@ impl Situation<'_> {
         let gap = self.scenario.engines[self.watch.engine].longest_gap();
         let own = match self.watch.kind {
             PolicyKind::Absent | PolicyKind::Inactive => gap * u64::from(self.watch.milli_intervals) / 1_000,
-            PolicyKind::Backlog | PolicyKind::FewPollers => self.watch.hold,
+            PolicyKind::Backlog => self.watch.hold,
+            // The hold time ends at a sample, and starts only after the bound that follows a loss.
+            PolicyKind::FewPollers => self.watch.hold.next_multiple_of(gap),
             PolicyKind::Failures | PolicyKind::Latency => 0,
             PolicyKind::FewCompletions => self.watch.hold + gap,
             PolicyKind::FewJobs => SPAN,
