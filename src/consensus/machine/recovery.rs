@@ -63,6 +63,8 @@ where
         }
         self.recover_certificate(&Verified::vouch(checkpoint.qc.clone()));
         self.checkpoints.settle_at(Verified::vouch(checkpoint));
+        // A block that only an older segment holds must be stored again before it is used, because that segment will be removed.
+        self.tree.keep(&blocks.iter().map(|(block, _)| block.id()).collect());
         for (block, certificate) in blocks {
             if block.height() <= self.tree.committed_height() {
                 continue;
