@@ -110,10 +110,9 @@ pub(crate) struct Rounds {
     selection: Option<Arc<SeriesSelection>>,
     /// The selectors that were added recently, and since when all that they name is kept.
     added: Vec<(UnixMillis, Arc<SeriesSelection>)>,
-    started_at: UnixMillis,
-    /// The intervals from before the start, until every series has had time to show its own.
+    /// The intervals from before the start, until a source's series have had time to show their own.
     inherited: Option<ExportIntervals>,
-    /// The intervals as of the newest closed window, once the inherited ones have ended.
+    /// The intervals as of the newest closed window, if they are not saved yet.
     measured: Option<ExportIntervals>,
 }
 
@@ -137,7 +136,6 @@ impl Rounds {
             sources: BTreeMap::new(),
             selection: None,
             added: Vec::new(),
-            started_at,
             inherited: None,
             measured: None,
         }
@@ -175,8 +173,13 @@ impl Rounds {
         if unseen.others || unseen.unheard_others {
             self.others = end;
         }
-        self.sources.retain(|_, lost| end.since(*lost) < longest_interval(length));
+        self.sources.retain(|_, lost| end.since(*lost) < longest_interval(length).times(2));
         self.sources.extend(unseen.sources.union(&unseen.unheard).map(|source| (source.clone(), end)));
+    }
+
+    fn newest_loss(&self, source: &SourceId, has_quota: bool) -> UnixMillis {
+        let losses = self.sources.get(source).into_iter().chain((!has_quota).then_some(&self.others));
+        losses.fold(self.all, |newest, lost| newest.max(*lost))
     }
 
     /// Returns the awaited series of the window that has just closed. `is_pooled` says whether a metric is summed over all sources.
@@ -199,9 +202,12 @@ impl Rounds {
                 metric.others.push((entry, cadence));
             }
         }
-        if end.since(self.started_at) >= longest_interval(length).times(2) {
-            (self.inherited, self.measured) =
-                (Some(ExportIntervals::new()), Some(slow_intervals(&metrics, length)));
+        if let Some(mut inherited) = self.inherited.take() {
+            // A series needs two exports to show its interval.
+            let needed = longest_interval(length).times(2);
+            inherited.retain(|source, _| end.since(self.newest_loss(source, has_quota(source))) < needed);
+            self.measured = Some(slow_intervals(inherited.clone(), &metrics, length));
+            self.inherited = Some(inherited);
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
@@ -211,21 +217,20 @@ impl Rounds {
         {
             let mut interval = metric.interval;
             for (entry, cadence) in metric.others {
+                // Also an overdue series counts here, because its export may be what was lost.
+                interval = interval.max(cadence.shortest());
                 if let Some(state) =
                     cadence.awaited(entry.kind, metric.interval, longest_interval(length), end)
                 {
-                    interval = interval.max(cadence.shortest());
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }
             }
-            let losses =
-                self.sources.get(source).into_iter().chain((!has_quota(source)).then_some(&self.others));
             // A sixteenth is left for the jitter of the exporter's timer.
             let is_within =
                 |since: UnixMillis, interval: Millis| end.since(since).times(16) < interval.times(15);
             let interval = interval.unwrap_or(longest_interval(length));
             let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
-            let lost = losses.fold(self.all, |newest, lost| newest.max(*lost));
+            let lost = self.newest_loss(source, has_quota(source));
             if is_within(lost, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
                 awaited.extend([unseen(source, name)]);
             }
@@ -241,14 +246,21 @@ impl Rounds {
     }
 }
 
-fn slow_intervals(metrics: &BTreeMap<(&SourceId, &str), Metric<'_>>, window: Millis) -> ExportIntervals {
+/// Returns the inherited intervals, raised to those that were measured.
+fn slow_intervals(
+    mut intervals: ExportIntervals,
+    metrics: &BTreeMap<(&SourceId, &str), Metric<'_>>,
+    window: Millis,
+) -> ExportIntervals {
     let slow = metrics.iter().filter_map(|(key, metric)| {
         let others = metric.others.iter().filter_map(|(_, cadence)| cadence.shortest());
         others.chain(metric.interval).max().filter(|it| it.times(15) > window.times(16)).map(|it| (key, it))
     });
-    let mut intervals = ExportIntervals::new();
-    for ((source, name), interval) in slow.take(MAX_SAVED_INTERVALS) {
-        intervals.entry((*source).clone()).or_default().insert((*name).to_owned(), interval);
+    let space = MAX_SAVED_INTERVALS.saturating_sub(intervals.values().map(BTreeMap::len).sum());
+    for ((source, name), interval) in slow.take(space) {
+        let saved =
+            intervals.entry((*source).clone()).or_default().entry((*name).to_owned()).or_insert(interval);
+        *saved = interval.max(*saved);
     }
     intervals
 }

@@ -216,6 +216,7 @@ fn a_slow_worker_does_not_expire_by_the_interval_of_a_fast_one() {
 fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
     let (fast, slow) = (Vec::from_iter((1..200).step_by(10)), [52, 112, 172]);
     let (mut before, mut origins) = (monitor(Rules::Three, 100), Origins::default());
+    before.note_relays(window(0), &mut origins, STARTED_AT);
     assert_eq!(run(&mut before, &[&fast, &slow], 20, gauge)[..3], ["unseen", "", ""], "it cannot know yet");
     before.note_relays(window(20), &mut origins, STARTED_AT);
     let (mut restarted, mut origins) =
@@ -223,4 +224,20 @@ fn a_restarted_monitor_waits_for_a_slow_worker_that_it_knew_before() {
     restarted.note_relays(window(0), &mut origins, STARTED_AT);
     let seen = run(&mut restarted, &[&fast, &slow], 7, gauge);
     assert_eq!(seen, ["unseen", "unseen", "unseen", "unseen", "unseen", "", "52?"]);
+
+    let mut cut_off = monitor(Rules::Three, 100);
+    cut_off.note_gap(STARTED_AT, STARTED_AT.plus(WINDOW.times(30)));
+    cut_off.note_relays(window(0), &mut origins, STARTED_AT);
+    run(&mut cut_off, &[], 30, gauge);
+    cut_off.note_relays(window(30), &mut origins, STARTED_AT);
+    assert_eq!(origins.intervals().len(), 1, "nothing arrived that could replace them");
+}
+
+#[test]
+fn a_slow_workers_lost_export_keeps_the_sum_a_bound_until_its_next_one() {
+    let (mut monitor, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..240).step_by(10)));
+    let lost = STARTED_AT.plus(Millis::from_secs(172));
+    monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    let seen = run(&mut monitor, &[&fast, &[52, 112, 232]], 24, gauge);
+    assert_eq!(seen[20..], ["unseen", "unseen", "unseen", ""]);
 }

@@ -85,8 +85,10 @@ impl Deadline {
             self.check_unprepared(situation, statuses)?;
         } else {
             // A new selector may name slower workers, so its sum is a lower bound at first.
-            let needs_whole_sum =
-                !matches!(watch.kind, PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency);
+            let needs_whole_sum = !matches!(
+                watch.kind,
+                PolicyKind::Absent | PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency
+            );
             self.in_force_since =
                 now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
         }
