@@ -20,8 +20,11 @@ use quorate_api::{
 use quorate_runtime::{causes::with_causes, edges::EdgeStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
-/// How long the other replicas are awaited at least, once one has answered. A stalled one must not hide the status.
+/// How long the other replicas are awaited at least, once most have answered. A stalled one must not hide the status.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// The same while only a minority has answered. It is longer, so that one fast replica cannot cut the others off.
+const MINORITY_GRACE: Duration = Duration::from_secs(20);
 
 pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<Vec<Line>, Failure> {
     let mut asked = JoinSet::new();
@@ -40,8 +43,11 @@ pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<
         let Some(next) = next else { return Ok(lines) };
         let (nth, said) = next.map_err(Failure::failed)?;
         lines[nth].said = said;
-        if lines[nth].said.is_ok() {
-            deadline.get_or_insert_with(|| Instant::now() + began.elapsed().max(GRACE));
+        let answered = lines.iter().filter(|line| line.said.is_ok()).count();
+        if answered > 0 {
+            let grace = if answered * 2 > lines.len() { GRACE } else { MINORITY_GRACE };
+            let end = Instant::now() + began.elapsed().max(grace);
+            deadline = Some(deadline.map_or(end, |earlier: Instant| earlier.min(end)));
         }
     }
 }
