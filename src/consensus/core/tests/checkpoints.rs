@@ -348,3 +348,22 @@ fn two_intervals_must_be_longer_than_a_slow_application_is_behind() {
         assert_eq!(certified_of_ten(interval, behind), certified, "every {interval}, {behind} behind");
     }
 }
+
+/// CONS-K3: the segments before a base are removed, so a block that only they hold must be stored again before it is used.
+#[test]
+fn replaying_a_base_drops_the_blocks_that_it_does_not_restate() {
+    let mut cluster = cluster();
+    (0..4).for_each(|place| name_state(&mut cluster, place, "state"));
+    cluster.settle();
+    let mut recovery = crate::Recovery::new(super::config(4, 0));
+    recovery.record(Record::Block(cluster.committed[0][2].block.clone())).expect("any block may be stored");
+    let safety =
+        crate::machine::Agreement::restate(crate::Recovery::new(super::config(4, 0)).finish().hotstuff());
+    let base = crate::storage::base::ReadBase {
+        checkpoint: cluster.stable[0][0].clone(),
+        blocks: Vec::new(),
+        safety,
+    };
+    recovery.base(base).expect("it is whole");
+    assert_eq!(recovery.finish().buffered().uncommitted_blocks, 0);
+}

@@ -191,3 +191,40 @@ fn whoever_is_given_more_than_it_asked_for_knows_all_of_it_as_decided() {
     assert_eq!(cluster.cores[3].committed_height(), Height::new(3));
     assert_eq!(cluster.cores[3].high_qc().get().height, Height::new(3));
 }
+
+/// PBFT-N4. After a restart a replica may commit to a block without having prepared it.
+#[test]
+fn a_block_is_stored_before_its_commit_is_signed() {
+    let mut cluster = cluster();
+    (0..3)
+        .for_each(|number| cluster.give(PRIMARY, Input::Submit(command(&number.to_string()))).expect("room"));
+    let mut held = Vec::new();
+    while let Some((from, to, message)) = cluster.wires.pop_front() {
+        if let (3, Message::Pbft(message)) = (to.place(), &message) {
+            held.push((from.place(), message.clone()));
+        } else if to.place() != 3 {
+            cluster.give(to.place(), Input::Message { from, message }).expect("honest messages are taken");
+        }
+    }
+    let deliver = |cluster: &mut Cluster, is_wanted: &dyn Fn(&PbftMessage) -> bool| {
+        for (from, message) in held.iter().filter(|(_, message)| is_wanted(message)) {
+            cluster.give(3, pbft(*from, message.clone())).expect("honest messages are taken");
+        }
+        cluster.wires.clear();
+    };
+    let proposes = |message: &PbftMessage| {
+        if let PbftMessage::PrePrepare(proposal) = message { proposal.block.height().number() } else { 0 }
+    };
+    deliver(&mut cluster, &|message| proposes(message) > 1);
+    deliver(
+        &mut cluster,
+        &|message| matches!(message, PbftMessage::Commit(vote) if vote.height.number() == 2),
+    );
+    cluster.restart(3);
+    deliver(&mut cluster, &|message| {
+        proposes(message) == 1 || matches!(message, PbftMessage::Prepare(vote) if vote.height.number() == 1)
+    });
+    let commits = |record: &Record| matches!(record, Record::Pbft(PbftRecord::Commit { .. }));
+    assert!(cluster.journals[3].iter().any(commits));
+    cluster.restart(3);
+}
