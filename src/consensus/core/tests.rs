@@ -189,6 +189,27 @@ impl Cluster {
         self.settle();
     }
 
+    /// Runs for so many milliseconds, without the messages that `is_lost` names by sender and receiver.
+    fn run_losing(&mut self, millis: u64, is_lost: impl Fn(u16, u16, &Message) -> bool) {
+        let end = self.now.plus(Millis::new(millis));
+        loop {
+            while let Some((from, to, message)) = self.wires.pop_front() {
+                if !is_lost(from.place(), to.place(), &message) {
+                    // A replica that has missed messages refuses later ones.
+                    let _ = self.give(to.place(), Input::Message { from, message });
+                }
+            }
+            let due = self.cores.iter().filter_map(Core::next_timeout).min().filter(|due| *due <= end);
+            self.now = self.now.max(due.unwrap_or(end));
+            if due.is_none() {
+                return;
+            }
+            for place in 0..u16::try_from(self.cores.len()).expect("a small committee") {
+                self.give(place, Input::Timer).expect("a timer is not bad input");
+            }
+        }
+    }
+
     fn restart(&mut self, place: u16) {
         let replicas = u16::try_from(self.cores.len()).expect("a small committee");
         let mut recovery = Recovery::new(config_by(self.protocol, replicas, place));

@@ -228,3 +228,17 @@ fn a_block_is_stored_before_its_commit_is_signed() {
     assert!(cluster.journals[3].iter().any(commits));
     cluster.restart(3);
 }
+
+/// CONS-D3.
+#[test]
+fn a_large_command_is_committed_once_the_links_carry_it_again() {
+    let mut cluster = cluster();
+    cluster
+        .give(0, Input::Submit(Command::new([1], vec![7; 500_000]).expect("below the limit")))
+        .expect("room");
+    let is_large = |message: &Message| matches!(message, Message::Pbft(PbftMessage::PrePrepare(it)) if it.block.size_bytes() > 100_000);
+    cluster.run_losing(120_000, |_, _, message| is_large(message));
+    assert_eq!(cluster.cores[0].pending_commands(), 1);
+    cluster.run_losing(60_000, |_, _, _| false);
+    assert_eq!(cluster.cores[0].pending_commands(), 0);
+}
