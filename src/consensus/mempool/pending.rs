@@ -15,7 +15,7 @@ use super::{
 use crate::{
     chain::{
         block::Payload,
-        command::{Command, compact},
+        command::{Command, compact, weight},
     },
     limits::{
         MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
@@ -27,6 +27,9 @@ use quorate_types::{Digest, ReplicaIndex};
 
 /// What a small command counts in its submitter's turn: it takes one of a block's places, however few bytes it has.
 const LEAST_TURN_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
+
+/// After how many bytes of committed commands the waiting ones are copied out of batches that are mostly gone.
+const MAX_RELEASED_BYTES: usize = MAX_PENDING_BYTES / 4;
 
 /// Whose command it is at the replica that submits it. The application says so; peers take all that a submitter
 /// passes on as its own.
@@ -113,6 +116,8 @@ pub(crate) struct Pending {
     remembered: Remembered,
     /// Which peers say of a waiting command that it is committed.
     said_committed: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
+    /// The memory of the commands that have left since the last compaction. Waiting commands of the same batches may keep it alive.
+    released: usize,
 }
 
 impl Pending {
@@ -123,6 +128,7 @@ impl Pending {
             gossip_turn: 0,
             remembered: Remembered::new(key),
             said_committed: BTreeMap::new(),
+            released: 0,
         }
     }
 
@@ -200,7 +206,9 @@ impl Pending {
     /// Those of a block's commands that do not wait yet do so now, as its proposer's.
     pub(crate) fn insert_block(&mut self, proposer: ReplicaIndex, payload: &Payload) {
         let absent = self.places(payload).filter(|(_, place)| place.is_none());
-        for command in Vec::from_iter(absent.map(|(command, _)| command.clone())) {
+        let mut absent = Vec::from_iter(absent.map(|(command, _)| command.clone()));
+        compact(&mut absent);
+        for command in absent {
             self.insert(proposer, Share::Own, command);
         }
     }
@@ -262,9 +270,18 @@ impl Pending {
         let waiting = &mut shares[entry.share as usize];
         *waiting = Waiting { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
         self.said_committed.remove(&entry.ticket);
+        self.released += weight(entry.bytes, 1);
     }
 
     fn count_committed(&mut self, blocks: u64, commands: usize) {
+        if self.released > MAX_RELEASED_BYTES {
+            self.released = 0;
+            for Queue { entries, .. } in self.queues.values_mut() {
+                let mut commands: Vec<_> = entries.iter().map(|entry| entry.command.clone()).collect();
+                compact(&mut commands);
+                entries.iter_mut().zip(commands).for_each(|(entry, command)| entry.command = command);
+            }
+        }
         let waiting = self.queues.values().flat_map(|queue| &queue.entries);
         self.remembered.count(blocks, commands, waiting.map(|entry| (entry.command.digest(), entry.ticket)));
     }
@@ -554,5 +571,22 @@ mod tests {
         assert_eq!(pending.insert(ME, Share::Ordinary, command("one", 1)), Admission::Waits);
         assert_eq!(pending.insert(ME, Share::Own, command("one", 1)), Admission::Known);
         assert_eq!(pending.len(), 1);
+    }
+
+    #[test]
+    fn a_small_waiting_command_does_not_keep_its_committed_batch_alive() {
+        let (mut pending, submitter) = (Pending::new(HashKey::default()), ReplicaIndex::new(1));
+        let mut first = None;
+        for number in 0..5_u8 {
+            let batch = Command::many(&[([number], Vec::new()), ([number], vec![7; 2_000_000])])
+                .expect("below the limit");
+            // The batch is kept here, so that no copy can get its address.
+            first.get_or_insert_with(|| batch[0].clone());
+            pending.insert_batch(submitter, batch.clone());
+            pending.commit_block(&Payload::new(batch[1..].to_vec()));
+        }
+        let (waiting, first) = (pending.newest(submitter, 5).remove(0), first.expect("there were batches"));
+        assert_eq!(waiting, first);
+        assert_ne!(waiting.head().as_ptr(), first.head().as_ptr());
     }
 }
