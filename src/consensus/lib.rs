@@ -26,7 +26,8 @@
 //! - **CONS-D3** How many bytes of commands a leader proposes halves with each view that fails though it had the longest
 //!   timer, and grows a little with each commit. Otherwise a block that the links cannot carry within any view would be
 //!   proposed again and again by every leader. What finds no room waits for a later block; a leader that has nothing else
-//!   proposes an empty one, whose commit lets blocks grow. A size with which views began to fail, if it is above a quarter of the largest, is not
+//!   proposes an empty one, whose commit lets blocks grow. So does a HotStuff leader while certified blocks pile up without a commit.
+//!   A size with which views began to fail, if it is above a quarter of the largest, is not
 //!   reached again for some commits, twice as many after each further time: a command that the links never carry would
 //!   otherwise stop all others every few seconds.
 //! - **CONS-D4** A message of a protocol by which the committee does not agree is refused and counted. Its signatures are void: they name their protocol.

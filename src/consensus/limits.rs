@@ -60,6 +60,9 @@ pub const COMMITTED_BYTES_IN_MEMORY: usize = MAX_FETCHED_BYTES;
 /// The most uncommitted blocks in memory. Past it, those that the highest certificate does not build on go.
 pub const MAX_TREE_BLOCKS: usize = 1_024;
 
+/// The bytes of certified, uncommitted blocks from which a HotStuff leader proposes only empty ones: one more than a full pipeline.
+pub const MAX_UNCOMMITTED_BYTES: usize = 4 * MAX_BLOCK_BYTES;
+
 /// The most blocks in one answer to a fetch.
 pub const MAX_FETCHED_BLOCKS: usize = 128;
 

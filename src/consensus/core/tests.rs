@@ -634,3 +634,21 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     let answer = Message::Certificates(Certificates { high_qc, high_tc: None });
     assert!(cluster.wires.contains(&(ReplicaIndex::new(3), from, answer)), "{:?}", cluster.wires);
 }
+
+/// CONS-D3. Every third proposal is lost, so blocks are certified but never three in a row.
+#[test]
+fn blocks_that_pile_up_without_a_commit_become_empty() {
+    let mut cluster = Cluster::by(Protocol::ChainedHotStuff, 4);
+    let is_lost = |_, _, message: &Message| matches!(message, Message::Proposal(proposal) if proposal.block.view().number().is_multiple_of(3));
+    let large = |number: u8| Command::new([number], vec![number; 2 << 20]).expect("below the limit");
+    (0..24)
+        .for_each(|number| cluster.give(u16::from(number % 4), Input::Submit(large(number))).expect("room"));
+    cluster.run_losing(120_000, is_lost);
+    let machine = cluster.cores[0].hotstuff();
+    let path = machine.tree.path(cluster.cores[0].high_qc().get().block).expect("it has voted for all");
+    let bytes: usize = path.iter().map(|block| block.size_bytes()).sum();
+    let most = crate::limits::MAX_UNCOMMITTED_BYTES;
+    assert!((most..most + MAX_BLOCK_BYTES).contains(&bytes), "{bytes} bytes in {} blocks", path.len());
+    cluster.run_losing(60_000, |_, _, _| false);
+    assert_eq!(cluster.cores[0].pending_commands(), 0);
+}

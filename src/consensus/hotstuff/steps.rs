@@ -10,8 +10,9 @@ use super::{
     phases::phases,
 };
 use crate::{
-    chain::block::Block,
+    chain::block::{Block, Payload},
     conduct::misbehaviour::{Checked, Spoken},
+    limits::MAX_UNCOMMITTED_BYTES,
     machine::{Agreement, Machine, Output},
     message::{Certificates, Message},
     storage::record::{Record, StoredProposal, VoteEntry},
@@ -59,7 +60,9 @@ impl Machine<HotStuff> {
             self.fetch.want(&justify);
             return false;
         };
-        let payload = self.payload_after(&path);
+        let is_piling_up =
+            path.iter().map(|block| block.size_bytes()).sum::<usize>() >= MAX_UNCOMMITTED_BYTES;
+        let payload = if is_piling_up { Payload::default() } else { self.payload_after(&path) }; // CONS-D3
         let entry_tc = entry.as_ref().map(|tc| tc.get().clone());
         let proposal = self.protocol.safety.propose(&mut self.signer, view, entry_tc, payload);
         let block = Arc::clone(&proposal.block);
