@@ -38,6 +38,11 @@ impl Room {
         self.bytes
     }
 
+    /// Returns the bytes of each block that an honest leader certainly gives a submitter with a backlog, on average.
+    pub(crate) fn fair_share(&self, submitters: usize) -> u64 {
+        (self.bytes.min(ALWAYS_TRIED) / (2 * submitters)) as u64
+    }
+
     /// A view ended without a certificate though it had the longest timer.
     pub(crate) fn view_failed(&mut self) {
         if !self.is_failing {

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
+    fairness::Fairness,
     message::{NewView, PbftMessage, Prepared, Status, ViewChange},
     patience::Patience,
 };
@@ -47,6 +48,7 @@ pub(crate) struct Pbft {
     /// Each replica's newest view change for a later view.
     pub(super) changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
     pub(super) patience: Patience,
+    pub(super) fairness: Fairness,
 }
 
 impl Pbft {
@@ -65,6 +67,7 @@ impl Pbft {
             change: None,
             changes: BTreeMap::new(),
             patience: Patience::new(size, config.times),
+            fairness: Fairness::default(),
         }
     }
 
@@ -138,8 +141,8 @@ impl Agreement for Machine<Pbft> {
             if look.some_wait {
                 self.spread_oldest();
             }
-            if look.some_are_left_out {
-                self.protocol.patience.forgive();
+            if look.some_are_left_out || !look.is_stuck && self.check_fairness(now) {
+                self.forgive();
                 self.give_up();
             }
         }
@@ -163,6 +166,7 @@ impl Agreement for Machine<Pbft> {
             self.protocol.patience.start(now, view);
         } else {
             self.protocol.patience.stop();
+            self.forgive();
         }
     }
 

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 
 use super::{
     agreement::Pbft,
+    fairness::Fairness,
     message::{NewView, PbftMessage, PbftRecord, Prepared, ViewChange, change_body, new_view_body},
     selection::Selection,
 };
@@ -19,7 +20,7 @@ use crate::{
         slot::Slot,
     },
 };
-use quorate_types::{ReplicaIndex, StatementKind, View};
+use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 impl Machine<Pbft> {
     /// Nothing was committed in time: asks for the next view, or says again that it does while too few others have (rule PBFT-V1).
@@ -35,6 +36,35 @@ impl Machine<Pbft> {
         } else {
             self.say_again();
         }
+    }
+
+    /// Rule PBFT-V6: forwards the commands that are held back. Returns whether some have waited too long since.
+    pub(super) fn check_fairness(&mut self, now: Millis) -> bool {
+        let (view, primary) = (self.protocol.view, self.primary(self.protocol.view));
+        if primary == self.me || self.protocol.target() != view {
+            return false;
+        }
+        let (height, share) =
+            (self.tree.committed_height(), self.room.fair_share(self.committee.size().replicas()));
+        let mut is_starved = false;
+        for submitter in
+            self.protocol.fairness.find_underserved(self.me, self.pending.backlogs(), height, share)
+        {
+            let commands = self.pending.oldest(Some(submitter));
+            let Some(newest) = commands.last().and_then(|command| self.pending.ticket(command)) else {
+                continue;
+            };
+            let since = self.protocol.fairness.note_forwarded(submitter, newest, now);
+            is_starved |= since.plus(self.protocol.patience.longest_wait(view)) <= now;
+            self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
+        }
+        is_starved
+    }
+
+    /// Starts the wait of every command again.
+    pub(super) fn forgive(&mut self) {
+        self.protocol.patience.forgive();
+        self.protocol.fairness = Fairness::default();
     }
 
     /// Rule PBFT-V2.
@@ -186,7 +216,7 @@ impl Machine<Pbft> {
         self.protocol.proposals.clear();
         self.protocol.changes.retain(|_, change| change.get().view > view);
         self.protocol.patience.begin();
-        self.protocol.patience.forgive();
+        self.forgive();
         let next = self.slot(self.tree.committed_height().next());
         self.protocol.prepares.enter(next);
         self.protocol.commits.enter(next);

@@ -41,6 +41,9 @@
 //!   checks them all.
 //! - **PBFT-V5** What a new view begins with follows from its view changes alone: the highest decided block in them, and of the blocks that they name on
 //!   top of it the one that was prepared in the latest view. The primary proposes that again before any other.
+//! - **PBFT-V6** While blocks are committed and a submitter's waiting commands get less than a fair share of them, a replica sends those
+//!   commands to the primary. If they still wait four times a view's time later, it gives the view up. A fair share is half of an equal part
+//!   of a block, and a block counts as at most a quarter of the largest, because the primary's may have shrunk (CONS-D3).
 //!
 //! A block that is decided in view v stays so. A quorum has committed to it, and had committed the one below. Any later view's quorum has an
 //! honest one of them: it has decided this block or a higher one by then, or names this one as prepared in v or later. No other block can be
@@ -57,6 +60,7 @@
 
 mod agreement;
 mod changes;
+mod fairness;
 mod handlers;
 mod message;
 mod patience;

@@ -70,6 +70,11 @@ impl Patience {
         self.caution = caution;
     }
 
+    /// Returns how long a command may wait while others are committed.
+    pub(super) fn longest_wait(&self, view: View) -> Millis {
+        self.duration(view).times(TURNS_TO_BE_SERVED)
+    }
+
     /// Whether the view has the longest time that there is.
     pub(super) fn is_longest(&self, view: View) -> bool {
         self.duration(view) >= self.times.most
@@ -121,7 +126,7 @@ impl Patience {
     ) -> Option<Look> {
         self.looks.take_if(|looks| *looks <= now)?;
         let before = std::mem::take(&mut self.oldest);
-        let most = self.duration(view).times(TURNS_TO_BE_SERVED);
+        let most = self.longest_wait(view);
         let mut look = Look { is_stuck: !std::mem::take(&mut self.progressed), ..Look::default() };
         for (submitter, command) in oldest {
             let since =

@@ -242,3 +242,37 @@ fn a_large_command_is_committed_once_the_links_carry_it_again() {
     cluster.run_losing(60_000, |_, _, _| false);
     assert_eq!(cluster.cores[0].pending_commands(), 0);
 }
+
+/// PBFT-V6. The primary fills blocks with its own commands, and takes one of each other submitter's ten in a step.
+#[test]
+fn a_primary_that_throttles_other_submitters_is_replaced() {
+    let mut cluster = cluster();
+    let numbered = |submitter: u16, number: u64| command(&format!("{submitter} {number}"));
+    for step in 0..30 {
+        for submitter in [0, 2, 3] {
+            let batch = (0..10).map(|number| numbered(submitter, 10 * step + number)).collect();
+            cluster.give(submitter, Input::QueueAll(batch)).expect("room");
+            cluster.give(submitter, Input::Seal).expect("no bad input");
+            let (from, message) =
+                (ReplicaIndex::new(submitter), Message::Commands(vec![numbered(submitter, step)]));
+            cluster.give(PRIMARY, Input::Message { from, message }).expect("room");
+        }
+        cluster.give(PRIMARY, Input::Submit(numbered(PRIMARY, step))).expect("room");
+        cluster.run_losing(200, |_, to, message| to == PRIMARY && matches!(message, Message::Commands(_)));
+    }
+    assert_eq!((cluster.cores[0].view(), cluster.cores[0].pending_commands()), (View::new(2), 0));
+}
+
+/// PBFT-V6.
+#[test]
+fn commands_that_their_submitter_keeps_from_the_primary_cause_no_view_change() {
+    let mut cluster = cluster();
+    for step in 0..30 {
+        cluster.give(3, Input::Submit(command(&format!("hidden {step}")))).expect("room");
+        cluster.give(0, Input::Submit(command(&format!("open {step}")))).expect("room");
+        cluster.run_losing(200, |from, to, message| {
+            (from, to) == (3, PRIMARY) && matches!(message, Message::Commands(_))
+        });
+    }
+    assert!(cluster.cores.iter().all(|core| core.view() == View::new(1) && core.pending_commands() < 5));
+}
