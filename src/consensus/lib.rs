@@ -177,7 +177,10 @@ pub use mempool::pending::Share;
 pub use message::{
     Asked, BlockRequest, BlockResponse, Certificates, ChunkRequest, Chunks, Gone, Message, Proposal, Timeout,
 };
-pub use pbft::{NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, ViewChange};
+pub use pbft::{
+    NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, Suspicion,
+    SuspicionCertificate, ViewChange,
+};
 pub use storage::{
     archive::ArchiveError,
     base::{Base, HotStuffSafety, Restated, RestatedSafety},

@@ -123,6 +123,8 @@ capabilities! {
     is_numbered since 2;
     /// Consensus may send outlines and write checksums to its journal, which the oldest releases cannot read.
     allows_outlines_and_checksums since 2;
+    /// PBFT sends non-binding suspicions before a view change, which earlier releases cannot read (PBFT-V7).
+    suspects_before_view_changes since 3;
     /// The database stores large windows as arrays and has a size limit by default.
     packs_large_windows since 2;
 

@@ -158,6 +158,9 @@ impl Epochs {
                 remembered.reported = reported;
             }
             let Some(ending) = remembered.base.as_ref().and_then(Ending::of) else {
+                if seat.genesis.rules.suspects_before_view_changes() {
+                    opened.enable_suspicions();
+                }
                 // While the rules are 1, a peer may run a program that knows no others, and this replica may return to one.
                 let opened = if seat.genesis.rules.allows_outlines_and_checksums() {
                     opened

@@ -52,6 +52,13 @@ impl Core {
         })
     }
 
+    /// Makes PBFT send suspicions before view changes (rule PBFT-V7). Call it after each start, at all replicas of an epoch or at none.
+    pub fn enable_suspicions(&mut self) {
+        if let ByProtocol::Pbft(machine) = &mut self.0 {
+            machine.enable_suspicions();
+        }
+    }
+
     /// Takes one input at a time on the driver's monotonic clock.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use super::{
     fairness::Fairness,
     message::{NewView, PbftMessage, Prepared, Status, ViewChange},
     patience::Patience,
+    suspicion::Suspicions,
 };
 use crate::{
     chain::block::Block,
@@ -49,6 +50,7 @@ pub(crate) struct Pbft {
     pub(super) changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
     pub(super) patience: Patience,
     pub(super) fairness: Fairness,
+    pub(super) suspicions: Suspicions,
 }
 
 impl Pbft {
@@ -68,6 +70,7 @@ impl Pbft {
             changes: BTreeMap::new(),
             patience: Patience::new(size, config.times),
             fairness: Fairness::default(),
+            suspicions: Suspicions::new(config.times.most),
         }
     }
 
@@ -143,11 +146,11 @@ impl Agreement for Machine<Pbft> {
             }
             if look.some_are_left_out || !look.is_stuck && self.check_fairness(now) {
                 self.forgive();
-                self.give_up();
+                self.give_up(now);
             }
         }
         if self.protocol.patience.is_over(now) {
-            self.give_up();
+            self.give_up(now);
         }
     }
 
@@ -184,9 +187,7 @@ impl Agreement for Machine<Pbft> {
 
     fn own_statements(&self) -> Vec<Message> {
         let open = self.protocol.proposals.values().flat_map(|block| self.said_of(block));
-        let change = self.protocol.change.iter().filter(|change| change.view > self.protocol.view);
-        let change = change.map(|change| PbftMessage::ViewChange(change.clone()));
-        [self.status()].into_iter().chain(open.chain(change).map(Message::Pbft)).collect()
+        [self.status()].into_iter().chain(open.map(Message::Pbft)).chain(self.own_view_change()).collect()
     }
 
     fn position(&self) -> Option<Message> {

@@ -24,15 +24,20 @@ use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 impl Machine<Pbft> {
     /// Nothing was committed in time: asks for the next view, or says again that it does while too few others have (rule PBFT-V1).
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn give_up(&mut self, now: Millis) {
         self.observer.give_up(self.protocol.view, self.primary(self.protocol.view));
         let target = self.protocol.target();
         let asked = self.protocol.changes.values().filter(|change| change.get().view >= target).count();
         if target == self.protocol.view || asked >= self.committee.size().quorum() {
-            if self.protocol.patience.is_longest(target) {
+            let is_repeated = self.protocol.suspicions.sent_at(self.me, target.next()).is_some();
+            if self.protocol.patience.is_longest(target) && !is_repeated {
                 self.room.view_failed();
             }
-            self.ask_for(target.next());
+            if self.protocol.suspicions.is_enabled {
+                self.suspect(now, target.next());
+            } else {
+                self.ask_for(target.next());
+            }
         } else {
             self.say_again();
         }
@@ -67,10 +72,26 @@ impl Machine<Pbft> {
         self.protocol.fairness = Fairness::default();
     }
 
+    pub(super) fn may_ask_for(&self, view: View) -> bool {
+        let has_begun = self.protocol.view.max(self.protocol.high_qc.get().view) >= view;
+        !has_begun && !self.is_silent() && self.signer.newest(StatementKind::ViewChange).view < view
+    }
+
+    /// Returns this replica's view change for a view that has not begun, after the suspicions that it rests on.
+    pub(super) fn own_view_change(&self) -> Vec<Message> {
+        let Some(change) = self.protocol.change.as_ref().filter(|change| change.view > self.protocol.view)
+        else {
+            return Vec::new();
+        };
+        let certificate = self.protocol.suspicions.certificate.iter().filter(|it| it.view == change.view);
+        let messages =
+            certificate.cloned().map(PbftMessage::Suspected).chain([PbftMessage::ViewChange(change.clone())]);
+        messages.map(Message::Pbft).collect()
+    }
+
     /// Rule PBFT-V2.
-    fn ask_for(&mut self, view: View) {
-        let has_begun = self.protocol.high_qc.get().view >= view;
-        if has_begun || self.is_silent() || self.signer.newest(StatementKind::ViewChange).view >= view {
+    pub(super) fn ask_for(&mut self, view: View) {
+        if !self.may_ask_for(view) {
             return;
         }
         let decided = self.protocol.high_qc.get().clone();
@@ -81,9 +102,9 @@ impl Machine<Pbft> {
         let signature = self.signer.sign(StatementKind::ViewChange, Slot::view(view), &body);
         let change = ViewChange { view, decided, prepared, sender: self.me, signature };
         self.outputs.push_back(Output::Persist(Record::Pbft(PbftRecord::ViewChange(change.clone()))));
-        self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::ViewChange(change.clone()))));
         self.protocol.changes.insert(self.me, Verified::vouch(change.clone()));
         self.protocol.change = Some(change);
+        self.outputs.extend(self.own_view_change().into_iter().map(Output::Broadcast));
         self.protocol.patience.begin();
     }
 

@@ -31,6 +31,8 @@ impl Machine<Pbft> {
             PbftMessage::Prepare(vote) => self.handle_vote(now, from, StatementKind::Prepare, vote),
             PbftMessage::Commit(vote) => self.handle_vote(now, from, StatementKind::Commit, vote),
             PbftMessage::ViewChange(change) => self.handle_view_change(from, change),
+            PbftMessage::Suspicion(suspicion) => self.handle_suspicion(now, from, suspicion),
+            PbftMessage::Suspected(certificate) => self.handle_suspicion_certificate(certificate),
             PbftMessage::NewView(new_view) => self.handle_new_view(new_view),
             PbftMessage::Status(status) => self.handle_status(now, from, status),
             PbftMessage::Wanted(block) => {
@@ -114,6 +116,10 @@ impl Machine<Pbft> {
         }
         if vote.view < self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
+        }
+        if self.protocol.suspicions.is_enabled && self.protocol.target() > vote.view {
+            // PBFT-V7: its sender has missed the suspicions, and this replica cannot vote until it follows them.
+            self.answer_stale(now, from, self.own_view_change());
         }
         if !self.is_open(vote.height) {
             return Err(Rejected::ViewAhead);

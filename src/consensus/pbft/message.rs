@@ -43,6 +43,10 @@ pub enum PbftMessage {
     Block(Arc<Block>),
     /// Answers a fetch with committed blocks, lowest first (rule CONS-F1).
     Decided(#[borsh(deserialize_with = "decided")] Vec<CommittedBlock>),
+    /// Its sender wants a later view (rule PBFT-V7).
+    Suspicion(Suspicion),
+    /// A quorum does. It precedes each view change that rests on it.
+    Suspected(SuspicionCertificate),
 }
 
 impl PbftMessage {
@@ -57,7 +61,9 @@ impl PbftMessage {
             | Self::ViewChange(_)
             | Self::NewView(_)
             | Self::Status(_)
-            | Self::Wanted(_) => false,
+            | Self::Wanted(_)
+            | Self::Suspicion(_)
+            | Self::Suspected(_) => false,
         }
     }
 }
@@ -140,6 +146,29 @@ impl ViewChange {
     }
 }
 
+/// Its sender's wish for a later view. It counts only on that sender's own link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Suspicion {
+    /// The view that it wants.
+    pub view: View,
+    /// The sender's signature over the view.
+    pub signature: Signature,
+}
+
+/// A quorum's suspicions for one view. Whoever receives it asks for that view.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct SuspicionCertificate {
+    /// The view that they want.
+    pub view: View,
+    /// The signatures by signer, in ascending order.
+    #[borsh(deserialize_with = "signatures")]
+    pub signatures: Vec<(ReplicaIndex, Signature)>,
+}
+
+fn signatures<R: io::Read>(reader: &mut R) -> io::Result<Vec<(ReplicaIndex, Signature)>> {
+    bounded_list(reader, MAX_REPLICAS)
+}
+
 /// How a view begins (rule PBFT-V4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NewView {
@@ -208,6 +237,8 @@ pub enum PbftRecord {
     NewView(NewView),
     /// In a base: a block that this replica committed to in an earlier view.
     Prepared(Prepared),
+    /// The suspicions for which this replica asks for a view. Its view change follows.
+    Suspected(SuspicionCertificate),
 }
 
 /// What a replica restates in PBFT (rule CONS-K3).

@@ -44,6 +44,9 @@
 //! - **PBFT-V6** While blocks are committed and a submitter's waiting commands get less than a fair share of them, a replica sends those
 //!   commands to the primary. If they still wait four times a view's time later, it gives the view up. A fair share is half of an equal part
 //!   of a block, and a block counts as at most a quarter of the largest, because the primary's may have shrunk (CONS-D3).
+//! - **PBFT-V7** Where the committee uses suspicions, a replica that gives a view up only sends a signed *suspicion*, and keeps voting. It
+//!   joins those of f + 1 others. With a quorum of them it stores them, asks for the view, and sends them before its view change. Whoever
+//!   receives such a quorum does the same. So no honest replica stops voting while the others stay in the view.
 //!
 //! A block that is decided in view v stays so. A quorum has committed to it, and had committed the one below. Any later view's quorum has an
 //! honest one of them: it has decided this block or a higher one by then, or names this one as prepared in v or later. No other block can be
@@ -67,6 +70,10 @@ mod patience;
 mod recovery;
 mod selection;
 mod steps;
+mod suspicion;
 
 pub(crate) use agreement::Pbft;
-pub use message::{NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, ViewChange};
+pub use message::{
+    NewView, PbftMessage, PbftRecord, PbftSafety, PrePrepare, Prepared, Status, Suspicion,
+    SuspicionCertificate, ViewChange,
+};

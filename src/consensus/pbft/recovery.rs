@@ -33,6 +33,10 @@ impl Machine<Pbft> {
                 }
                 Ok(())
             }
+            PbftRecord::Suspected(certificate) => {
+                self.protocol.suspicions.certificate = Some(certificate);
+                Ok(())
+            }
             PbftRecord::NewView(new_view) => {
                 if new_view.view > self.protocol.view
                     && let Some(decided) = self.begin(new_view)
@@ -71,7 +75,8 @@ impl Machine<Pbft> {
         let Pbft { new_view, change, proposals, prepares, commits, prepared, .. } = &self.protocol;
         let own = |votes: &Votes, height: &Height| votes.of(self.slot(*height), self.me).cloned();
         let began = new_view.iter().cloned().map(PbftRecord::NewView);
-        let asked = change.iter().cloned().map(PbftRecord::ViewChange);
+        let suspected = self.protocol.suspicions.certificate.iter().cloned().map(PbftRecord::Suspected);
+        let asked = suspected.chain(change.iter().cloned().map(PbftRecord::ViewChange));
         let prepares = proposals.keys().filter_map(|height| own(prepares, height)).map(PbftRecord::Prepare);
         let commit = prepared.clone().map(|prepared| match own(commits, &prepared.header.height) {
             Some(vote) => PbftRecord::Commit { vote, prepared },

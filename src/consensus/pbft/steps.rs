@@ -198,8 +198,7 @@ impl Machine<Pbft> {
         let mut messages = vec![self.status()];
         let lowest = self.protocol.proposals.first_key_value().map(|(_, block)| self.said_of(block));
         messages.extend(lowest.into_iter().flatten().map(Message::Pbft));
-        let change = self.protocol.change.iter().filter(|change| change.view > self.protocol.view);
-        messages.extend(change.map(|change| Message::Pbft(PbftMessage::ViewChange(change.clone()))));
+        messages.extend(self.own_view_change());
         self.outputs.extend(messages.into_iter().map(Output::Broadcast));
     }
 }

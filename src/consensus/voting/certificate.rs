@@ -209,6 +209,12 @@ impl Verified<TimeoutCertificate> {
     }
 }
 
+/// Returns the bytes that a suspicion signs (rule PBFT-V7). No statement or document starts like them.
+pub(crate) fn suspicion_bytes(committee: &Committee, view: View) -> Vec<u8> {
+    borsh::to_vec(&(b"quorate/suspicion/1\0", committee.consensus_domain(), view))
+        .expect("writing to memory does not fail")
+}
+
 pub(crate) fn check_signature(
     committee: &Committee,
     signer: ReplicaIndex,

@@ -7,7 +7,7 @@ use borsh::BorshSerialize;
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    certificate::{QuorumCertificate, statement},
+    certificate::{QuorumCertificate, statement, suspicion_bytes},
     slot::Slot,
     vote::Vote,
 };
@@ -57,6 +57,11 @@ impl Signer {
         assert!(self.newest(kind) < slot, "one {kind:?} a slot, and none for an earlier one");
         self.newest.insert(kind, slot);
         self.key.sign(&statement(&self.committee, kind, body))
+    }
+
+    /// Signs a suspicion. It binds nobody, so it has no slot (rule PBFT-V7).
+    pub(crate) fn sign_suspicion(&self, view: View) -> Signature {
+        self.key.sign(&suspicion_bytes(&self.committee, view))
     }
 
     /// Signs a vote of this kind for a block, in a view.

@@ -157,7 +157,7 @@ impl Rules {
             PbftRecord::Prepare(vote) => ("prepare", (vote.view, vote.height)),
             PbftRecord::Commit { vote, .. } => ("commit", (vote.view, vote.height)),
             PbftRecord::ViewChange(change) => ("view change", (change.view, Height::ZERO)),
-            PbftRecord::NewView(_) | PbftRecord::Prepared(_) => return,
+            PbftRecord::NewView(_) | PbftRecord::Prepared(_) | PbftRecord::Suspected(_) => return,
         };
         self.signed.votes += 1;
         let earlier = self.slots.insert(kind, slot);

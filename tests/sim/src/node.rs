@@ -140,6 +140,8 @@ pub struct Node {
     disk: SimDisk,
     salts: Stream,
     segment_bytes: u64,
+    /// Whether PBFT sends suspicions, as under rules 3.
+    pub(crate) uses_suspicions: bool,
     plant: Option<Plant>,
     telemetry: Option<Arc<Telemetry>>,
     running: Option<Running>,
@@ -179,7 +181,19 @@ impl Node {
         telemetry: Option<Arc<Telemetry>>,
     ) -> Self {
         let (running, fuse, incarnation) = (None, None, 0);
-        Self { config, clock, disk, salts, segment_bytes, plant, telemetry, running, fuse, incarnation }
+        Self {
+            uses_suspicions: true,
+            config,
+            clock,
+            disk,
+            salts,
+            segment_bytes,
+            plant,
+            telemetry,
+            running,
+            fuse,
+            incarnation,
+        }
     }
 
     /// Opens the journal and becomes the replica that it tells of.
@@ -242,7 +256,12 @@ impl Node {
             salt: Salt::new(salt),
             segment_bytes: self.segment_bytes,
         };
-        History::open(self.disk.clone(), config, self.config.clone()).map_err(|error| error.to_string())
+        let opened = History::open(self.disk.clone(), config, self.config.clone());
+        let (history, mut core, recovered) = opened.map_err(|error| error.to_string())?;
+        if self.uses_suspicions {
+            core.enable_suspicions();
+        }
+        Ok((history, core, recovered))
     }
 
     /// Gives the core an input; nothing happens while the replica is down.

@@ -216,6 +216,12 @@ pub struct Scenario {
 }
 
 impl Scenario {
+    /// Returns whether PBFT sends suspicions. A fifth of the seeds change views as earlier rules do.
+    #[must_use]
+    pub const fn uses_suspicions(&self) -> bool {
+        !self.seed.is_multiple_of(5)
+    }
+
     /// Whether a replica keeps to the rules.
     #[must_use]
     pub fn is_honest(&self, replica: ReplicaIndex) -> bool {

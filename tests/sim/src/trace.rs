@@ -101,6 +101,8 @@ fn fingerprint_of_pbft(message: &PbftMessage) -> [u64; 3] {
         PbftMessage::ViewChange(change) => [18, change.view.number(), first(change.signature)],
         PbftMessage::NewView(new_view) => [19, new_view.view.number(), first(new_view.signature)],
         PbftMessage::Status(status) => [20, status.view.number(), status.decided.height.number()],
+        PbftMessage::Suspicion(suspicion) => [40, suspicion.view.number(), first(suspicion.signature)],
+        PbftMessage::Suspected(certificate) => [41, certificate.view.number(), 0],
         PbftMessage::Wanted(block) => [21, first_of(block.as_bytes()), 0],
         PbftMessage::Block(block) => [22, block.height().number(), first_of(block.id().as_bytes())],
         PbftMessage::Decided(blocks) => {
@@ -201,6 +203,8 @@ fn describe_pbft(message: &PbftMessage) -> String {
         }
         PbftMessage::NewView(new_view) => format!("new view v{}", new_view.view),
         PbftMessage::Status(Status { view, decided }) => format!("is at v{view} h{}", decided.height),
+        PbftMessage::Suspicion(suspicion) => format!("suspicion for v{}", suspicion.view),
+        PbftMessage::Suspected(certificate) => format!("a quorum's suspicions for v{}", certificate.view),
         PbftMessage::Wanted(block) => format!("asks for {block:?}"),
         PbftMessage::Block(block) => format!("gives h{} {:?}", block.height(), block.id()),
         PbftMessage::Decided(blocks) => {

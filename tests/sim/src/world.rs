@@ -580,5 +580,7 @@ fn seat(scenario: &Scenario, config: Config) -> Seat {
     let salts = Stream::new(seed, Cause::Disk, place + 1000);
     let clock = scenario.clocks[me.as_usize()];
     let telemetry = scenario.telemetry.clone();
-    Seat::Honest(Box::new(Node::new(config, clock, disk, salts, scenario.segment_bytes, plant, telemetry)))
+    let mut node = Node::new(config, clock, disk, salts, scenario.segment_bytes, plant, telemetry);
+    node.uses_suspicions = scenario.uses_suspicions();
+    Seat::Honest(Box::new(node))
 }

@@ -356,7 +356,9 @@ fn replaying_a_base_drops_the_blocks_that_it_does_not_restate() {
     (0..4).for_each(|place| name_state(&mut cluster, place, "state"));
     cluster.settle();
     let mut recovery = crate::Recovery::new(super::config(4, 0));
-    recovery.record(Record::Block(cluster.committed[0][2].block.clone())).expect("any block may be stored");
+    recovery
+        .record(Record::Block(std::sync::Arc::clone(&cluster.committed[0][2].block)))
+        .expect("any block may be stored");
     let safety =
         crate::machine::Agreement::restate(crate::Recovery::new(super::config(4, 0)).finish().hotstuff());
     let base = crate::storage::base::ReadBase {

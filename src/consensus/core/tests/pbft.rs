@@ -276,3 +276,67 @@ fn commands_that_their_submitter_keeps_from_the_primary_cause_no_view_change() {
     }
     assert!(cluster.cores.iter().all(|core| core.view() == View::new(1) && core.pending_commands() < 5));
 }
+
+fn suspecting_cluster() -> Cluster {
+    let mut cluster = cluster();
+    cluster.cores.iter_mut().for_each(Core::enable_suspicions);
+    cluster
+}
+
+/// PBFT-V7.
+#[test]
+fn a_replica_votes_again_after_its_links_have_paused() {
+    let mut cluster = suspecting_cluster();
+    for paused in [3, 2] {
+        cluster.give(paused, Input::Submit(command(&format!("during {paused}")))).expect("room");
+        cluster.run_losing(2_500, |_, to, _| to == paused);
+        cluster.run_losing(20_000, |_, _, _| false);
+    }
+    cluster.give(2, Input::Submit(command("after"))).expect("room");
+    cluster.run_losing(100, |from, _, _| from == 0);
+    for core in &cluster.cores[1..] {
+        assert_eq!(
+            (core.view(), core.committed_height()),
+            (View::new(1), Height::new(3)),
+            "both are in the quorum"
+        );
+    }
+}
+
+/// PBFT-V7.
+#[test]
+fn a_replica_that_alone_saw_a_quorum_of_suspicions_takes_the_others_along_after_a_restart() {
+    let mut cluster = suspecting_cluster();
+    cluster.give(0, Input::Submit(command("one"))).expect("room");
+    cluster.run_losing(1_000, |from, to, message| {
+        from == PRIMARY
+            || matches!(message, Message::Pbft(_))
+                && (to != 3 || !matches!(message, Message::Pbft(PbftMessage::Suspicion(_))))
+    });
+    let asked = |journal: &Vec<Record>| {
+        journal.iter().any(|it| matches!(it, Record::Pbft(PbftRecord::ViewChange(_))))
+    };
+    assert_eq!(cluster.journals.iter().map(asked).collect::<Vec<_>>(), [false, false, false, true]);
+    cluster.restart(3);
+    cluster.cores[3].enable_suspicions();
+    cluster.run_losing(0, |from, _, _| from == PRIMARY);
+    assert_eq!((cluster.cores[0].view(), cluster.cores[0].pending_commands()), (View::new(2), 0));
+}
+
+/// PBFT-V7.
+#[test]
+fn forged_or_too_few_suspicions_change_no_view() {
+    let (mut cluster, view) = (suspecting_cluster(), View::new(2));
+    let bytes = crate::voting::certificate::suspicion_bytes(&committee_by(Protocol::Pbft, 4), view);
+    let stolen = crate::Suspicion { view, signature: key(2).sign(&bytes) };
+    assert!(cluster.give(0, pbft(3, PbftMessage::Suspicion(stolen))).is_err());
+    for keys in [&[1, 2][..], &[1, 2, 2]] {
+        let signatures =
+            (1..).map(ReplicaIndex::new).zip(keys.iter().map(|of| key(*of).sign(&bytes))).collect();
+        let certificate = crate::SuspicionCertificate { view, signatures };
+        assert!(cluster.give(0, pbft(3, PbftMessage::Suspected(certificate))).is_err());
+    }
+    cluster.give(0, pbft(2, PbftMessage::Suspicion(stolen))).expect("it is its own");
+    let joins = |(.., message): &(_, _, Message)| matches!(message, Message::Pbft(PbftMessage::Suspicion(_)));
+    assert!(!cluster.wires.iter().any(joins) && cluster.journals[0].is_empty());
+}

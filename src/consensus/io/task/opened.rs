@@ -128,6 +128,11 @@ impl Opened {
         Self { keeps_formats_1: true, ..self }
     }
 
+    /// As [`Core::enable_suspicions`].
+    pub fn enable_suspicions(&mut self) {
+        self.core.enable_suspicions();
+    }
+
     /// Closes the epoch, the application's state being this one (rule CONS-E4), durably; `None` when the journal was lost before.
     ///
     /// # Errors

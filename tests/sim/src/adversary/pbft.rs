@@ -188,6 +188,8 @@ impl PbftTraitor {
             | PbftMessage::Prepare(_)
             | PbftMessage::NewView(_)
             | PbftMessage::Wanted(_)
+            | PbftMessage::Suspicion(_)
+            | PbftMessage::Suspected(_)
             | PbftMessage::Block(_) => vec![message],
         }
     }

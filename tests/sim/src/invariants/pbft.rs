@@ -85,6 +85,8 @@ impl Invariants {
             PbftMessage::NewView(_)
             | PbftMessage::Status(_)
             | PbftMessage::Wanted(_)
+            | PbftMessage::Suspicion(_)
+            | PbftMessage::Suspected(_)
             | PbftMessage::Block(_)
             | PbftMessage::Decided(_) => {}
         }

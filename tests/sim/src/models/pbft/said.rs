@@ -69,6 +69,8 @@ impl Statement {
             }
             PbftMessage::Status(_)
             | PbftMessage::Wanted(_)
+            | PbftMessage::Suspicion(_)
+            | PbftMessage::Suspected(_)
             | PbftMessage::Block(_)
             | PbftMessage::Decided(_) => None,
         }

@@ -1,0 +1,141 @@
+//! Suspicions: a replica asks for a later view only once a quorum wants one (rule PBFT-V7).
+//!
+//! A view change is binding (PBFT-N6), so a replica that sends one alone votes no more. A suspicion binds nobody, and is not journaled.
+//! Invariant: whoever has signed a view change for a quorum's suspicions can show them, also after a restart.
+
+use std::collections::BTreeMap;
+
+use super::{
+    agreement::Pbft,
+    message::{PbftMessage, PbftRecord, Suspicion, SuspicionCertificate},
+};
+use crate::{
+    machine::{Machine, Output, Rejected},
+    message::Message,
+    storage::record::Record,
+    voting::certificate::{CertificateError, check_signature, check_signers, suspicion_bytes},
+};
+use quorate_types::{Committee, Millis, ReplicaIndex, Signature, View};
+
+/// For how many of the longest timers a suspicion counts. Its sender repeats it while it lasts, so unrelated outages do not add up.
+const LIFETIME_TIMERS: u64 = 2;
+
+impl SuspicionCertificate {
+    fn check(&self, committee: &Committee) -> Result<(), CertificateError> {
+        check_signers(committee, self.signatures.iter().map(|(signer, _)| *signer))?;
+        let bytes = suspicion_bytes(committee, self.view);
+        self.signatures
+            .iter()
+            .try_for_each(|(signer, signature)| check_signature(committee, *signer, &bytes, signature))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Suspicions {
+    /// Whether the committee uses them. Replicas of earlier releases cannot read them.
+    pub(super) is_enabled: bool,
+    /// Each replica's newest one, and when it was last sent or received.
+    newest: BTreeMap<ReplicaIndex, (Suspicion, Millis)>,
+    lifetime: Millis,
+    /// That of the newest view that this replica has asked for by one.
+    pub(super) certificate: Option<SuspicionCertificate>,
+}
+
+impl Suspicions {
+    pub(super) const fn new(longest_timer: Millis) -> Self {
+        Self {
+            is_enabled: false,
+            newest: BTreeMap::new(),
+            lifetime: longest_timer.times(LIFETIME_TIMERS),
+            certificate: None,
+        }
+    }
+
+    /// Returns the signatures that want this view and have not expired.
+    fn of(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
+        let current =
+            self.newest.iter().filter(|(_, (it, at))| it.view == view && now < at.plus(self.lifetime));
+        current.map(|(signer, (suspicion, _))| (*signer, suspicion.signature)).collect()
+    }
+
+    /// Returns when a replica last sent a suspicion for this view.
+    pub(super) fn sent_at(&self, sender: ReplicaIndex, view: View) -> Option<Millis> {
+        self.newest.get(&sender).filter(|(suspicion, _)| suspicion.view == view).map(|(_, at)| *at)
+    }
+}
+
+impl Machine<Pbft> {
+    pub(crate) const fn enable_suspicions(&mut self) {
+        self.protocol.suspicions.is_enabled = true;
+    }
+
+    /// Broadcasts that this replica wants the view, and asks for it if that makes a quorum.
+    pub(super) fn suspect(&mut self, now: Millis, view: View) {
+        if self.may_ask_for(view) {
+            let suspicion = Suspicion { view, signature: self.signer.sign_suspicion(view) };
+            self.protocol.suspicions.newest.insert(self.me, (suspicion, now));
+            self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::Suspicion(suspicion))));
+            self.count_suspicions(now, view);
+        }
+    }
+
+    pub(super) fn handle_suspicion(
+        &mut self,
+        now: Millis,
+        from: ReplicaIndex,
+        suspicion: Suspicion,
+    ) -> Result<(), Rejected> {
+        let Suspicion { view, signature } = suspicion;
+        if !self.protocol.suspicions.is_enabled {
+            return Err(Rejected::OtherProtocol);
+        }
+        if view <= self.protocol.target() {
+            // Its sender has missed the quorum, or the view's beginning.
+            let answer = self.own_view_change();
+            self.answer_stale(now, from, [self.status()].into_iter().chain(answer));
+            return Ok(());
+        }
+        let newest = &mut self.protocol.suspicions.newest;
+        if newest.get(&from).is_none_or(|(known, _)| *known != suspicion) {
+            check_signature(&self.committee, from, &suspicion_bytes(&self.committee, view), &signature)?;
+        }
+        newest.insert(from, (suspicion, now));
+        let Pbft { suspicions, patience, .. } = &self.protocol;
+        let others = suspicions.of(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
+        // A replica that only joins may have no timer, so it repeats its suspicion when the others repeat theirs.
+        let is_due = suspicions.sent_at(self.me, view).is_none_or(|at| at.plus(patience.base()) <= now);
+        if others >= self.committee.size().one_honest() && is_due {
+            self.suspect(now, view);
+        }
+        self.count_suspicions(now, view);
+        Ok(())
+    }
+
+    pub(super) fn handle_suspicion_certificate(
+        &mut self,
+        certificate: SuspicionCertificate,
+    ) -> Result<(), Rejected> {
+        if !self.protocol.suspicions.is_enabled {
+            return Err(Rejected::OtherProtocol);
+        }
+        if self.may_ask_for(certificate.view) {
+            certificate.check(&self.committee)?;
+            self.follow(certificate);
+        }
+        Ok(())
+    }
+
+    fn count_suspicions(&mut self, now: Millis, view: View) {
+        let signatures = self.protocol.suspicions.of(view, now);
+        if signatures.len() >= self.committee.size().quorum() && self.may_ask_for(view) {
+            self.follow(SuspicionCertificate { view, signatures });
+        }
+    }
+
+    fn follow(&mut self, certificate: SuspicionCertificate) {
+        let view = certificate.view;
+        self.outputs.push_back(Output::Persist(Record::Pbft(PbftRecord::Suspected(certificate.clone()))));
+        self.protocol.suspicions.certificate = Some(certificate);
+        self.ask_for(view);
+    }
+}
