@@ -108,8 +108,8 @@ pub(crate) struct Rounds {
     sources: BTreeMap<SourceId, UnixMillis>,
     /// That of the newest closed window.
     selection: Option<Arc<SeriesSelection>>,
-    /// The selectors that were added recently, and since when all that they name is kept.
-    added: Vec<(UnixMillis, Arc<SeriesSelection>)>,
+    /// Recent changes: since when, the selectors that were added, and the selection before.
+    added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
     /// The intervals from before the start, until a source's series have had time to show their own.
     inherited: Option<ExportIntervals>,
     /// The intervals as of the newest closed window, if they are not saved yet.
@@ -155,12 +155,12 @@ impl Rounds {
         length: Millis,
     ) {
         let start = window.start(length);
-        self.added.retain(|(since, _)| start.since(*since) < longest_interval(length));
+        self.added.retain(|(since, ..)| start.since(*since) < longest_interval(length));
         let before = self.selection.replace(Arc::clone(selection));
         if let Some(before) = before.filter(|before| before.digest() != selection.digest()) {
             let added =
                 selection.selectors().iter().filter(|it| before.selectors().binary_search(it).is_err());
-            self.added.push((start, Arc::new(SeriesSelection::new(added))));
+            self.added.push((start, Arc::new(SeriesSelection::new(added)), before));
         }
     }
 
@@ -236,9 +236,15 @@ impl Rounds {
             }
             // A new selector may name siblings that have not exported since, and that are slower than any known series.
             // Only what it names becomes a bound.
-            let slowest = interval.max(length.times(SLOW_WINDOWS));
-            for (_, added) in self.added.iter().filter(|(since, _)| is_within(*since, slowest)) {
-                let named = metric.sampled.iter().filter(|key| added.names(key));
+            for (since, added, before) in &self.added {
+                // A series that was read before says nothing about the interval of those that were not.
+                let wait = |key| {
+                    if before.names(key) { longest_interval(length) } else { length.times(SLOW_WINDOWS) }
+                };
+                let named = metric
+                    .sampled
+                    .iter()
+                    .filter(|key| added.names(key) && is_within(*since, interval.max(wait(key))));
                 awaited.extend(named.map(|key| unseen_like((*key).clone(), SIBLINGS)));
             }
         }

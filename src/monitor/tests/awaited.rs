@@ -241,3 +241,30 @@ fn a_slow_workers_lost_export_keeps_the_sum_a_bound_until_its_next_one() {
     let seen = run(&mut monitor, &[&fast, &[52, 112, 232]], 24, gauge);
     assert_eq!(seen[20..], ["unseen", "unseen", "unseen", ""]);
 }
+
+#[test]
+fn a_wider_selector_waits_for_slow_workers_with_short_windows_too() {
+    let length = Millis::from_secs(2);
+    let mut monitor = Monitor::new(MonitorParameters { window: length, ..parameters() }, STARTED_AT);
+    let key = SeriesKey {
+        attributes: [("worker".to_owned(), AttributeValue::Integer(0))].into(),
+        ..series("pollers")
+    };
+    let narrow = Selector { source: None, name: key.name.clone(), attributes: key.attributes.clone() };
+    let wide = Selector { attributes: Attributes::new(), ..narrow.clone() };
+    monitor.select(Arc::new(SeriesSelection::new([&narrow])));
+    let mut last_bound = 0;
+    for second in (1..140).step_by(2) {
+        if second == 21 {
+            monitor.select(Arc::new(SeriesSelection::new([&narrow, &wide])));
+        }
+        let (now, mut batch) = (STARTED_AT.plus(Millis::from_secs(second)), Batch::default());
+        batch.push(&key, gauge(second));
+        monitor.ingest(&batch, now);
+        let closed = monitor.close(quorate_types::WindowIndex::containing(now, length)).expect("it is open");
+        if closed.summary.series.values().any(SeriesSummary::is_awaited) {
+            last_bound = second;
+        }
+    }
+    assert!((100..115).contains(&last_bound), "{last_bound}");
+}
