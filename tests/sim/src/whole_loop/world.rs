@@ -228,12 +228,10 @@ impl World<'_, '_> {
                 && !fresh.holds(None)
                 && !Exception::VARIANTS.iter().any(|it| fresh.holds(Some(*it)));
             self.containment.note_plan(scenario, index, plan, is_repeated, self.now);
-            if claim.holds(None) {
-                self.count(if plan.reason == Reason::Rollback {
-                    Count::Rollback
-                } else {
-                    Count::Plan(watch.kind)
-                });
+            if plan.reason == Reason::Rollback && self.have_failures_risen(index) {
+                self.count(Count::Rollback);
+            } else if claim.holds(None) {
+                self.count(Count::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
                     self.count(Count::ScaleDown);
                 }
@@ -248,6 +246,19 @@ impl World<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a DAG has had more failures in a span since its last plan was decided than in the span before.
+    fn have_failures_risen(&self, index: usize) -> bool {
+        let (watch, Some(applied)) = (&self.scenario.watches[index], self.targets[index].answered) else {
+            return false;
+        };
+        let history = &self.engines[watch.engine].history;
+        let total = |time: Seconds| {
+            usize::try_from(time).ok().and_then(|time| history.get(time)).map_or(0, |it| it.failed[watch.dag])
+        };
+        let in_span = |end: Seconds| total(end) - total(end.saturating_sub(SPAN));
+        (applied..=self.now).any(|end| in_span(end) > in_span(applied.saturating_sub(WINDOW)))
     }
 
     fn check_status_and_deadlines(&mut self) -> Result<(), String> {
