@@ -460,9 +460,9 @@ impl fmt::Display for Hold {
                 f,
                 "something else has reset the target after {times} plans; it gets no plan until `quorate resume`"
             ),
-            Self::PausedByHand => {
-                f.write_str("a person has paused the target, and the policy lacks `undo_manual_pause = true`")
-            }
+            Self::PausedByHand => f.write_str(
+                "the target was paused, but not by a plan, and the policy lacks `undo_manual_pause = true`",
+            ),
             Self::ChangedByHand { until } => {
                 write!(f, "the target was changed by hand; cooldown until {}", Utc(*until))
             }
