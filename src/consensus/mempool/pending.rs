@@ -88,18 +88,6 @@ struct Queue {
     entries: VecDeque<Entry>,
     /// By [`Share`].
     shares: [Waiting; 3],
-    /// The weight of all that have left, as turns count it.
-    served: u64,
-}
-
-/// A submitter's waiting commands.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Backlog {
-    pub(crate) submitter: ReplicaIndex,
-    pub(crate) oldest: Ticket,
-    pub(crate) newest: Ticket,
-    /// The weight of its committed commands so far.
-    pub(crate) served: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -169,12 +157,18 @@ impl Pending {
             .filter_map(|(submitter, queue)| Some((*submitter, queue.entries.front()?.command.digest())))
     }
 
-    /// Returns the submitters that have waiting commands.
-    pub(crate) fn backlogs(&self) -> impl Iterator<Item = Backlog> {
-        self.queues.iter().filter_map(|(submitter, Queue { entries, served, .. })| {
-            let (oldest, newest) = (entries.front()?.ticket, entries.back()?.ticket);
-            Some(Backlog { submitter: *submitter, oldest, newest, served: *served })
-        })
+    /// Returns each submitter's newest waiting command.
+    pub(crate) fn newest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Ticket)> {
+        self.queues.iter().filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.ticket)))
+    }
+
+    /// Returns the weight of a submitter's waiting commands up to this one, as turns count it.
+    pub(crate) fn weight_through(&self, submitter: ReplicaIndex, through: Ticket) -> u64 {
+        let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
+        entries
+            .take_while(|entry| entry.ticket <= through)
+            .map(|entry| entry.bytes.max(LEAST_TURN_BYTES) as u64)
+            .sum()
     }
 
     pub(crate) fn ticket(&self, command: &Command) -> Option<Ticket> {
@@ -287,13 +281,12 @@ impl Pending {
     }
 
     fn remove(&mut self, Place { submitter, index }: Place) {
-        let Some(Queue { entries, shares, served }) = self.queues.get_mut(&submitter) else { return };
+        let Some(Queue { entries, shares }) = self.queues.get_mut(&submitter) else { return };
         let Some(entry) = (if index == 0 { entries.pop_front() } else { entries.remove(index) }) else {
             return;
         };
         let waiting = &mut shares[entry.share as usize];
         *waiting = Waiting { commands: waiting.commands - 1, bytes: waiting.bytes - entry.bytes };
-        *served += entry.bytes.max(LEAST_TURN_BYTES) as u64;
         self.said_committed.remove(&entry.ticket);
         self.released += weight(entry.bytes, 1);
     }

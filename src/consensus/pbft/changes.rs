@@ -51,19 +51,20 @@ impl Machine<Pbft> {
         }
         let (height, share) =
             (self.tree.committed_height(), self.room.fair_share(self.committee.size().replicas()));
-        let mut is_starved = false;
-        for submitter in
-            self.protocol.fairness.find_underserved(self.me, self.pending.backlogs(), height, share)
-        {
+        let Pbft { fairness, patience, .. } = &mut self.protocol;
+        let due_since = fairness.check(self.me, &self.pending, height, share, now);
+        // One submitter at a time, and each once in a timer: an honest primary may only be busy.
+        let timer_ago = now.as_millis().checked_sub(patience.base().as_millis()).map(Millis::new);
+        if let Some(submitter) = fairness.next_to_forward(timer_ago) {
             let commands = self.pending.oldest(Some(submitter));
-            let Some(newest) = commands.last().and_then(|command| self.pending.ticket(command)) else {
-                continue;
-            };
-            let since = self.protocol.fairness.note_forwarded(submitter, newest, now);
-            is_starved |= since.plus(self.protocol.patience.longest_wait(view)) <= now;
+            let own =
+                self.pending.newest_of_each().find(|(whose, _)| *whose == self.me && submitter != self.me);
+            if let Some(through) = commands.last().and_then(|command| self.pending.ticket(command)) {
+                fairness.note_forwarded(submitter, through, own.map(|(_, ticket)| ticket), now);
+            }
             self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
         }
-        is_starved
+        due_since.is_some_and(|since| since.plus(patience.longest_wait(view)) <= now)
     }
 
     /// Starts the wait of every command again.

@@ -1,11 +1,11 @@
 //! Finds a primary that keeps committing, but holds a submitter's commands back (rule PBFT-V6).
 //!
-//! It signs nothing and sends nothing. Invariant: a submitter that gets a fair share of each block is never reported, however long its
-//! commands wait.
+//! It signs nothing and sends nothing. Invariant: a submitter whose watched commands get a fair share of each block is never reported,
+//! however long they wait.
 
 use std::collections::BTreeMap;
 
-use crate::mempool::{pending::Backlog, remembered::Ticket};
+use crate::mempool::{pending::Pending, remembered::Ticket};
 use quorate_types::{Height, Millis, ReplicaIndex};
 
 #[derive(Clone, Debug, Default)]
@@ -13,90 +13,143 @@ pub(super) struct Fairness {
     watches: BTreeMap<ReplicaIndex, Watch>,
 }
 
-/// Commands of one submitter that were waiting at an earlier check.
+/// The commands of one submitter that were waiting at an earlier check. Later ones earn the primary nothing, or it could pay with junk.
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     /// The newest of them.
     through: Ticket,
-    /// The committed height and the submitter's committed weight at that check.
+    /// The committed height and their waiting weight when they last had a fair share.
     height: Height,
-    served: u64,
-    /// When this replica first sent them to the primary. Their submitter may have kept them from it.
-    forwarded: Option<Millis>,
+    weight: u64,
+    is_underserved: bool,
+    forwarded: Option<Forwarded>,
+}
+
+/// Watched commands that this replica has sent to the primary, because their submitter may have kept them from it.
+#[derive(Clone, Copy, Debug)]
+struct Forwarded {
+    /// When they were last sent.
+    at: Millis,
+    /// The newest that was sent the first time.
+    through: Ticket,
+    /// This replica's newest own command at that time. The primary queues forwarded commands behind it.
+    behind: Option<Ticket>,
+    /// Since when nothing of this replica is ahead of them.
+    due_since: Option<Millis>,
 }
 
 impl Fairness {
-    /// Returns the submitters whose watched commands still wait, and that got less than `share` of weight for each block since.
-    pub(super) fn find_underserved(
+    /// Checks that watched commands got `share` of weight for each block. Returns since when some that did not are the primary's to order.
+    pub(super) fn check(
         &mut self,
         me: ReplicaIndex,
-        backlogs: impl Iterator<Item = Backlog>,
+        pending: &Pending,
         height: Height,
         share: u64,
-    ) -> Vec<ReplicaIndex> {
-        let (before, mut underserved, mut is_overloaded) =
-            (std::mem::take(&mut self.watches), Vec::new(), false);
-        for Backlog { submitter, oldest, newest, served } in backlogs {
-            let is_fair = |watch: &Watch| {
-                let blocks = height.number().saturating_sub(watch.height.number());
-                served - watch.served >= blocks.max(1).saturating_mul(share)
+        now: Millis,
+    ) -> Option<Millis> {
+        let before = std::mem::take(&mut self.watches);
+        for (submitter, newest) in pending.newest_of_each() {
+            let waiting = |through| pending.weight_through(submitter, through);
+            let fresh = |through| Watch {
+                through,
+                height,
+                weight: waiting(through),
+                is_underserved: false,
+                forwarded: None,
             };
-            let waiting = before.get(&submitter).filter(|watch| oldest <= watch.through);
-            is_overloaded |= submitter == me && waiting.is_some_and(is_fair);
-            let unfair = waiting.filter(|watch| !is_fair(watch)).copied();
-            underserved.extend(unfair.map(|_| submitter));
-            self.watches.insert(
-                submitter,
-                unfair.unwrap_or(Watch { through: newest, height, served, forwarded: None }),
-            );
+            let watch = match before.get(&submitter).map(|watch| (*watch, waiting(watch.through))) {
+                None | Some((_, 0)) => fresh(newest),
+                Some((mut watch, weight)) => {
+                    let blocks = height.number().saturating_sub(watch.height.number()).max(1);
+                    watch.forwarded.take_if(|forwarded| waiting(forwarded.through) == 0);
+                    if let Some(Forwarded { behind, due_since, .. }) = &mut watch.forwarded
+                        && behind.is_none_or(|behind| pending.weight_through(me, behind) == 0)
+                    {
+                        due_since.get_or_insert(now);
+                    }
+                    let is_fair = watch.weight - weight >= blocks.saturating_mul(share);
+                    if is_fair { fresh(watch.through) } else { Watch { is_underserved: true, ..watch } }
+                }
+            };
+            self.watches.insert(submitter, watch);
         }
-        if is_overloaded {
-            // The primary counts what this replica forwards as its own, so that waits behind its backlog.
-            self.watches.retain(|submitter, _| !underserved.contains(submitter));
-            underserved.clear();
-        }
-        underserved
+        self.watches.values().filter_map(|watch| watch.forwarded?.due_since).min()
     }
 
-    /// Records that the primary was sent a submitter's commands up to `newest`. Returns when it was first sent the watched ones.
-    pub(super) fn note_forwarded(&mut self, submitter: ReplicaIndex, newest: Ticket, now: Millis) -> Millis {
-        let Some(watch) = self.watches.get_mut(&submitter) else { return now };
-        watch.through = watch.through.min(newest);
-        *watch.forwarded.get_or_insert(now)
+    /// Returns the underserved submitter whose commands were forwarded longest ago, and not after `before`.
+    pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
+        let underserved = self.watches.iter().filter(|(_, watch)| watch.is_underserved);
+        let (at, submitter) =
+            underserved.map(|(submitter, watch)| (watch.forwarded.map(|it| it.at), *submitter)).min()?;
+        (at <= before).then_some(submitter)
+    }
+
+    /// Records that the primary was sent a submitter's commands up to `through`, after this replica's own up to `behind`.
+    pub(super) fn note_forwarded(
+        &mut self,
+        submitter: ReplicaIndex,
+        through: Ticket,
+        behind: Option<Ticket>,
+        at: Millis,
+    ) {
+        if let Some(watch) = self.watches.get_mut(&submitter) {
+            watch.forwarded.get_or_insert(Forwarded { at, through, behind, due_since: None }).at = at;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Backlog, Fairness, Height, ReplicaIndex};
+    use super::{Fairness, Height, Millis, Pending, ReplicaIndex};
+    use crate::{Command, Payload, mempool::digest_map::HashKey};
 
     const ME: ReplicaIndex = ReplicaIndex::new(0);
     const OTHER: ReplicaIndex = ReplicaIndex::new(2);
+    const SHARE: u64 = 20_000;
 
-    /// Returns who is underserved after ten blocks in which these submitters got so much. All have a long backlog.
-    fn underserved(served: &[(ReplicaIndex, u64)]) -> Vec<ReplicaIndex> {
-        let backlogs = |times| {
-            served.iter().map(move |&(submitter, served)| Backlog {
-                submitter,
-                oldest: 1 + times,
-                newest: 99,
-                served: served * times,
-            })
-        };
-        let mut fairness = Fairness::default();
-        assert_eq!(fairness.find_underserved(ME, backlogs(0), Height::ZERO, 100), []);
-        fairness.find_underserved(ME, backlogs(1), Height::new(10), 100)
+    fn submit(pending: &mut Pending, submitter: ReplicaIndex, numbers: std::ops::Range<u8>) -> Vec<Command> {
+        let command = |number| Command::new([number], vec![0; 9_999]).expect("small");
+        let commands: Vec<_> = numbers.map(command).collect();
+        pending.insert_batch(submitter, commands.clone());
+        commands
+    }
+
+    /// Commits a block, and checks a second later.
+    fn commit(
+        fairness: &mut Fairness,
+        pending: &mut Pending,
+        commands: &[Command],
+        height: u64,
+    ) -> Option<Millis> {
+        pending.commit_block(&Payload::new(commands.to_vec()));
+        fairness.check(ME, pending, Height::new(height), SHARE, Millis::from_secs(height))
     }
 
     #[test]
-    fn a_backlog_counts_against_the_primary_only_without_a_fair_share() {
-        assert_eq!(underserved(&[(OTHER, 1_000)]), []);
-        assert_eq!(underserved(&[(OTHER, 999)]), [OTHER]);
-        assert_eq!(underserved(&[(ME, 0), (OTHER, 1_000)]), [ME]);
-        assert_eq!(
-            underserved(&[(ME, 1_000), (OTHER, 0)]),
-            [],
-            "what it forwards waits behind its own commands"
-        );
+    fn a_backlog_counts_against_the_primary_only_without_a_fair_share_of_the_watched_commands() {
+        let (mut fairness, mut pending) = (Fairness::default(), Pending::new(HashKey::default()));
+        let backlog = submit(&mut pending, OTHER, 0..50);
+        for (height, block) in (0..).zip(backlog.chunks(2).take(10)) {
+            commit(&mut fairness, &mut pending, block, height);
+            assert_eq!(fairness.next_to_forward(None), None, "honest overload, at height {height}");
+        }
+        let junk = submit(&mut pending, OTHER, 100..110);
+        commit(&mut fairness, &mut pending, &[&backlog[20..21], &junk].concat(), 10);
+        assert_eq!(fairness.next_to_forward(None), Some(OTHER));
+    }
+
+    #[test]
+    fn the_wait_of_forwarded_commands_starts_when_the_forwarders_own_are_committed() {
+        let (mut fairness, mut pending) = (Fairness::default(), Pending::new(HashKey::default()));
+        let (held, own) = (submit(&mut pending, OTHER, 0..1), submit(&mut pending, ME, 1..9));
+        commit(&mut fairness, &mut pending, &own[..2], 0);
+        commit(&mut fairness, &mut pending, &own[2..4], 1);
+        let through = pending.ticket(&held[0]).expect("it waits");
+        fairness.note_forwarded(OTHER, through, pending.ticket(&own[7]), Millis::from_secs(1));
+        assert_eq!(fairness.next_to_forward(Some(Millis::ZERO)), None);
+        assert_eq!(commit(&mut fairness, &mut pending, &own[4..6], 2), None);
+        assert_eq!(commit(&mut fairness, &mut pending, &own[6..], 3), Some(Millis::from_secs(3)));
+        assert_eq!(commit(&mut fairness, &mut pending, &held, 4), None);
     }
 }

@@ -42,7 +42,8 @@
 //! - **PBFT-V5** What a new view begins with follows from its view changes alone: the highest decided block in them, and of the blocks that they name on
 //!   top of it the one that was prepared in the latest view. The primary proposes that again before any other.
 //! - **PBFT-V6** While blocks are committed and a submitter's waiting commands get less than a fair share of them, a replica sends those
-//!   commands to the primary. If they still wait four times a view's time later, it gives the view up. A fair share is half of an equal part
+//!   commands to the primary. If they still wait four times a view's time after its own earlier commands are committed, it gives the view up.
+//!   A fair share is half of an equal part
 //!   of a block, and a block counts as at most a quarter of the largest, because the primary's may have shrunk (CONS-D3).
 //! - **PBFT-V7** Where the committee uses suspicions, a replica that gives a view up only sends a signed *suspicion*, and keeps voting. It
 //!   joins those of f + 1 others. With a quorum of them it stores them, asks for the view, and sends them before its view change. Whoever

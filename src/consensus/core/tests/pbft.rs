@@ -248,7 +248,7 @@ fn a_large_command_is_committed_once_the_links_carry_it_again() {
 fn a_primary_that_throttles_other_submitters_is_replaced() {
     let mut cluster = cluster();
     let numbered = |submitter: u16, number: u64| command(&format!("{submitter} {number}"));
-    for step in 0..30 {
+    for step in 0..50 {
         for submitter in [0, 2, 3] {
             let batch = (0..10).map(|number| numbered(submitter, 10 * step + number)).collect();
             cluster.give(submitter, Input::QueueAll(batch)).expect("room");
