@@ -10,7 +10,10 @@ mod checkpoints;
 mod commands;
 mod recovery;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use crate::{
     chain::{block::Block, tree::BlockTree},
@@ -32,7 +35,7 @@ use crate::{
         transfer::{Transfer, TransferProgress},
     },
     voting::{
-        certificate::{CertificateError, QuorumCertificate, Verified},
+        certificate::{BlockId, CertificateError, QuorumCertificate, Verified},
         signer::Signer,
         slot::Slot,
     },
@@ -127,6 +130,8 @@ pub(crate) struct Machine<P> {
     pub(crate) me: ReplicaIndex,
     pub(crate) signer: Signer,
     pub(crate) tree: BlockTree,
+    /// During replay: the blocks that only segments before the newest base hold. Those will be removed, so these are stored again.
+    unrestated: BTreeSet<BlockId>,
     pub(crate) witness: Witness,
     pub(crate) observer: Observer,
     pub(crate) pending: Pending,
@@ -157,6 +162,7 @@ impl<P> Machine<P> {
             batch_room: 0,
             signer: Signer::new(Arc::clone(&committee), me, key),
             tree: BlockTree::new(&committee),
+            unrestated: BTreeSet::new(),
             witness: Witness::new(Arc::clone(&committee)),
             observer: Observer::new(me, size, times.base),
             room: Room::whole(),

@@ -38,6 +38,9 @@ where
 {
     /// Takes the next record. A committed block is given back for the application to apply again.
     pub(crate) fn record(&mut self, record: Record) -> Result<Option<CommittedBlock>, RecoveryError> {
+        if let Record::Block(block) = &record {
+            self.unrestated.remove(&block.id());
+        }
         match record {
             Record::Block(_)
             | Record::Proposal { .. }
@@ -63,13 +66,13 @@ where
         }
         self.recover_certificate(&Verified::vouch(checkpoint.qc.clone()));
         self.checkpoints.settle_at(Verified::vouch(checkpoint));
-        // A block that only an older segment holds must be stored again before it is used, because that segment will be removed.
-        self.tree.keep(&blocks.iter().map(|(block, _)| block.id()).collect());
+        self.unrestated = self.tree.uncommitted().iter().map(|block| block.id()).collect();
         for (block, certificate) in blocks {
             if block.height() <= self.tree.committed_height() {
                 continue;
             }
             let id = block.id();
+            self.unrestated.remove(&id);
             self.recover(Record::Block(block))?;
             if let Some(certificate) = certificate {
                 self.commit_again(id, certificate)?;
@@ -111,6 +114,9 @@ where
 
     /// Goes on where the journal ends, with the own messages of that view to send again.
     pub(crate) fn finish(&mut self) {
+        let unrestated = std::mem::take(&mut self.unrestated);
+        let unstored = self.tree.uncommitted().into_iter().filter(|block| unrestated.contains(&block.id()));
+        self.outputs.extend(unstored.map(|block| Output::Persist(Record::Block(block))));
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
             && self.checkpoints.stable().is_none()
         {

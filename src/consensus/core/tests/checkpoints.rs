@@ -351,7 +351,7 @@ fn two_intervals_must_be_longer_than_a_slow_application_is_behind() {
 
 /// CONS-K3: the segments before a base are removed, so a block that only they hold must be stored again before it is used.
 #[test]
-fn replaying_a_base_drops_the_blocks_that_it_does_not_restate() {
+fn a_block_that_the_newest_base_does_not_restate_is_stored_again() {
     let mut cluster = cluster();
     (0..4).for_each(|place| name_state(&mut cluster, place, "state"));
     cluster.settle();
@@ -367,5 +367,8 @@ fn replaying_a_base_drops_the_blocks_that_it_does_not_restate() {
         safety,
     };
     recovery.base(base).expect("it is whole");
-    assert_eq!(recovery.finish().buffered().uncommitted_blocks, 0);
+    let first = recovery.finish().poll_output();
+    assert!(
+        matches!(first, Some(Output::Persist(Record::Block(block))) if block == cluster.committed[0][2].block)
+    );
 }
