@@ -110,7 +110,7 @@ pub(crate) struct Rounds {
     selection: Option<Arc<SeriesSelection>>,
     /// Recent changes: since when, the selectors that were added, and the selection before.
     added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
-    /// The intervals from before the start, until a source's series have had time to show their own.
+    /// The intervals from before the start or a loss, until a source's series have had time to show their own.
     inherited: Option<ExportIntervals>,
     /// The intervals as of the newest closed window, if they are not saved yet.
     measured: Option<ExportIntervals>,
@@ -206,8 +206,8 @@ impl Rounds {
             // A series needs two exports to show its interval.
             let needed = longest_interval(length).times(2);
             inherited.retain(|source, _| end.since(self.newest_loss(source, has_quota(source))) < needed);
-            self.measured = Some(slow_intervals(inherited.clone(), &metrics, length));
-            self.inherited = Some(inherited);
+            self.measured = Some(slow_intervals(inherited, &metrics, length));
+            self.inherited = self.measured.clone();
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
@@ -215,10 +215,11 @@ impl Rounds {
         for ((source, name), metric) in
             metrics.into_iter().filter(|((_, name), it)| !it.sampled.is_empty() || pooled.contains(name))
         {
-            let mut interval = metric.interval;
-            for (entry, cadence) in metric.others {
+            let (mut interval, lost) = (metric.interval, self.newest_loss(source, has_quota(source)));
+            for (entry, cadence) in &metric.others {
                 // Also an overdue series counts here, because its export may be what was lost.
-                interval = interval.max(cadence.shortest());
+                let may_be_slow = cadence.time < lost && lost.since(cadence.time) <= longest_interval(length);
+                interval = interval.max(cadence.shortest().or(may_be_slow.then(|| longest_interval(length))));
                 if let Some(state) =
                     cadence.awaited(entry.kind, metric.interval, longest_interval(length), end)
                 {
@@ -230,7 +231,6 @@ impl Rounds {
                 |since: UnixMillis, interval: Millis| end.since(since).times(16) < interval.times(15);
             let interval = interval.unwrap_or(longest_interval(length));
             let inherited = self.inherited.as_ref().and_then(|intervals| intervals.get(source)?.get(name));
-            let lost = self.newest_loss(source, has_quota(source));
             if is_within(lost, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
                 awaited.extend([unseen(source, name)]);
             }
@@ -238,13 +238,14 @@ impl Rounds {
             // Only what it names becomes a bound.
             for (since, added, before) in &self.added {
                 // A series that was read before says nothing about the interval of those that were not.
-                let wait = |key| {
-                    if before.names(key) { longest_interval(length) } else { length.times(SLOW_WINDOWS) }
-                };
+                let mut known =
+                    metric.sampled.iter().copied().chain(metric.others.iter().map(|(entry, _)| &*entry.key));
+                let is_wider = known.any(|key| added.names(key) && before.names(key));
+                let wait = if is_wider { longest_interval(length) } else { length.times(SLOW_WINDOWS) };
                 let named = metric
                     .sampled
                     .iter()
-                    .filter(|key| added.names(key) && is_within(*since, interval.max(wait(key))));
+                    .filter(|key| is_within(*since, interval.max(wait)) && added.names(key));
                 awaited.extend(named.map(|key| unseen_like((*key).clone(), SIBLINGS)));
             }
         }

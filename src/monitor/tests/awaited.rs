@@ -268,3 +268,11 @@ fn a_wider_selector_waits_for_slow_workers_with_short_windows_too() {
     }
     assert!((100..115).contains(&last_bound), "{last_bound}");
 }
+
+#[test]
+fn a_worker_whose_second_export_is_lost_may_be_slow() {
+    let (mut monitor, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..180).step_by(10)));
+    let lost = STARTED_AT.plus(Millis::from_secs(112));
+    monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    assert_eq!(run(&mut monitor, &[&fast, &[52, 172]], 17, gauge)[14..], ["unseen"; 3]);
+}
