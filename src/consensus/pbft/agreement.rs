@@ -9,7 +9,7 @@ use super::{
     fairness::Fairness,
     message::{NewView, PbftMessage, Prepared, Status, ViewChange},
     patience::Patience,
-    suspicion::Suspicions,
+    suspicion_table::Suspicions,
 };
 use crate::{
     chain::block::Block,

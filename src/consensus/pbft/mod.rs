@@ -72,6 +72,7 @@ mod recovery;
 mod selection;
 mod steps;
 mod suspicion;
+mod suspicion_table;
 
 pub(crate) use agreement::Pbft;
 pub use message::{

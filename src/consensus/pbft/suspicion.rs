@@ -3,8 +3,6 @@
 //! A view change is binding (PBFT-N6), so a replica that sends one alone votes no more. A suspicion binds nobody, and is not journaled.
 //! Invariant: whoever has signed a view change for a quorum's suspicions can show them, also after a restart.
 
-use std::collections::BTreeMap;
-
 use super::{
     agreement::Pbft,
     message::{PbftMessage, PbftRecord, Suspicion, SuspicionCertificate},
@@ -15,10 +13,7 @@ use crate::{
     storage::record::Record,
     voting::certificate::{CertificateError, check_signature, check_signers, suspicion_bytes},
 };
-use quorate_types::{Committee, Millis, ReplicaIndex, Signature, View};
-
-/// For how many of the longest timers a suspicion counts. Its sender repeats it while it lasts, so unrelated outages do not add up.
-const LIFETIME_TIMERS: u64 = 2;
+use quorate_types::{Committee, Millis, ReplicaIndex, View};
 
 impl SuspicionCertificate {
     fn check(&self, committee: &Committee) -> Result<(), CertificateError> {
@@ -27,40 +22,6 @@ impl SuspicionCertificate {
         self.signatures
             .iter()
             .try_for_each(|(signer, signature)| check_signature(committee, *signer, &bytes, signature))
-    }
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct Suspicions {
-    /// Whether the committee uses them. Replicas of earlier releases cannot read them.
-    pub(super) is_enabled: bool,
-    /// Each replica's newest one, and when it was last sent or received.
-    newest: BTreeMap<ReplicaIndex, (Suspicion, Millis)>,
-    lifetime: Millis,
-    /// That of the newest view that this replica has asked for by one.
-    pub(super) certificate: Option<SuspicionCertificate>,
-}
-
-impl Suspicions {
-    pub(super) const fn new(longest_timer: Millis) -> Self {
-        Self {
-            is_enabled: false,
-            newest: BTreeMap::new(),
-            lifetime: longest_timer.times(LIFETIME_TIMERS),
-            certificate: None,
-        }
-    }
-
-    /// Returns the signatures that want this view and have not expired.
-    fn of(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
-        let current =
-            self.newest.iter().filter(|(_, (it, at))| it.view == view && now < at.plus(self.lifetime));
-        current.map(|(signer, (suspicion, _))| (*signer, suspicion.signature)).collect()
-    }
-
-    /// Returns when a replica last sent a suspicion for this view.
-    pub(super) fn sent_at(&self, sender: ReplicaIndex, view: View) -> Option<Millis> {
-        self.newest.get(&sender).filter(|(suspicion, _)| suspicion.view == view).map(|(_, at)| *at)
     }
 }
 
