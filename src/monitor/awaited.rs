@@ -110,7 +110,7 @@ pub(crate) struct Rounds {
     selection: Option<Arc<SeriesSelection>>,
     /// Recent changes: since when, the selectors that were added, and the selection before.
     added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
-    /// The intervals from before the start or a loss, until a source's series have had time to show their own.
+    /// The intervals from before the start, until a source's series have had time to show their own.
     inherited: Option<ExportIntervals>,
     /// The intervals as of the newest closed window, if they are not saved yet.
     measured: Option<ExportIntervals>,
@@ -206,8 +206,8 @@ impl Rounds {
             // A series needs two exports to show its interval.
             let needed = longest_interval(length).times(2);
             inherited.retain(|source, _| end.since(self.newest_loss(source, has_quota(source))) < needed);
-            self.measured = Some(slow_intervals(inherited, &metrics, length));
-            self.inherited = self.measured.clone();
+            self.measured = Some(slow_intervals(inherited.clone(), &metrics, length));
+            self.inherited = Some(inherited);
         }
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
