@@ -25,6 +25,8 @@ pub(crate) struct Room {
 }
 
 struct Waiting {
+    /// Whether no policy names its source.
+    is_other: bool,
     /// What part of the report the series of its source need up to this one: its place in the line.
     turn: u128,
     bytes: usize,
@@ -73,11 +75,12 @@ impl Room {
             let bytes = borsh::object_length(&(&key, &summary)).unwrap_or(self.bytes);
             let earlier = before.map_or(Self::default(), |_| needed);
             needed = Self { series: earlier.series + 1, bytes: earlier.bytes + bytes };
-            line.push(Waiting { turn: self.turn(needed, rules), bytes, key, summary });
+            let is_other = before.map_or_else(|| !first.contains(&key.source), |before| before.is_other);
+            line.push(Waiting { is_other, turn: self.turn(needed, rules), bytes, key, summary });
         }
-        line.sort_by_key(|waiting| waiting.turn);
-        let (named, others): (Vec<_>, Vec<_>) =
-            line.into_iter().partition(|waiting| first.contains(&waiting.key.source));
+        line.sort_by_key(|waiting| (waiting.is_other, waiting.turn));
+        let named = line.partition_point(|waiting| !waiting.is_other);
+        let others = &line[named..];
         let kept = Self {
             series: others.len().min(self.series / KEPT_FOR_OTHERS),
             bytes: others
@@ -86,11 +89,12 @@ impl Room {
                 .sum::<usize>()
                 .min(self.bytes / KEPT_FOR_OTHERS),
         };
-        let mut series = Vec::with_capacity(named.len() + others.len());
+        let mut series = Vec::with_capacity(line.len().min(self.series));
         let mut taken = Self::default();
-        for (line, kept) in [(named, kept), (others, Self::default())] {
+        let mut line = line.into_iter();
+        for (count, kept) in [(named, kept), (usize::MAX, Self::default())] {
             let mut needed = taken.bytes;
-            for Waiting { bytes, key, summary, .. } in line {
+            for Waiting { bytes, key, summary, .. } in line.by_ref().take(count) {
                 needed += bytes;
                 if taken.series < self.series - kept.series && needed <= self.bytes - kept.bytes {
                     taken = Self { series: taken.series + 1, bytes: needed };

@@ -15,7 +15,7 @@ use crate::{
     windows::{ClosedWindow, ShareLimits, Windows},
 };
 use quorate_documents::{
-    observation::{SeriesKey, SeriesSummary},
+    observation::{Awaited, SeriesKey, SeriesSummary},
     rules::Rules,
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
@@ -144,10 +144,19 @@ impl Share {
         let closed = self.close_window(window, length);
         let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
         without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
-        let ClosedWindow { summaries, ended, .. } = closed;
-        kinds.extend(summaries.into_iter().filter_map(|(id, summary)| {
-            let entry = self.index.entry(id)?;
-            Some((((*entry.key).clone(), entry.kind), summary))
+        let ClosedWindow { mut summaries, ended, .. } = closed;
+        // Sorting references is much cheaper than moving keys and summaries.
+        let mut sorted: Vec<_> = summaries
+            .iter_mut()
+            .filter_map(|(id, summary)| Some((self.index.entry(*id)?, summary)))
+            .collect();
+        sorted
+            .sort_unstable_by(|(one, _), (other, _)| one.key.cmp(&other.key).then(one.kind.cmp(&other.kind)));
+        kinds.extend(sorted.into_iter().map(|(entry, summary)| {
+            (
+                ((*entry.key).clone(), entry.kind),
+                std::mem::replace(summary, SeriesSummary::Awaited(Awaited::Unseen)),
+            )
         }));
         self.drop_ended(&ended);
         self.make_room(window.start(length).minus(SERIES_IDLE))
