@@ -111,7 +111,7 @@ impl Delivery {
             let answer = get(&self.client, &self.edge, &self.url, &address, bounds).await;
             let outcome = answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
             if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == self.digest) {
-                // Whoever has heard enough hears no more.
+                // The receiver is dropped once it has enough answers.
                 let _ = tell.send((place, Said::Outcome(outcome))).await;
                 return;
             }

@@ -39,8 +39,11 @@ impl Room {
     }
 
     /// Returns the bytes of each block that an honest leader certainly gives a submitter with a backlog, on average.
-    pub(crate) fn fair_share(&self, submitters: usize) -> u64 {
-        (self.bytes.min(ALWAYS_TRIED) / (2 * submitters)) as u64
+    /// `commits` counts those since views last failed: the leader's blocks may have shrunk further than this replica's.
+    pub(crate) fn fair_share(&self, submitters: usize, commits: Option<u64>) -> u64 {
+        let regrown =
+            commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(LEAST_BLOCK_ROOM as u64));
+        regrown.min(self.bytes.min(ALWAYS_TRIED) as u64) / (2 * submitters) as u64
     }
 
     /// A view ended without a certificate though it had the longest timer.
@@ -86,6 +89,17 @@ mod tests {
             let whole = MAX_BLOCK_BYTES / LEAST_BLOCK_ROOM;
             assert!(commits <= Some(whole.max(FIRST_HOLD as usize)), "{commits:?} after {outage}");
         }
+    }
+
+    #[test]
+    fn a_fair_share_is_never_more_than_a_leader_with_the_smallest_blocks_gives() {
+        let (mut leader, restarted) = (Room::whole(), Room::whole());
+        (0..20).for_each(|_| leader.view_failed());
+        for commits in 0..100 {
+            assert!(restarted.fair_share(4, Some(commits)) <= leader.bytes() as u64 / 8, "after {commits}");
+            leader.committed();
+        }
+        assert_eq!(restarted.fair_share(4, Some(100)), restarted.fair_share(4, None));
     }
 
     /// A command that the links never carry waits for ever: views fail whenever it fits.

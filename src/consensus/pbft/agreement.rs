@@ -32,6 +32,8 @@ pub(crate) struct Pbft {
     pub(super) view: View,
     /// How the view began; `None` in the first.
     pub(super) new_view: Option<NewView>,
+    /// The highest decided block when the view started; `None` in the first.
+    pub(super) started_above: Option<Height>,
     /// The block that the view begins with, and its height (rule PBFT-V5).
     pub(super) again: Option<(Height, BlockId)>,
     /// The primary's proposals in this view.
@@ -59,6 +61,7 @@ impl Pbft {
         Self {
             view: View::new(1),
             new_view: None,
+            started_above: None,
             again: None,
             proposals: BTreeMap::new(),
             prepares: Votes::new(StatementKind::Prepare, size),
@@ -70,7 +73,7 @@ impl Pbft {
             changes: BTreeMap::new(),
             patience: Patience::new(size, config.times),
             fairness: Fairness::default(),
-            suspicions: Suspicions::new(config.times.most),
+            suspicions: Suspicions::new(config.times),
         }
     }
 
@@ -136,7 +139,8 @@ impl Agreement for Machine<Pbft> {
 
     fn handle_timer(&mut self, now: Millis) {
         let view = self.protocol.target();
-        let oldest = self.pending.oldest_of_each();
+        let fairness = &self.protocol.fairness;
+        let oldest = self.pending.oldest_of_each().filter(|(submitter, _)| !fairness.is_queued(*submitter));
         if let Some(look) = self.protocol.patience.look(now, view, oldest) {
             if look.is_stuck {
                 self.say_again();

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     conduct::misbehaviour::{Checked, Spoken},
+    limits::PBFT_WINDOW,
     machine::{Agreement, Machine, Output, Rejected},
     message::Message,
     storage::record::Record,
@@ -49,11 +50,17 @@ impl Machine<Pbft> {
         if primary == self.me || self.protocol.target() != view {
             return false;
         }
-        let (height, share) =
-            (self.tree.committed_height(), self.room.fair_share(self.committee.size().replicas()));
+        let height = self.tree.committed_height();
+        // Old blocks cannot hold the commands that wait now.
+        if self.protocol.high_qc.get().height.number() > height.number().saturating_add(PBFT_WINDOW) {
+            self.protocol.fairness.skip_to(height);
+            return false;
+        }
+        let commits = self.protocol.started_above.map(|start| height.number().saturating_sub(start.number()));
+        let share = self.room.fair_share(self.committee.size().replicas(), commits);
         let Pbft { fairness, patience, .. } = &mut self.protocol;
         let due_since = fairness.check(self.me, &self.pending, height, share, now);
-        // One submitter at a time, and each once in a timer: an honest primary may only be busy.
+        // One submitter at a time, and the same commands once in a timer: an honest primary may only be busy.
         let timer_ago = now.as_millis().checked_sub(patience.base().as_millis()).map(Millis::new);
         if let Some(submitter) = fairness.next_to_forward(timer_ago) {
             let commands = self.pending.oldest(Some(submitter));
@@ -233,6 +240,7 @@ impl Machine<Pbft> {
         let (decided, view) = (decided.clone(), new_view.view);
         self.protocol.again = again.map(|again| (again.header.height, again.certificate.block));
         self.protocol.view = view;
+        self.protocol.started_above = Some(decided.height);
         self.protocol.new_view = Some(new_view);
 
         self.protocol.proposals.clear();

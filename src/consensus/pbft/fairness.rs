@@ -11,6 +11,8 @@ use quorate_types::{Height, Millis, ReplicaIndex};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fairness {
     watches: BTreeMap<ReplicaIndex, Watch>,
+    /// When each submitter last had its turn to be forwarded. It outlasts a watch, so that no submitter can take every turn.
+    turns: BTreeMap<ReplicaIndex, Millis>,
 }
 
 /// The commands of one submitter that were waiting at an earlier check. Later ones earn the primary nothing, or it could pay with junk.
@@ -77,12 +79,22 @@ impl Fairness {
         self.watches.values().filter_map(|watch| watch.forwarded?.due_since).min()
     }
 
-    /// Returns the underserved submitter whose commands were forwarded longest ago, and not after `before`.
+    /// Owes nothing for the blocks up to `height`. The watches go on, or a primary could end them by making this replica lag.
+    pub(super) fn skip_to(&mut self, height: Height) {
+        self.watches.values_mut().for_each(|watch| watch.height = height);
+    }
+
+    /// Returns the underserved submitter whose turn is longest ago. Commands that were forwarded after `before` are not sent again yet.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
-        let underserved = self.watches.iter().filter(|(_, watch)| watch.is_underserved);
-        let (at, submitter) =
-            underserved.map(|(submitter, watch)| (watch.forwarded.map(|it| it.at), *submitter)).min()?;
-        (at <= before).then_some(submitter)
+        let is_due = |watch: &Watch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
+        let due = self.watches.iter().filter(|(_, watch)| is_due(watch));
+        due.map(|(submitter, _)| *submitter).min_by_key(|submitter| self.turns.get(submitter))
+    }
+
+    /// Returns whether a submitter's forwarded commands still wait behind this replica's own, as they do at an honest primary.
+    pub(super) fn is_queued(&self, submitter: ReplicaIndex) -> bool {
+        let forwarded = self.watches.get(&submitter).and_then(|watch| watch.forwarded);
+        forwarded.is_some_and(|forwarded| forwarded.behind.is_some() && forwarded.due_since.is_none())
     }
 
     /// Records that the primary was sent a submitter's commands up to `through`, after this replica's own up to `behind`.
@@ -94,6 +106,7 @@ impl Fairness {
         at: Millis,
     ) {
         if let Some(watch) = self.watches.get_mut(&submitter) {
+            self.turns.insert(submitter, at);
             watch.forwarded.get_or_insert(Forwarded { at, through, behind, due_since: None }).at = at;
         }
     }
@@ -149,7 +162,24 @@ mod tests {
         fairness.note_forwarded(OTHER, through, pending.ticket(&own[7]), Millis::from_secs(1));
         assert_eq!(fairness.next_to_forward(Some(Millis::ZERO)), None);
         assert_eq!(commit(&mut fairness, &mut pending, &own[4..6], 2), None);
+        assert!(fairness.is_queued(OTHER));
         assert_eq!(commit(&mut fairness, &mut pending, &own[6..], 3), Some(Millis::from_secs(3)));
+        assert!(!fairness.is_queued(OTHER));
         assert_eq!(commit(&mut fairness, &mut pending, &held, 4), None);
+    }
+
+    #[test]
+    fn a_submitter_whose_forwarded_commands_commit_at_once_does_not_take_every_turn() {
+        let (mut fairness, mut pending) = (Fairness::default(), Pending::new(HashKey::default()));
+        let primary = ReplicaIndex::new(1);
+        let junk = submit(&mut pending, primary, 0..9);
+        submit(&mut pending, OTHER, 10..20);
+        commit(&mut fairness, &mut pending, &junk[..1], 0);
+        commit(&mut fairness, &mut pending, &junk[1..2], 1);
+        assert_eq!(fairness.next_to_forward(None), Some(primary));
+        let through = pending.ticket(&junk[2]).expect("it waits");
+        fairness.note_forwarded(primary, through, None, Millis::from_secs(1));
+        commit(&mut fairness, &mut pending, &junk[2..3], 2);
+        assert_eq!(fairness.next_to_forward(None), Some(OTHER));
     }
 }

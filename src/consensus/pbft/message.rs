@@ -155,7 +155,7 @@ pub struct Suspicion {
     pub signature: Signature,
 }
 
-/// A quorum's suspicions for one view. Whoever receives it asks for that view.
+/// A quorum's suspicions for one view. A replica that receives it asks for that view.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SuspicionCertificate {
     /// The view that they want.

@@ -43,11 +43,12 @@
 //!   top of it the one that was prepared in the latest view. The primary proposes that again before any other.
 //! - **PBFT-V6** While blocks are committed and a submitter's waiting commands get less than a fair share of them, a replica sends those
 //!   commands to the primary. If they still wait four times a view's time after its own earlier commands are committed, it gives the view up.
-//!   A fair share is half of an equal part
-//!   of a block, and a block counts as at most a quarter of the largest, because the primary's may have shrunk (CONS-D3).
+//!   Submitters take turns to be sent, and PBFT-V1 allows the same wait. A fair share is half of an equal part of a block. The primary's blocks
+//!   may have shrunk (CONS-D3), so a block counts as at most a quarter of the largest, and as no more than can have regrown in this view.
+//!   A replica that is catching up does not watch.
 //! - **PBFT-V7** Where the committee uses suspicions, a replica that gives a view up only sends a signed *suspicion*, and keeps voting. It
-//!   joins those of f + 1 others. With a quorum of them it stores them, asks for the view, and sends them before its view change. Whoever
-//!   receives such a quorum does the same. So no honest replica stops voting while the others stay in the view.
+//!   joins those of f + 1 others. With a quorum of them it stores them, asks for the view, and sends them before its view change. A replica
+//!   that receives such a quorum does the same. So no honest replica stops voting while the others stay in the view.
 //!
 //! A block that is decided in view v stays so. A quorum has committed to it, and had committed the one below. Any later view's quorum has an
 //! honest one of them: it has decided this block or a higher one by then, or names this one as prepared in v or later. No other block can be

@@ -1,7 +1,7 @@
 //! Suspicions: a replica asks for a later view only once a quorum wants one (rule PBFT-V7).
 //!
 //! A view change is binding (PBFT-N6), so a replica that sends one alone votes no more. A suspicion binds nobody, and is not journaled.
-//! Invariant: whoever has signed a view change for a quorum's suspicions can show them, also after a restart.
+//! Invariant: a replica that has signed a view change for a quorum's suspicions can show them, also after a restart.
 
 use super::{
     agreement::Pbft,

@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::message::{Suspicion, SuspicionCertificate};
+use crate::machine::ViewTimes;
 use quorate_types::{Millis, ReplicaIndex, Signature, View};
 
 /// For how many of the longest timers a suspicion counts. Its sender repeats it while it lasts, so unrelated outages do not add up.
 const LIFETIME_TIMERS: u64 = 2;
+
+/// The same in usual timers. A suspicion about commands that are held back is repeated only after more than four of them.
+const LIFETIME_USUAL_TIMERS: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Suspicions {
@@ -20,11 +24,11 @@ pub(super) struct Suspicions {
 }
 
 impl Suspicions {
-    pub(super) const fn new(longest_timer: Millis) -> Self {
+    pub(super) fn new(times: ViewTimes) -> Self {
         Self {
             is_enabled: false,
             newest: BTreeMap::new(),
-            lifetime: longest_timer.times(LIFETIME_TIMERS),
+            lifetime: times.most.times(LIFETIME_TIMERS).max(times.base.times(LIFETIME_USUAL_TIMERS)),
             certificate: None,
         }
     }

@@ -10,7 +10,7 @@
 //!   applied and the applied plan's `on_stale` mode holds: `hold` keeps what is applied; `rollback` gives the
 //!   target the certified rollback, but only while the newest admitted head says `act`, because a stopped target
 //!   is changed by nobody, and only out of the plan's desired state (compare-and-set), so that an agent that is
-//!   cut off never undoes what came later. Fresh heads put a plan in force again that was taken back. Under rules 3 that
+//!   cut off never undoes what came later. Fresh heads put a rolled-back plan in force again. Under rules 3 that
 //!   is only a plan that this agent rolled back itself, and a pause that it found in place is never rolled back, because a person
 //!   may have made either change. `stale_after` is the cluster's, or the agent's own if that is longer.
 //! - **AGENT-4** *Clock.* A wall clock further than the tolerance from the head's time is a fault: nothing new.

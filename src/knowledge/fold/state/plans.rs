@@ -46,7 +46,7 @@ impl State {
         }
     }
 
-    /// FOLD-P2: the digest of a body that is its target's newest logged plan, whoever signed this copy.
+    /// FOLD-P2: the digest of a body that is its target's newest logged plan, with any set of signers.
     fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
         let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
         let plan: Plan = serde_json::from_slice(body).ok()?;
