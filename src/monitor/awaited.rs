@@ -128,6 +128,12 @@ struct Metric<'a> {
     others: Vec<(&'a Entry, &'a Cadence)>,
 }
 
+impl<'a> Metric<'a> {
+    fn keys(&self) -> impl Iterator<Item = &'a SeriesKey> {
+        self.sampled.iter().copied().chain(self.others.iter().map(|(entry, _)| &*entry.key))
+    }
+}
+
 impl Rounds {
     pub(crate) const fn new(started_at: UnixMillis) -> Self {
         Self {
@@ -212,13 +218,19 @@ impl Rounds {
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
+        // A series that was read before says nothing about the interval of those that were not, in any source.
+        let widened_by = |(_, added, before): &(_, Arc<SeriesSelection>, Arc<SeriesSelection>)| {
+            let known = metrics.values().flat_map(Metric::keys);
+            known.filter(|key| added.names(key) && before.names(key)).map(|key| key.name.as_str()).collect()
+        };
+        let widened: Vec<BTreeSet<&str>> = self.added.iter().map(widened_by).collect();
         for ((source, name), metric) in
             metrics.into_iter().filter(|((_, name), it)| !it.sampled.is_empty() || pooled.contains(name))
         {
             let (mut interval, lost) = (metric.interval, self.newest_loss(source, has_quota(source)));
             for (entry, cadence) in &metric.others {
                 // Also an overdue series counts here, because its export may be what was lost.
-                let may_be_slow = cadence.time < lost && lost.since(cadence.time) <= longest_interval(length);
+                let may_be_slow = cadence.time < lost;
                 interval = interval.max(cadence.shortest().or(may_be_slow.then(|| longest_interval(length))));
                 if let Some(state) =
                     cadence.awaited(entry.kind, metric.interval, longest_interval(length), end)
@@ -236,11 +248,8 @@ impl Rounds {
             }
             // A new selector may name siblings that have not exported since, and that are slower than any known series.
             // Only what it names becomes a bound.
-            for (since, added, before) in &self.added {
-                // A series that was read before says nothing about the interval of those that were not.
-                let mut known =
-                    metric.sampled.iter().copied().chain(metric.others.iter().map(|(entry, _)| &*entry.key));
-                let is_wider = known.any(|key| added.names(key) && before.names(key));
+            for ((since, added, _), widened) in self.added.iter().zip(&widened) {
+                let is_wider = widened.contains(name);
                 let wait = if is_wider { longest_interval(length) } else { length.times(SLOW_WINDOWS) };
                 let named = metric
                     .sampled

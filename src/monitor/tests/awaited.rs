@@ -270,9 +270,14 @@ fn a_wider_selector_waits_for_slow_workers_with_short_windows_too() {
 }
 
 #[test]
-fn a_worker_whose_second_export_is_lost_may_be_slow() {
-    let (mut monitor, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..180).step_by(10)));
-    let lost = STARTED_AT.plus(Millis::from_secs(112));
+fn a_worker_whose_second_export_is_lost_may_be_slow_also_after_a_long_loss() {
+    let (mut long, fast) = (monitor(Rules::Three, 100), Vec::from_iter((1..180).step_by(10)));
+    let [lost, until] = [112, 145].map(|second| STARTED_AT.plus(Millis::from_secs(second)));
+    long.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
+    long.note_loss(&series("pollers").source, Loss::RefusedBody, until, until);
+    assert_eq!(run(&mut long, &[&fast, &[52, 172]], 17, gauge)[15..], ["unseen"; 2]);
+
+    let mut monitor = monitor(Rules::Three, 100);
     monitor.note_loss(&series("pollers").source, Loss::RefusedBody, lost, lost);
     assert_eq!(run(&mut monitor, &[&fast, &[52, 172]], 17, gauge)[14..], ["unseen"; 3]);
 }
