@@ -144,7 +144,7 @@ impl<D: Disk> History<D> {
             return Err(failed);
         }
         if reading.is_headless {
-            return Err(HistoryError::NoBeginning);
+            return Err(reading.skipped_for.map_or(HistoryError::NoBeginning, HistoryError::Records));
         }
         let Reading { recovery, archive, bases, notes, .. } = reading;
         let core = recovery.finish();

@@ -59,7 +59,11 @@ pub(super) struct Reading {
     pub(super) notes: Vec<EntryLocation>,
     /// Whether the first segments are gone and no whole base was read yet.
     pub(super) is_headless: bool,
-    is_first: bool,
+    /// Why the entries since the newest whole base are skipped.
+    pub(super) skipped_for: Option<RecoveryError>,
+    /// Whether the first segments are gone; `None` before the first entry.
+    is_shortened: Option<bool>,
+    config: Config,
     base: Option<UnfinishedBase>,
 }
 
@@ -79,19 +83,22 @@ impl Reading {
         let mut archive = Archive::default();
         archive.begin_above(QuorumCertificate::genesis(&config.committee).height);
         Self {
-            recovery: Recovery::new(config),
+            recovery: Recovery::new(config.clone()),
             archive,
             bases: VecDeque::new(),
             notes: Vec::new(),
             is_headless: false,
-            is_first: true,
+            skipped_for: None,
+            is_shortened: None,
+            config,
             base: None,
         }
     }
 
     pub(super) fn entry(&mut self, entry: &Entry<'_>) -> Result<(), HistoryError> {
-        if std::mem::take(&mut self.is_first) {
+        if self.is_shortened.is_none() {
             self.is_headless = entry.location.segment() > 1;
+            self.is_shortened = Some(self.is_headless);
         }
         match entry.kind {
             BASE => {
@@ -102,7 +109,19 @@ impl Reading {
             RECORD if !self.is_headless => {
                 let record = borsh::from_slice(entry.payload).map_err(|_| HistoryError::UnknownEntry)?;
                 self.archive.note(&record, entry.location);
-                self.recovery.record(record)?;
+                match self.recovery.record(record) {
+                    // Earlier releases could name a block that only a removed segment held. A later base restates all that counts.
+                    Err(missing @ RecoveryError::MissingBlock(_)) if self.is_shortened == Some(true) => {
+                        let fresh = Self::new(self.config.clone());
+                        *self = Self {
+                            is_headless: true,
+                            skipped_for: Some(missing),
+                            is_shortened: Some(true),
+                            ..fresh
+                        };
+                    }
+                    result => drop(result?),
+                }
             }
             NOTE | RECORD => {}
             _ => return Err(HistoryError::UnknownEntry),

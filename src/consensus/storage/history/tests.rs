@@ -211,6 +211,30 @@ fn a_crash_at_any_point_of_writing_a_base_and_removing_older_ones_loses_nothing(
 }
 
 #[test]
+fn a_record_that_names_a_removed_block_is_refused_unless_a_base_follows() {
+    for (later_commands, opens) in [(0, false), (INTERVAL, true)] {
+        let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
+        let mut replica = run(&disk, &mut seen, 0..24).expect("the disk works");
+        replica.history.keep_above = Some(Height::ZERO);
+        let certificate = crate::QuorumCertificate::genesis(&config().committee);
+        let record =
+            Record::Committed { height: Height::new(1), block: seen.chain[&Height::new(1)], certificate };
+        replica.history.append(&record).expect("the disk works");
+        (24..24 + later_commands)
+            .try_for_each(|number| replica.submit(number, &mut seen))
+            .expect("the disk works");
+        replica.history.sync().expect("the disk works");
+        let height = replica.height;
+        drop(replica);
+        disk.crash(Unsynced::Prefix(0));
+        match Replica::open(&disk, &mut seen) {
+            Ok(again) => assert!(opens && again.height == height),
+            Err(error) => assert!(!opens && error.to_string().contains("does not hold it"), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn what_is_kept_does_not_grow_with_the_number_of_blocks() {
     let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
     let mut replica = run(&disk, &mut seen, 0..40).expect("the disk works");
