@@ -12,6 +12,7 @@ mod conduct;
 mod ending;
 pub mod health;
 pub mod hindered;
+mod journal_mark;
 mod reporting;
 mod reports;
 mod seals;
@@ -58,6 +59,7 @@ use quorate_types::{
 
 use conduct::OwnCounts;
 pub use ending::{Ending, EndingError};
+pub use journal_mark::JournalMark;
 pub use reporting::Reporting;
 use reports::HeardReports;
 pub use seals::Seal;

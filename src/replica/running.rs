@@ -29,16 +29,16 @@ use crate::{
     outside::Outside,
     published::Published,
     status,
-    storing::{Follows, Former, JournalFound, StoreConfig, StoreEnds, StoreTask, connect_first},
+    storing::{Follows, Former, StoreConfig, StoreEnds, StoreTask, connect_first},
 };
 use quorate_api::{entrance::Entrance, status::StatusSnapshot};
 use quorate_config::ReplicaConfig;
-use quorate_consensus::{QuorumCertificate, journal::JournalError, limits::LEAST_CHECKPOINT_INTERVAL};
+use quorate_consensus::{QuorumCertificate, Slot, journal::JournalError, limits::LEAST_CHECKPOINT_INTERVAL};
 use quorate_consensus_io::{
     task::{self, Handles},
     transport::{Inbox, Links, LinksConfig, LinksError},
 };
-use quorate_cycle::CycleConfig;
+use quorate_cycle::{CycleConfig, JournalMark};
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, Parameters},
@@ -50,7 +50,7 @@ use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{Monitor, MonitorParameters};
 use quorate_runtime::{causes::with_causes, clock, http::server, telemetry::CycleTracer};
 use quorate_store::{ArchiveReader, NewestDocuments, StoreIdentity, Writer};
-use quorate_types::{Height, View};
+use quorate_types::Height;
 
 const LOG_TARGET: &str = "quorate::replica::running";
 
@@ -147,7 +147,7 @@ impl Running {
         warn_of_interval(&seat.genesis.parameters);
         lasting.go_by(&seat.genesis, config).await;
         // Before anything is signed: the database may know that the journal is not the one that signed.
-        let signed = opened.signed_view();
+        let signed = opened.signed_slot();
         let database = reach_database(config, &seat, member, signed, &mut remembered).await?;
         let peers_listener = server::listen(config.listen).await?;
         let entrance = Entrance::open(&config.entrance, config.http)?;
@@ -403,7 +403,7 @@ async fn reach_database(
     config: &ReplicaConfig,
     cycle: &CycleConfig,
     member: &Membership,
-    signed: View,
+    signed: Slot,
     remembered: &mut Remembered,
 ) -> Result<Option<Database>, ReplicaError> {
     let Some(url) = config.database.clone() else { return Ok(None) };
@@ -419,7 +419,7 @@ async fn reach_database(
         keep_days: config.database_keep_days,
         max_gb: config.database_max_gb,
         journal: member.epochs.journal(epoch),
-        found: JournalFound { signed, height: remembered.height() },
+        found: JournalMark { epoch, signed, height: remembered.height() },
     };
     let mut first = connect_first(&store).await?;
     if let Some(writer) = &mut first {

@@ -13,7 +13,10 @@ use crate::{
     pbft::Pbft,
     storage::{base::ReadBase, record::Record},
     sync::transfer::TransferProgress,
-    voting::certificate::{QuorumCertificate, Verified},
+    voting::{
+        certificate::{QuorumCertificate, Verified},
+        slot::Slot,
+    },
 };
 use quorate_types::{ConductCounts, Height, Millis, Protocol, View};
 
@@ -162,7 +165,13 @@ impl Core {
     /// The newest view in which this replica signed anything.
     #[must_use]
     pub fn signed_view(&self) -> View {
-        with!(&self.0, machine => machine.signed_view())
+        self.signed_slot().view
+    }
+
+    /// Returns the newest slot in which this replica signed anything. A PBFT view can last for any number of heights.
+    #[must_use]
+    pub fn signed_slot(&self) -> Slot {
+        with!(&self.0, machine => machine.signed_slot())
     }
 
     /// Closes the epoch, the application's state being this one (rule CONS-E4). What comes of it may leave once all outputs up to here are

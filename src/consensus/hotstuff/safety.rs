@@ -315,9 +315,9 @@ mod tests {
         assert_eq!(vote(&mut replica, 5, 4), Ok(View::new(5)));
         assert_eq!(vote(&mut replica, 5, 3), Err(VoteRefusal::AlreadyVoted));
         assert_eq!(vote(&mut replica, 4, 3), Err(VoteRefusal::AlreadyVoted));
-        assert_eq!(replica.signer.signed_view(), View::new(5));
+        assert_eq!(replica.signer.signed_slot().view, View::new(5));
         assert!(replica.times_out(7));
-        assert_eq!(replica.signer.signed_view(), View::new(7));
+        assert_eq!(replica.signer.signed_slot().view, View::new(7));
         assert!(!replica.times_out(7), "one timeout a view");
         assert!(!replica.may_propose(7) && replica.may_propose(8));
         assert_eq!(vote(&mut replica, 6, 5), Err(VoteRefusal::TimedOut));
@@ -325,6 +325,6 @@ mod tests {
         assert_eq!(vote(&mut replica, 8, 4), Ok(View::new(8)));
         assert_eq!(replica.safety.high_qc().get().view, View::new(4), "it follows the votes and never falls");
         replica.safety.propose(&mut replica.signer, View::new(9), None, Payload::default());
-        assert_eq!(replica.signer.signed_view(), View::new(9));
+        assert_eq!(replica.signer.signed_slot().view, View::new(9));
     }
 }

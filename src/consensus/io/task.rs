@@ -588,7 +588,8 @@ impl<D: Disk> Task<D> {
             self.must_sync = false;
             self.status.syncs += 1;
             self.status.sync_time += began.elapsed();
-            self.status.signed = self.core.signed_view();
+            let signed = self.core.signed_slot();
+            (self.status.signed, self.status.signed_height) = (signed.view, signed.height);
         }
         self.release();
         Ok(())

@@ -194,8 +194,8 @@ impl<P> Machine<P> {
         self.outputs.pop_front()
     }
 
-    pub(crate) fn signed_view(&self) -> View {
-        self.signer.signed_view()
+    pub(crate) fn signed_slot(&self) -> Slot {
+        self.signer.signed_slot()
     }
 
     pub(crate) const fn observed(&self) -> &ConductCounts {

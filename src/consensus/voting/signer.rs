@@ -47,9 +47,9 @@ impl Signer {
         self.newest.get(&kind).copied().unwrap_or_default()
     }
 
-    /// The newest view in which anything was signed, checkpoints aside.
-    pub(crate) fn signed_view(&self) -> View {
-        self.newest.values().map(|slot| slot.view).max().unwrap_or_default()
+    /// The newest slot in which anything was signed, checkpoints aside.
+    pub(crate) fn signed_slot(&self) -> Slot {
+        self.newest.values().max().copied().unwrap_or_default()
     }
 
     /// Signs the one statement of its kind for a slot.

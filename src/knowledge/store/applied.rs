@@ -26,6 +26,8 @@ pub struct AppliedHeight {
     pub signed_epoch: Epoch,
     /// The newest view of that epoch in which the replica was known to have signed anything.
     pub signed_view: View,
+    /// The newest height that it was known to have signed for in that view; zero if none was recorded.
+    pub signed_height: Height,
 }
 
 /// Heights that a database does not hold.
@@ -45,9 +47,16 @@ pub(crate) struct Newest {
     pub(crate) agreed_time: UnixMillis,
 }
 
+impl AppliedHeight {
+    pub(crate) const fn moved_to(self, newest: Newest) -> Self {
+        Self { height: newest.height, digest: newest.digest, agreed_time: newest.agreed_time, ..self }
+    }
+}
+
 pub(crate) async fn read_applied(connection: &mut PgConnection) -> Result<AppliedHeight, ReadError> {
     let applied = sqlx::query!(
-        r#"SELECT height, digest, to_unix_ms(agreed_time) AS "agreed_time_ms!", signed_epoch, signed_view
+        r#"SELECT height, digest, to_unix_ms(agreed_time) AS "agreed_time_ms!", signed_epoch, signed_view,
+                  CASE signed_height_at WHEN height THEN signed_height END AS signed_height
            FROM applied_height"#
     )
     .fetch_one(connection)
@@ -60,6 +69,7 @@ pub(crate) async fn read_applied(connection: &mut PgConnection) -> Result<Applie
         agreed_time: row.time("agreed_time", applied.agreed_time_ms)?,
         signed_epoch: Epoch::new(row.counter("signed_epoch", applied.signed_epoch)?),
         signed_view: View::new(row.counter("signed_view", applied.signed_view)?),
+        signed_height: Height::new(row.counter("signed_height", applied.signed_height.unwrap_or(0))?),
     })
 }
 
@@ -88,18 +98,17 @@ pub(crate) async fn lock_applied_height(
 
 pub(crate) async fn move_applied_height(
     connection: &mut PgConnection,
-    newest: &Newest,
-    (epoch, signed): (Epoch, View),
+    to: &AppliedHeight,
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "UPDATE applied_height SET height = $1, digest = $2, agreed_time = from_unix_ms($3),
-                                   signed_view = greatest(CASE signed_epoch WHEN $5 THEN signed_view END, $4),
-                                   signed_epoch = $5",
-        counter("applied_height", "height", newest.height.number())?,
-        newest.digest.as_bytes().as_slice(),
-        time_ms(newest.agreed_time),
-        counter("applied_height", "signed_view", signed.number())?,
-        counter("applied_height", "signed_epoch", epoch.number())?,
+                                   signed_epoch = $4, signed_view = $5, signed_height = $6, signed_height_at = $1",
+        counter("applied_height", "height", to.height.number())?,
+        to.digest.as_bytes().as_slice(),
+        time_ms(to.agreed_time),
+        counter("applied_height", "signed_epoch", to.signed_epoch.number())?,
+        counter("applied_height", "signed_view", to.signed_view.number())?,
+        counter("applied_height", "signed_height", to.signed_height.number())?,
     )
     .execute(connection)
     .await

@@ -93,6 +93,7 @@ impl Writer {
         blocks: &[&AppliedBlock],
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
+        let applied = self.applied_signing(signed);
         let mut transaction = self.connection.begin().await.map_err(StatementError::on("applied_height"))?;
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
         let mut next = Vec::with_capacity(blocks.len());
@@ -122,9 +123,10 @@ impl Writer {
                 decisions::insert_bundle(&mut transaction, block.header.height, bundle).await?;
             }
         }
-        move_applied_height(&mut transaction, &newest, (self.epoch, signed)).await?;
+        let applied = applied.moved_to(newest);
+        move_applied_height(&mut transaction, &applied).await?;
         transaction.commit().await.map_err(StatementError::on("applied_height"))?;
-        self.moved_to(newest, signed);
+        self.applied = applied;
         Ok(ApplyOutcome::Applied)
     }
 }

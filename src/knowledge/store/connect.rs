@@ -12,7 +12,7 @@ use sqlx::{
 use std::{env, sync::LazyLock, time::Duration};
 
 use crate::{
-    applied::{AppliedHeight, LogGap, Newest, read_applied, read_newest_gap},
+    applied::{AppliedHeight, LogGap, read_applied, read_newest_gap},
     budget::Budget,
     error::{ConnectError, ReadError, StatementError},
     values::{Row, column_i64},
@@ -125,7 +125,9 @@ pub struct Writer {
     pub(crate) epoch: Epoch,
     /// As [`StoreIdentity::begins`].
     pub(crate) begins: Option<(Height, Digest)>,
-    applied: AppliedHeight,
+    pub(crate) applied: AppliedHeight,
+    /// See [`Self::note_signed`].
+    signed: (View, Height),
     pub(crate) gap: Option<LogGap>,
     pub(crate) budget: Budget,
 }
@@ -201,6 +203,7 @@ impl Writer {
             epoch: identity.epoch,
             begins: identity.begins,
             applied,
+            signed: (View::ZERO, Height::ZERO),
             gap,
         })
     }
@@ -217,12 +220,17 @@ impl Writer {
         self.applied
     }
 
-    /// A transaction that moved the applied height is committed.
-    pub(crate) fn moved_to(&mut self, newest: Newest, signed: View) {
-        let Newest { height, digest, agreed_time } = newest;
-        let before = Some(self.applied.signed_view).filter(|_| self.applied.signed_epoch == self.epoch);
-        let (signed_epoch, signed_view) = (self.epoch, before.unwrap_or_default().max(signed));
-        self.applied = AppliedHeight { height, digest, agreed_time, signed_epoch, signed_view };
+    /// Records the newest view and height that the replica has signed durably. The next transaction stores them.
+    pub fn note_signed(&mut self, view: View, height: Height) {
+        self.signed = self.signed.max((view, height));
+    }
+
+    /// Returns the stored row with what was signed since. Within an epoch, that never falls.
+    pub(crate) fn applied_signing(&self, signed: View) -> AppliedHeight {
+        let stored = Some(self.applied).filter(|stored| stored.signed_epoch == self.epoch);
+        let stored = stored.map(|it| (it.signed_view, it.signed_height)).unwrap_or_default();
+        let (signed_view, signed_height) = stored.max(self.signed).max((signed, Height::ZERO));
+        AppliedHeight { signed_epoch: self.epoch, signed_view, signed_height, ..self.applied }
     }
 
     /// Asks for a sign of life.

@@ -49,6 +49,7 @@ impl Writer {
     }
 
     async fn begin_in_time(&mut self, base: &StoreBase, signed: View) -> Result<ApplyOutcome, ApplyError> {
+        let applied = self.applied_signing(signed);
         let mut transaction = self.connection.begin().await.map_err(StatementError::on("applied_height"))?;
         let below = lock_applied_height(&mut transaction, self.generation).await?;
         if base.height <= below.height {
@@ -64,9 +65,10 @@ impl Writer {
             }
         }
         let newest = Newest { height: base.height, digest: base.block, agreed_time: base.agreed_time };
-        move_applied_height(&mut transaction, &newest, (self.epoch, signed)).await?;
+        let applied = applied.moved_to(newest);
+        move_applied_height(&mut transaction, &applied).await?;
         transaction.commit().await.map_err(StatementError::on("applied_height"))?;
-        self.moved_to(newest, signed);
+        self.applied = applied;
         self.gap = Some(gap);
         Ok(ApplyOutcome::Applied)
     }

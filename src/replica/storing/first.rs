@@ -6,10 +6,12 @@
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 use quorate_config::DatabaseUrl;
+use quorate_consensus::Slot;
+use quorate_cycle::JournalMark;
 use quorate_knowledge::StoreTrouble;
 use quorate_runtime::clock::Stopwatch;
-use quorate_store::{AppliedHeight, ConnectError, StoreIdentity, Writer};
-use quorate_types::{Epoch, Height, Millis, View};
+use quorate_store::{ConnectError, StoreIdentity, Writer};
+use quorate_types::{Height, Millis, View};
 
 /// How long a start waits for the database in all: one that hangs, or whose tables take long to be upgraded, is left
 /// to the store's task.
@@ -37,17 +39,8 @@ pub(crate) struct StoreConfig {
     pub(crate) max_gb: Option<NonZeroU32>,
     /// Where the journal lies, for messages.
     pub(crate) journal: PathBuf,
-    /// What the journal held at the start.
-    pub(crate) found: JournalFound,
-}
-
-/// What the journal held at the start, before this process signed anything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct JournalFound {
-    /// The newest view in which it holds a signature.
-    pub(crate) signed: View,
-    /// The height of its newest committed block.
-    pub(crate) height: Height,
+    /// What the journal held at the start, before this process signed anything.
+    pub(crate) found: JournalMark,
 }
 
 /// Why a replica does not start with its database, or ends because of it.
@@ -61,20 +54,19 @@ pub enum StoreStartError {
     Refused(ConnectError),
     /// The database proves more than the journal holds.
     #[error(
-        "the journal in {} was lost or is an older copy, so this replica does not vote: its database knows of \
-         signatures up to view {database} and of blocks up to height {height}, the journal of signatures up to \
-         view {journal} and of blocks up to height {journal_height}", folder.display()
+        "the journal in {} was lost or is an older copy, so this replica does not vote: its database has reached \
+         view {database} and height {height}, and the journal view {journal} and height {journal_height}", folder.display()
     )]
     JournalLost {
         /// The journal's folder.
         folder: PathBuf,
         /// The newest signed view that the database knows of.
         database: View,
-        /// The newest height that it holds.
+        /// The newest height that it holds, or the signed one if that is the proof.
         height: Height,
         /// The newest view in which the journal holds a signature.
         journal: View,
-        /// The newest height that it holds.
+        /// The journal's height of the same kind.
         journal_height: Height,
     },
 }
@@ -97,28 +89,24 @@ impl StoreConfig {
     /// Compares the journal with what the database knows of this replica.
     pub(super) fn check_journal(&self, writer: &Writer) -> Result<(), StoreStartError> {
         let applied = writer.applied();
-        if !self.found.is_lost(self.identity.epoch, &applied) {
+        let signed = Slot { view: applied.signed_view, height: applied.signed_height };
+        let recorded = JournalMark { epoch: applied.signed_epoch, signed, height: applied.height };
+        if !self.found.is_older_than(recorded) {
             return Ok(());
         }
+        let (height, journal_height) = if signed.view == self.found.signed.view && signed > self.found.signed
+        {
+            (signed.height, self.found.signed.height)
+        } else {
+            (applied.height, self.found.height)
+        };
         Err(StoreStartError::JournalLost {
             folder: self.journal.clone(),
             database: applied.signed_view,
-            height: applied.height,
-            journal: self.found.signed,
-            journal_height: self.found.height,
+            height,
+            journal: self.found.signed.view,
+            journal_height,
         })
-    }
-}
-
-impl JournalFound {
-    /// Whether the database proves that there was a journal with more signatures. It does when it knows of a later
-    /// one. When it knows of none, it was made before it kept the view, or nothing was signed until its newest
-    /// block: then only a journal without anything, where there were blocks, is a lost one. Blocks alone prove
-    /// nothing: the newest ones may be lost with a machine, unflushed, and no signature with them. Each epoch has a journal of its own.
-    fn is_lost(self, epoch: Epoch, applied: &AppliedHeight) -> bool {
-        let is_empty = self.signed == View::ZERO && self.height == Height::ZERO;
-        applied.signed_epoch == epoch
-            && (applied.signed_view > self.signed || (is_empty && applied.height > Height::ZERO))
     }
 }
 
@@ -155,42 +143,6 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<Writer>, 
             | StoreTrouble::Refused
             | StoreTrouble::Diverged
             | StoreTrouble::Faulty => return Ok(None),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::JournalFound;
-    use quorate_store::AppliedHeight;
-    use quorate_types::{Digest, Epoch, Height, UnixMillis, View};
-
-    #[test]
-    fn a_journal_is_lost_when_a_signature_is_missing_or_nothing_is_there_at_all() {
-        // What the journal holds, what the database does: view and height.
-        let rows = [
-            ((0, 0), (0, 0), false, "both are new"),
-            ((0, 0), (0, 5), true, "there were blocks, and the journal is as new"),
-            ((0, 0), (7, 5), true, "there were signatures"),
-            ((0, 5), (0, 5), false, "blocks were stored before the first signature"),
-            ((0, 3), (0, 5), false, "the newest blocks were not flushed"),
-            ((0, 5), (7, 5), true, "the signatures are gone"),
-            ((6, 5), (7, 5), true, "an older copy"),
-            ((7, 3), (7, 5), false, "the newest blocks were not flushed"),
-            ((9, 8), (7, 5), false, "the database lags"),
-            ((9, 0), (0, 5), false, "signed before any block was committed here"),
-        ];
-        for ((signed, height), (signed_view, stored), expected, why) in rows {
-            let found = JournalFound { signed: View::new(signed), height: Height::new(height) };
-            let applied = AppliedHeight {
-                height: Height::new(stored),
-                digest: Digest::ZERO,
-                agreed_time: UnixMillis::ZERO,
-                signed_epoch: Epoch::new(2),
-                signed_view: View::new(signed_view),
-            };
-            assert_eq!(found.is_lost(Epoch::new(2), &applied), expected, "{why}: {found:?}, {applied:?}");
-            assert!(!found.is_lost(Epoch::new(3), &applied), "its journal is another one");
         }
     }
 }

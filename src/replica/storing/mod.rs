@@ -28,7 +28,7 @@ mod task;
 mod tests;
 
 pub use first::StoreStartError;
-pub(crate) use first::{JournalFound, StoreConfig, connect_first};
+pub(crate) use first::{StoreConfig, connect_first};
 pub(crate) use progress::StoreProgress;
 pub(crate) use source::Former;
 pub(crate) use task::{Follows, StoreEnds, StoreTask};

@@ -29,7 +29,7 @@ use quorate_runtime::{
     edges::{SharedEdge, UnderWay},
 };
 use quorate_store::{ApplyError, Budget, ConnectError, LogGap, StoreBase, Swept, Writer};
-use quorate_types::{Height, Millis, UnixMillis};
+use quorate_types::{Height, Millis, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::replica::storing::task";
 
@@ -284,7 +284,7 @@ impl StoreTask {
     /// Goes on from a checkpoint: what the journal no longer holds below it stays missing, and a row says so (STORE-4).
     async fn pass_over(&self, writer: &mut Writer, base: &StoreBase) -> Result<(), Failure> {
         let gap = LogGap { first: writer.applied().height.next(), last: base.height };
-        let signed = self.consensus.borrow().signed;
+        let signed = self.note_signed(writer);
         let begun = writer.begin_at(base, signed).await;
         begun.map_err(|error| Failure::of(error.trouble(), &error))?;
         tracing::warn!(
@@ -297,7 +297,7 @@ impl StoreTask {
 
     /// Stores blocks in one transaction.
     async fn apply(&mut self, writer: &mut Writer, blocks: &[Arc<Unstored>]) -> Result<(), Failure> {
-        let signed = self.consensus.borrow().signed;
+        let signed = self.note_signed(writer);
         let blocks: Vec<_> = blocks.iter().map(|unstored| &unstored.block).collect();
         let applied = writer.apply_all(&blocks, signed).await;
         applied.map_err(|error| Failure::of(error.trouble(), &error))?;
@@ -309,6 +309,13 @@ impl StoreTask {
         }
         self.show(writer);
         Ok(())
+    }
+
+    /// Passes on what the journal durably holds as signed, and returns its view.
+    fn note_signed(&self, writer: &mut Writer) -> View {
+        let consensus = self.consensus.borrow();
+        writer.note_signed(consensus.signed, consensus.signed_height);
+        consensus.signed
     }
 
     /// Shows how far the log is stored.

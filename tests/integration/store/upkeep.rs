@@ -54,6 +54,29 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_where_its_place_and_its_
 }
 
 #[tokio::test]
+async fn a_signed_height_never_falls_and_counts_only_until_an_earlier_program_stores_a_block() {
+    let (mut writer, _, url) = fresh_store().await;
+    writer.note_signed(SIGNED, Height::new(120));
+    writer.apply(&block(1, vec![]), SIGNED).await.expect("it is next");
+    writer.close().await;
+    let mut restarted = open(&url, identity()).await.expect("it is the same replica's");
+    restarted.apply(&block(2, vec![]), View::ZERO).await.expect("it is next");
+    restarted.close().await;
+    let signed = async || {
+        let writer = open(&url, identity()).await.expect("it is the same replica's");
+        let applied = writer.applied();
+        writer.close().await;
+        (applied.signed_view, applied.signed_height.number())
+    };
+    assert_eq!(signed().await, (SIGNED, 120));
+
+    let mut earlier = PgConnection::connect(&url).await.expect("it runs");
+    let moves = sqlx::raw_sql("UPDATE applied_height SET height = height + 1");
+    moves.execute(&mut earlier).await.expect("the row is there");
+    assert_eq!(signed().await, (SIGNED, 0));
+}
+
+#[tokio::test]
 async fn what_keeps_a_replica_from_its_database_says_whether_to_wait_and_never_repeats_a_password() {
     let (_, _, url) = fresh_store().await;
     let (server, _) = url.split_once("&user=").expect("the URL names the user");

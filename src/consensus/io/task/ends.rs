@@ -140,6 +140,8 @@ pub struct ConsensusStatus {
     pub without_room: u64,
     /// The newest view in which this replica signed anything, as far as the journal holds it durably.
     pub signed: View,
+    /// The newest height that it signed for in that view. Only PBFT has one.
+    pub signed_height: Height,
     /// The height that is being fetched, while this replica is behind.
     pub fetching: Option<Height>,
     /// A view in which this replica signed what its journal does not hold: it signs nothing any more.

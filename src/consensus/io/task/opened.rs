@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use super::ends::ConsensusRequest;
 use quorate_consensus::{
-    Closing, Config, Core, History, HistoryError, Input, Output, Recovered, Snapshot, SnapshotId,
+    Closing, Config, Core, History, HistoryError, Input, Output, Recovered, Slot, Snapshot, SnapshotId,
     journal::{Identity, JournalConfig, JournalError, SEGMENT_BYTES},
 };
 use quorate_disk::{FileDisk, FileDiskError, Salt};
@@ -152,6 +152,12 @@ impl Opened {
     #[must_use]
     pub fn signed_view(&self) -> View {
         self.core.signed_view()
+    }
+
+    /// As [`Core::signed_slot`].
+    #[must_use]
+    pub fn signed_slot(&self) -> Slot {
+        self.core.signed_slot()
     }
 
     /// The newest committed height.

@@ -1,0 +1,62 @@
+//! Decides whether a journal is an older copy, from what the replica's database recorded of it.
+
+use quorate_consensus::Slot;
+use quorate_types::{Epoch, Height};
+
+/// How far a journal has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JournalMark {
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// The newest slot in which it holds a signature. A record that lacks the slot's height has zero there, which proves nothing.
+    pub signed: Slot,
+    /// The height of its newest committed block.
+    pub height: Height,
+}
+
+impl JournalMark {
+    /// Returns whether `recorded` proves that there was a journal with more signatures.
+    ///
+    /// Committed heights prove nothing, because a crash may cost the newest blocks but never a signature. The exception is a journal
+    /// with nothing in it: the oldest databases recorded no signatures.
+    #[must_use]
+    pub fn is_older_than(self, recorded: Self) -> bool {
+        let is_empty = self.signed == Slot::default() && self.height == Height::ZERO;
+        (recorded.epoch, recorded.signed) > (self.epoch, self.signed)
+            || recorded.epoch == self.epoch && is_empty && recorded.height > Height::ZERO
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Epoch, Height, JournalMark, Slot};
+    use quorate_types::View;
+
+    #[test]
+    fn a_journal_is_older_when_a_signature_is_missing_or_it_is_empty() {
+        // The journal's and the database's epoch, signed view, signed height and committed height.
+        let rows = [
+            ([2, 0, 0, 0], [2, 0, 0, 0], false, "both are new"),
+            ([2, 0, 0, 0], [2, 0, 0, 5], true, "there were blocks, and the journal is as new"),
+            ([2, 0, 0, 3], [2, 0, 0, 5], false, "blocks were stored before the first signature"),
+            ([2, 0, 0, 5], [2, 7, 0, 5], true, "the signatures are gone"),
+            ([2, 6, 0, 5], [2, 7, 0, 5], true, "an older copy"),
+            ([2, 7, 0, 3], [2, 7, 0, 5], false, "the newest blocks were not flushed"),
+            ([2, 9, 0, 8], [2, 7, 0, 5], false, "the database lags"),
+            ([2, 1, 9, 8], [2, 1, 120, 119], true, "an older copy from the same PBFT view"),
+            ([2, 1, 9, 8], [2, 1, 9, 119], false, "it fetched blocks without voting, and did not flush them"),
+            ([2, 1, 9, 8], [2, 1, 0, 119], false, "the database has no signed height"),
+            ([2, 2, 0, 8], [2, 1, 9, 8], false, "it has asked for the next view since"),
+            ([3, 0, 0, 0], [2, 7, 0, 5], false, "each epoch has its own journal"),
+            ([1, 9, 0, 8], [2, 1, 0, 9], true, "a copy from an earlier epoch"),
+        ];
+        let mark = |[epoch, view, signed, height]: [u64; 4]| JournalMark {
+            epoch: Epoch::new(epoch),
+            signed: Slot { view: View::new(view), height: Height::new(signed) },
+            height: Height::new(height),
+        };
+        for (journal, recorded, expected, why) in rows {
+            assert_eq!(mark(journal).is_older_than(mark(recorded)), expected, "{why}");
+        }
+    }
+}
