@@ -218,11 +218,14 @@ pub struct PeerStatus {
     pub address: String,
     /// Whether the link is up.
     pub connected: bool,
+    /// Whether its votes have been missing here for five seconds. Only this replica observes it, and it changes no standing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub not_voting: bool,
 }
 
 impl PeerStatus {
     fn unknown(place: ReplicaIndex) -> Self {
-        Self { replica: place.to_string(), address: String::new(), connected: false }
+        Self { replica: place.to_string(), address: String::new(), connected: false, not_voting: false }
     }
 }
 

@@ -35,6 +35,7 @@ pub fn snapshot() -> StatusSnapshot {
         replica: ReplicaIndex::new(place).to_string(),
         address: String::new(),
         connected,
+        not_voting: false,
     };
     StatusSnapshot {
         version: "0.1.0".to_owned(),

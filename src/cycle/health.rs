@@ -46,6 +46,8 @@ pub struct Facts<'a> {
     pub is_settled: bool,
     /// The peers to which it has no link.
     pub unreachable_peers: Vec<&'a str>,
+    /// The linked peers that do not vote.
+    pub peers_not_voting: Vec<&'a str>,
     /// The targets with a silent agent or an overdue receipt.
     pub unserved_targets: Vec<UnservedTarget<'a>>,
     /// The sources whose silence is unknown, each with the cause.
@@ -115,6 +117,8 @@ pub enum Problem<'a> {
     NoSeries(UnixMillis),
     /// This peer is unreachable.
     UnreachablePeer(&'a str),
+    /// This peer is linked, and does not vote.
+    PeerNotVoting(&'a str),
     /// This target's agent is silent.
     SilentAgent(&'a TargetId),
     /// This target has no receipt for the plan with this number and time of issue.
@@ -147,6 +151,7 @@ impl<'a> Facts<'a> {
         problems.extend(is_stale.then_some(Problem::StaleWindows(self.window_lag)));
         problems.extend(blind_since.map(Problem::NoSeries));
         problems.extend(self.unreachable_peers.iter().copied().map(Problem::UnreachablePeer));
+        problems.extend(self.peers_not_voting.iter().copied().map(Problem::PeerNotVoting));
         for unserved in self.unserved_targets.iter().take(MAX_NAMED_TARGETS) {
             let UnservedTarget { target, is_agent_silent, fault, unapplied } = *unserved;
             // An agent is not counted as alive for a target that it cannot read.

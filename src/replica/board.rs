@@ -141,6 +141,7 @@ impl Board {
                 replica: link.peer.to_string(),
                 address: link.address.clone(),
                 connected: link.sending_since.is_some() && link.receiving_since.is_some(),
+                not_voting: consensus.not_voting.contains(&link.peer),
             })
             .collect();
         if let Some(store) = store {
@@ -181,8 +182,9 @@ impl Board {
         state: &State,
     ) {
         let snapshot = &mut self.snapshot;
-        let unlinked = snapshot.peers.iter().filter(|peer| !peer.connected).map(|peer| &peer.replica);
-        let missing = unlinked
+        let absent = snapshot.peers.iter().filter(|peer| !peer.connected || peer.not_voting);
+        let missing = absent
+            .map(|peer| &peer.replica)
             .chain(blockers.is_silent.then_some(&snapshot.replica))
             .filter_map(|name| name.parse().ok());
         let size = state.committee().size();

@@ -478,6 +478,12 @@ impl Sources {
             let labels = [("replica", peer.replica.as_str())];
             ConstGauge::new(u64::from(peer.connected)).encode(links.encode_family(&labels)?)?;
         }
+        let help = "1 when a replica's votes have been missing here for five seconds";
+        let mut not_voting = encoder.encode_descriptor("peer_not_voting", help, None, MetricType::Gauge)?;
+        for peer in &status.peers {
+            let labels = [("replica", peer.replica.as_str())];
+            ConstGauge::new(u64::from(peer.not_voting)).encode(not_voting.encode_family(&labels)?)?;
+        }
         let mut alarms = encoder.encode_descriptor(
             "alarms",
             "Alarms about a replica, by kind",

@@ -53,6 +53,7 @@ impl StatusSnapshot {
 
     fn facts(&self, is_settled: bool) -> Facts<'_> {
         let unreachable = self.peers.iter().filter(|peer| !peer.connected);
+        let not_voting = self.peers.iter().filter(|peer| peer.connected && peer.not_voting);
         let lacking = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
         // The database has a reason of its own.
         let failing = self.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
@@ -63,6 +64,7 @@ impl StatusSnapshot {
             without_series_since: self.windows.without_series_since_ms,
             is_settled,
             unreachable_peers: unreachable.map(|peer| peer.replica.as_str()).collect(),
+            peers_not_voting: not_voting.map(|peer| peer.replica.as_str()).collect(),
             unserved_targets: self.targets.iter().filter_map(unserved).collect(),
             unknown_sources: self.sources.iter().filter_map(unknown).collect(),
             replicas_without_telemetry: lacking.map(String::as_str).collect(),
@@ -102,6 +104,7 @@ fn describe(problem: Problem<'_>) -> String {
         Problem::StaleWindows(lag) => format!("new windows (the newest is {} s old)", lag.as_millis() / 1000),
         Problem::NoSeries(since) => format!("series (none came since {})", Utc(since)),
         Problem::UnreachablePeer(replica) => format!("replica {replica}"),
+        Problem::PeerNotVoting(replica) => format!("replica {replica} (not voting)"),
         Problem::SilentAgent(target) => format!("the agent of {target} (silent)"),
         Problem::MissingReceipt(target, seq, issued) => {
             format!("a receipt for plan {seq} of {target} (issued {})", Utc(issued))

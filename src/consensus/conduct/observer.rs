@@ -4,6 +4,7 @@
 
 use std::{collections::VecDeque, fmt};
 
+use super::attendance::Attendance;
 use crate::{machine::Rejected, message::Message, pbft::PbftMessage, voting::slot::Slot};
 use quorate_types::{
     CommitteeSize, ConductCounter, ConductCounts, Millis, ReplicaIndex, StatementKind, View,
@@ -30,6 +31,7 @@ pub(crate) struct Observer {
     rounds: VecDeque<Round>,
     /// Each replica's newest votes, by place.
     votes: Vec<VecDeque<Ballot>>,
+    pub(crate) attendance: Attendance,
 }
 
 /// Without its counts, by which models would tell equal replicas apart.
@@ -63,6 +65,8 @@ pub(crate) enum Heard {
     Batch,
     /// Its sender's own vote.
     Vote(Ballot),
+    /// Its sender wants the next view.
+    GaveUp,
     Other,
 }
 
@@ -74,8 +78,10 @@ impl Heard {
             Message::Pbft(PbftMessage::Commit(vote)) => (StatementKind::Commit, vote),
             Message::Pbft(PbftMessage::Prepare(vote)) => (StatementKind::Prepare, vote),
             Message::Pbft(PbftMessage::PrePrepare(proposal)) => (StatementKind::Prepare, &proposal.prepare),
+            Message::Timeout(_) | Message::Pbft(PbftMessage::Suspicion(_) | PbftMessage::ViewChange(_)) => {
+                return Self::GaveUp;
+            }
             Message::Proposal(_)
-            | Message::Timeout(_)
             | Message::Certificates(_)
             | Message::BlockRequest(_)
             | Message::BlockResponse(_)
@@ -98,7 +104,15 @@ impl Heard {
 impl Observer {
     pub(crate) fn new(me: ReplicaIndex, size: CommitteeSize, patience: Millis) -> Self {
         let (counts, votes) = (ConductCounts::default(), vec![VecDeque::new(); size.replicas()]);
-        Self { me, patience, counts, turn: Turn::Idle, rounds: VecDeque::new(), votes }
+        Self {
+            me,
+            patience,
+            counts,
+            turn: Turn::Idle,
+            rounds: VecDeque::new(),
+            votes,
+            attendance: Attendance::new(size.replicas()),
+        }
     }
 
     pub(crate) const fn counts(&self) -> &ConductCounts {
@@ -120,11 +134,15 @@ impl Observer {
             if matches!(heard, Heard::Batch) { ConductCounter::Batches } else { ConductCounter::Messages };
         self.counts.add(from, counter, 1);
         self.counts.extend(refused.map(|refused| (from, refused.counter(), 1)));
+        if matches!(heard, Heard::GaveUp) {
+            self.attendance.gave_up(from);
+        }
         if let Heard::Vote(ballot) = heard
             && !refused.is_some_and(Rejected::is_unsound)
         {
             self.close_rounds(now);
             self.remember(from, ballot);
+            self.attendance.voted(from, ballot.1);
             if let Some(round) = self.rounds.iter_mut().rfind(|round| round.ballot == ballot)
                 && let Some(place) = round.awaited.iter().position(|peer| *peer == from)
             {
@@ -140,6 +158,11 @@ impl Observer {
     /// Rule CONS-O2: the replica has voted.
     pub(crate) fn await_votes(&mut self, now: Millis, ballot: Ballot) {
         self.close_rounds(now);
+        for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
+            if peer != self.me && votes.iter().all(|(_, slot)| *slot < ballot.1) {
+                self.attendance.expect(peer, ballot.1, now);
+            }
+        }
         if self.rounds.len() < MAX_ROUNDS {
             let peers = (0..).map(ReplicaIndex::new).zip(&self.votes).filter(|(peer, _)| *peer != self.me);
             let mut awaited = Vec::new();
@@ -195,6 +218,7 @@ impl Observer {
 
     /// Rule CONS-O3: the replica gives the view up.
     pub(crate) fn give_up(&mut self, view: View, leader: ReplicaIndex) {
+        self.attendance.view_failed();
         if matches!(self.turn, Turn::Awaited(awaited, _) if awaited == view) {
             self.turn = Turn::Missed(view);
             self.count_turn(leader, Some(ConductCounter::ProposalsWithheld));

@@ -18,7 +18,7 @@ use crate::{
         slot::Slot,
     },
 };
-use quorate_types::{ConductCounts, Height, Millis, Protocol, View};
+use quorate_types::{ConductCounts, Height, Millis, Protocol, ReplicaIndex, View};
 
 /// One replica's consensus. A copy is for models that ask what comes next; a driver runs one, for two of one key are
 /// two replicas that contradict each other.
@@ -110,6 +110,12 @@ impl Core {
     #[must_use]
     pub fn observed(&self) -> &ConductCounts {
         with!(&self.0, machine => machine.observed())
+    }
+
+    /// Returns the peers whose votes have been missing for five seconds and in more than one slot.
+    #[must_use]
+    pub fn not_voting(&self, now: Millis) -> Vec<ReplicaIndex> {
+        with!(&self.0, machine => machine.observer.attendance.not_voting(now))
     }
 
     /// How much is kept of what peers and submitters sent.

@@ -705,6 +705,7 @@ impl<D: Disk> Task<D> {
         self.status.checkpoint = self.core.stable_checkpoint().map(|stable| *stable.checkpoint());
         self.status.backlog = self.backlog.len();
         self.status.observed = self.core.observed().iter().chain(self.refused.iter()).collect();
+        self.status.not_voting = self.core.not_voting(now);
         self.tell_failed_removals();
         if *status.borrow() != self.status {
             status.send_replace(self.status.clone());

@@ -287,6 +287,7 @@ where
             Input::QueueAll(commands) => return self.handle_submissions(commands),
             Input::Seal => Ok(()),
             Input::PeerConnected(peer) => {
+                self.observer.attendance.reconnected(peer);
                 self.redeliver_to(peer);
                 Ok(())
             }

@@ -165,6 +165,8 @@ pub struct ConsensusStatus {
     pub rejected: BTreeMap<(ReplicaIndex, &'static str), u64>,
     /// What was counted of peers since the start (rules CONS-O1 to CONS-O3).
     pub observed: ConductCounts,
+    /// The peers that have stopped voting.
+    pub not_voting: Vec<ReplicaIndex>,
 }
 
 impl ConsensusStatus {

@@ -141,6 +141,7 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
         without_series_since: builder.progress.without_series_since(),
         is_settled: builder.progress.is_settled(agreed, parameters),
         unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running().count()],
+        peers_not_voting: Vec::new(),
         unserved_targets: unserved.collect(),
         unknown_sources: sources
             .filter_map(|(id, it)| it.incomplete.as_ref().map(|_| (id, "a loss")))
@@ -170,7 +171,9 @@ pub(super) fn read(cluster: &Cluster, (replica, process): (&Replica, &Process), 
 
 fn obstacles_of(problem: Problem<'_>) -> Vec<Obstacle> {
     match problem {
-        Problem::NotReady(_) | Problem::UnreachablePeer(_) => vec![Obstacle::Replica],
+        Problem::NotReady(_) | Problem::UnreachablePeer(_) | Problem::PeerNotVoting(_) => {
+            vec![Obstacle::Replica]
+        }
         Problem::StaleWindows(_) => vec![Obstacle::Windows],
         Problem::NoSeries(_) => vec![Obstacle::Series],
         Problem::SilentAgent(target) => vec![Obstacle::SilentAgent(target.clone())],

@@ -1,0 +1,106 @@
+//! Finds the peers that have stopped voting, for the status.
+//!
+//! This is a local observation, and an honest restart looks the same. So nothing is reported or agreed from it.
+
+use crate::voting::slot::Slot;
+use quorate_types::{Millis, ReplicaIndex};
+
+/// How long after its first missed vote a peer counts as not voting.
+const NOT_VOTING_AFTER: Millis = Millis::from_secs(5);
+
+/// How long a vote may take to arrive.
+const VOTE_DELAY: Millis = Millis::from_secs(1);
+
+#[derive(Clone)]
+pub(crate) struct Attendance {
+    /// By place.
+    missed: Vec<Option<Missed>>,
+}
+
+/// The votes that a peer has not sent.
+#[derive(Clone, Copy)]
+struct Missed {
+    first: Slot,
+    first_at: Millis,
+    /// When a later slot was missed too. One proves nothing: a replica that learns a decision before its proposal does not vote on it.
+    second_at: Option<Millis>,
+    /// Whether this replica has given a view up since, and the peer has not. Without a quorum, no later slot comes.
+    has_view_failed: bool,
+}
+
+impl Attendance {
+    pub(crate) fn new(replicas: usize) -> Self {
+        Self { missed: vec![None; replicas] }
+    }
+
+    /// Records that this replica has voted in a slot, and the peer has not yet.
+    pub(crate) fn expect(&mut self, peer: ReplicaIndex, slot: Slot, now: Millis) {
+        let Some(missed) = self.missed.get_mut(peer.as_usize()) else { return };
+        let missed = missed.get_or_insert(Missed {
+            first: slot,
+            first_at: now,
+            second_at: None,
+            has_view_failed: false,
+        });
+        if slot > missed.first {
+            missed.second_at.get_or_insert(now);
+        }
+    }
+
+    /// Records a peer's vote. An old one that is sent again changes nothing.
+    pub(crate) fn voted(&mut self, peer: ReplicaIndex, slot: Slot) {
+        self.missed.get_mut(peer.as_usize()).and_then(|missed| missed.take_if(|missed| missed.first <= slot));
+    }
+
+    /// Records that this replica gives its view up.
+    pub(crate) fn view_failed(&mut self) {
+        self.missed.iter_mut().flatten().for_each(|missed| missed.has_view_failed = true);
+    }
+
+    /// Records that a peer gives a view up. That excuses one missed vote, because the proposal may not have reached it.
+    pub(crate) fn gave_up(&mut self, peer: ReplicaIndex) {
+        self.missed
+            .get_mut(peer.as_usize())
+            .and_then(|missed| missed.take_if(|missed| missed.second_at.is_none()));
+    }
+
+    /// Forgets what a peer missed while its link was down. The status has shown that as an outage.
+    pub(crate) fn reconnected(&mut self, peer: ReplicaIndex) {
+        self.missed.get_mut(peer.as_usize()).and_then(Option::take);
+    }
+
+    pub(crate) fn not_voting(&self, now: Millis) -> Vec<ReplicaIndex> {
+        let is_overdue = |missed: &Missed| {
+            missed.first_at.plus(NOT_VOTING_AFTER) <= now
+                && missed.second_at.map_or(missed.has_view_failed, |at| at.plus(VOTE_DELAY) <= now)
+        };
+        let peers = (0..).map(ReplicaIndex::new).zip(&self.missed);
+        peers.filter(|(_, missed)| missed.as_ref().is_some_and(is_overdue)).map(|(peer, _)| peer).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Attendance, Millis, ReplicaIndex, Slot};
+    use quorate_types::View;
+
+    #[test]
+    fn a_peer_is_not_voting_five_seconds_after_the_first_of_two_missed_slots() {
+        let (mut attendance, peer) = (Attendance::new(4), ReplicaIndex::new(3));
+        let (slot, at) = (|view| Slot::view(View::new(view)), Millis::from_secs);
+        attendance.expect(peer, slot(7), at(0));
+        assert_eq!(attendance.not_voting(at(60)), [], "one slot may be skipped");
+        attendance.expect(peer, slot(8), at(1));
+        assert_eq!([4, 5].map(|second| attendance.not_voting(at(second)).len()), [0, 1]);
+        attendance.voted(peer, slot(6));
+        assert_eq!(attendance.not_voting(at(5)), [peer], "an old vote is no answer");
+        attendance.voted(peer, slot(7));
+        assert_eq!(attendance.not_voting(at(5)), []);
+
+        attendance.expect(peer, slot(9), at(10));
+        attendance.view_failed();
+        assert_eq!(attendance.not_voting(at(15)), [peer], "without a quorum there is no second slot");
+        attendance.gave_up(peer);
+        assert_eq!(attendance.not_voting(at(15)), []);
+    }
+}
