@@ -92,6 +92,7 @@ impl StatusSnapshot {
             sources: self.sources.clone(),
             not_ready: self.not_ready.clone(),
             alarms: self.alarms.clone(),
+            recovery_alarm: self.recovery_alarm.clone(),
             without: self.without.clone(),
             edges: self.edges.clone(),
             expires: self.expires.clone(),

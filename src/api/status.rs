@@ -96,6 +96,10 @@ pub struct StatusSnapshot {
     pub not_ready: Vec<NotReady>,
     /// What operators should look at.
     pub alarms: Vec<Alarm>,
+    /// The alarm that a peer has followed a recovery root which this replica refuses. It is apart from `alarms`, because clients of earlier
+    /// releases cannot read a status with a new kind there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery_alarm: Option<String>,
     /// How much works.
     #[serde(default)]
     pub works: Working,
@@ -521,6 +525,7 @@ impl StatusSnapshot {
                 detail: "reading the journal".to_owned(),
             }],
             alarms: Vec::new(),
+            recovery_alarm: None,
             works: Working::Holding,
             without: vec!["its journal (being read)".to_owned()],
             edges: Vec::new(),

@@ -104,6 +104,7 @@ pub fn snapshot() -> StatusSnapshot {
         sources: Vec::new(),
         not_ready: Vec::new(),
         alarms: Vec::new(),
+        recovery_alarm: None,
         works: Working::Full,
         without: Vec::new(),
         edges: vec![database()],

@@ -18,7 +18,7 @@ use quorate_documents::{
     root::{RootError, VerifiedRoot},
     rules::Rules,
 };
-use quorate_types::{Epoch, InclusionProof, View, leaf_hash};
+use quorate_types::{Epoch, Height, InclusionProof, View, leaf_hash};
 
 /// An epoch's end.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -64,6 +64,20 @@ pub enum EndingError {
         epoch: Epoch,
         /// The rules' number.
         rules: u32,
+    },
+    /// A recovery root would undo blocks of an epoch that this replica has not closed.
+    #[error(
+        "refused a recovery root that would roll epoch {epoch} back from height {committed} to {to}. If the owners want that, stop this \
+         replica, run `quorate cluster close` and start it again. Otherwise replace the replica that has followed the root \
+         (docs/recovery.md)"
+    )]
+    WouldRollBack {
+        /// The epoch that the root would end.
+        epoch: Epoch,
+        /// The root's height.
+        to: Height,
+        /// This replica's committed height.
+        committed: Height,
     },
 }
 

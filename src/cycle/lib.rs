@@ -10,6 +10,7 @@
 
 mod conduct;
 mod ending;
+mod epoch_chain;
 pub mod health;
 pub mod hindered;
 mod journal_mark;
@@ -59,6 +60,7 @@ use quorate_types::{
 
 use conduct::OwnCounts;
 pub use ending::{Ending, EndingError};
+pub use epoch_chain::{EpochChain, EpochProgress, Role};
 pub use journal_mark::JournalMark;
 pub use reporting::Reporting;
 use reports::HeardReports;

@@ -168,6 +168,7 @@ impl Board {
     /// Looks at what is outside of the cluster, and says in a word how much works.
     pub(crate) fn weigh(&mut self, outside: &Outside, state: &State, now: UnixMillis) {
         (self.snapshot.edges, self.snapshot.expires) = (outside.edges(), outside.expiries());
+        self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
         self.lines.look(&mut self.snapshot.targets, outside, state, now);
         let is_settled = self.progress.is_settled(self.snapshot.agreed_time_ms, &self.parameters);
         self.snapshot.weigh(&self.parameters, is_settled);

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use std::{
-    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -18,15 +17,14 @@ use quorate_consensus_io::{
     task::{self, Opened, StartError},
     transport::Past,
 };
-use quorate_cycle::{Cycle, CycleConfig, Ending, EndingError, Seal, Withheld};
+use quorate_cycle::{Cycle, CycleConfig, Ending, EpochChain, EpochProgress, Seal, Withheld};
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_documents::{
     genesis::Genesis,
-    root::{EpochParameters, Roots, VerifiedRoot},
-    rules::Rules,
+    root::{Roots, VerifiedRoot},
 };
 use quorate_runtime::durable::replace_file;
-use quorate_types::{Epoch, Height, PublicKey, SecretKey};
+use quorate_types::{Epoch, Height, SecretKey};
 
 const LOG_TARGET: &str = "quorate::replica::epochs";
 
@@ -34,8 +32,7 @@ const LOG_TARGET: &str = "quorate::replica::epochs";
 #[derive(Clone, Debug)]
 pub struct Epochs {
     folder: PathBuf,
-    roots: Roots,
-    endings: BTreeMap<Epoch, Bytes>,
+    pub(crate) chain: EpochChain,
 }
 
 /// The newest epoch with what its journal holds.
@@ -51,13 +48,15 @@ impl Epochs {
     /// # Errors
     /// [`ReplicaError`] when a file cannot be read, or leads nowhere.
     pub fn read(folder: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
-        let mut epochs =
-            Self { folder: folder.to_owned(), roots: Roots::new(first), endings: BTreeMap::new() };
+        let mut epochs = Self { folder: folder.to_owned(), chain: EpochChain::new(first) };
         loop {
             let path = epochs.ending_file();
             match fs::read(&path) {
                 Ok(bytes) => {
-                    epochs.follow(bytes.into()).map_err(|error| ReplicaError::Ending { path, error })?;
+                    epochs
+                        .chain
+                        .follow(&bytes, EpochProgress::default())
+                        .map_err(|error| ReplicaError::Ending { path, error })?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(epochs),
                 Err(error) => return Err(ReplicaError::Unreadable { path, error }),
@@ -68,48 +67,30 @@ impl Epochs {
     /// The roots, as far as they took effect.
     #[must_use]
     pub const fn roots(&self) -> &Roots {
-        &self.roots
-    }
-
-    /// Whether a root before the newest had this key among its replicas.
-    pub(crate) fn had(&self, key: &PublicKey) -> bool {
-        self.roots.former().iter().any(|root| root.committee().place_of(key).is_some())
+        self.chain.roots()
     }
 
     /// What peers are told who are in an earlier epoch.
     pub(crate) fn past(&self) -> Past {
-        let newest = self.roots.newest().committee();
-        let former = self.roots.former().iter().flat_map(|root| root.committee().iter());
-        let mut members: Vec<PublicKey> =
-            former.map(|(_, key)| *key).filter(|key| newest.place_of(key).is_none()).collect();
-        members.sort_unstable_by_key(PublicKey::id);
-        members.dedup();
-        Past { endings: self.endings.clone(), members }
+        let endings =
+            self.chain.endings().iter().map(|(epoch, bytes)| (*epoch, Bytes::copy_from_slice(bytes)));
+        Past { endings: endings.collect(), members: self.chain.former_members() }
     }
 
     /// Takes note of how the newest epoch ended: durably, before anything is done in the next one.
     ///
     /// # Errors
     /// [`ReplicaError`]: it did not end so, or the disk fails.
-    pub(crate) fn note(&mut self, ending: &Bytes) -> Result<(), ReplicaError> {
-        let (path, mut next) = (self.ending_file(), self.clone());
-        next.follow(ending.clone()).map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
+    pub(crate) fn note(&mut self, ending: &[u8], progress: EpochProgress) -> Result<(), ReplicaError> {
+        let (path, mut next) = (self.ending_file(), self.chain.clone());
+        next.follow(ending, progress).map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
         replace_file(&path, ending).map_err(|error| ReplicaError::Unreadable { path, error })?;
-        *self = next;
-        Ok(())
-    }
-
-    fn follow(&mut self, bytes: Bytes) -> Result<(), EndingError> {
-        let newest = self.roots.newest();
-        let ending: Ending = borsh::from_slice(&bytes).map_err(|_| EndingError::NotAnEnd)?;
-        let (epoch, next) = (newest.committee().epoch(), ending.verify(newest)?);
-        self.roots.push(next);
-        self.endings.insert(epoch, bytes);
+        self.chain = next;
         Ok(())
     }
 
     fn ending_file(&self) -> PathBuf {
-        self.folder.join(format!("ended-{}", self.roots.newest().committee().epoch()))
+        self.folder.join(format!("ended-{}", self.chain.epoch()))
     }
 
     /// The journal of an epoch.
@@ -119,36 +100,14 @@ impl Epochs {
         self.folder.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
 
-    /// The part of this key's holder in an epoch, if it has one.
-    pub(crate) fn seat(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
-        let root = self.roots.of(epoch)?;
-        let me = root.committee().place_of(&key.public())?;
-        let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
-        let rules = root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules);
-        let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
-        let parameters =
-            roots.fold(EpochParameters::default(), |newer, root| newer.or(root.root().parameters));
-        // The state with which a later epoch begins has the policies in force. Those of the founding need not fit its windows.
-        let genesis =
-            if epoch > Epoch::new(1) { genesis.clone().without_policies() } else { genesis.clone() };
-        Some(CycleConfig {
-            genesis: Genesis { rules, ..genesis }.with(parameters),
-            committee: Arc::new(root.committee().clone()),
-            operators: root.operators().clone(),
-            former: self.roots.former().iter().filter(before).cloned().collect(),
-            me,
-            key: key.clone(),
-        })
-    }
-
     /// Goes into the newest epoch: opens its journal, and goes on to the next when that tells of an end.
     ///
     /// # Errors
     /// [`ReplicaError`], also when the newest epoch is one without this replica.
     pub(crate) fn enter(&mut self, genesis: &Genesis, key: &SecretKey) -> Result<Entered, ReplicaError> {
         loop {
-            let epoch = self.roots.newest().committee().epoch();
-            let seat = self.seat(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
+            let epoch = self.chain.epoch();
+            let seat = self.chain.seat(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
             let folder = self.journal(epoch);
             let (mut opened, mut remembered) = open_journal(core_config(&seat), &folder)?;
             if seat.committee.origin().is_some() && remembered.base.is_none() {
@@ -171,7 +130,7 @@ impl Epochs {
             };
             drop(opened);
             let ending = borsh::to_vec(&ending).expect("writing to memory does not fail");
-            self.note(&ending.into())?;
+            self.note(&ending, EpochProgress::default())?;
         }
     }
 
@@ -184,7 +143,7 @@ impl Epochs {
         key: &SecretKey,
     ) -> Result<Option<Seal>, ReplicaError> {
         let epoch = seat.committee.epoch();
-        let before = epoch.previous().and_then(|before| self.seat(before, genesis, key));
+        let before = epoch.previous().and_then(|before| self.chain.seat(before, genesis, key));
         let Some(before) = before else { return Ok(None) };
         let folder = self.journal(before.committee.epoch());
         if !folder.exists() {
@@ -206,10 +165,10 @@ impl Epochs {
 
     /// The epoch before, for a database that lacks some of it; `None` where this replica had no part in it.
     pub(crate) fn former(&self, genesis: &Genesis, key: &SecretKey) -> Result<Option<Former>, ReplicaError> {
-        let newest = self.roots.newest().committee();
+        let newest = self.roots().newest().committee();
         let former = newest.epoch().previous().filter(|epoch| self.journal(*epoch).exists());
         let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
-        let Some(config) = self.seat(epoch, genesis, key) else { return Ok(None) };
+        let Some(config) = self.chain.seat(epoch, genesis, key) else { return Ok(None) };
         let (core, folder, salt) = (core_config(&config), self.journal(epoch), random_salt()?);
         let (journal, requests) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || task::read_past(&core, &folder, salt, requests));
@@ -278,48 +237,4 @@ fn random_salt() -> Result<Salt, ReplicaError> {
     let mut bytes = [0; SALT_BYTES];
     getrandom::fill(&mut bytes).map_err(|error| ReplicaError::Random(error.to_string()))?;
     Ok(Salt::new(bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Epochs;
-    use quorate_cycle::Cycle;
-    use quorate_documents::{
-        fixtures::{finding_policy, next_root, owner_keys, replica_keys, roots, seal, verified_root},
-        genesis::{Genesis, Parameters},
-        policy::{Condition, Statistic},
-        root::{EpochParameters, ROOT_TYPE, Root, VerifiedRoot},
-        rules::Rules,
-    };
-    use quorate_types::{Epoch, Millis, Quantity, SourceId};
-    use std::{collections::BTreeMap, path::PathBuf};
-
-    #[test]
-    fn the_founding_policies_need_not_fit_the_windows_of_a_later_epoch() {
-        let mut policy = finding_policy("flow");
-        policy.indicator.statistic = Statistic::Increase;
-        policy.indicator.selector.source = SourceId::new("engine").ok();
-        let (outflow, stock) = (policy.indicator.selector.clone(), policy.indicator.selector.clone());
-        let over = Millis::from_secs(300);
-        policy.condition = Condition::Conservation { outflow, stock, tolerance: Quantity::ZERO, over };
-        let genesis = Genesis {
-            rules: Rules::NEWEST,
-            parameters: Parameters::default_times(Rules::NEWEST, Millis::from_secs(10)),
-            targets: Vec::new(),
-            sources: Vec::new(),
-            policies: vec![policy],
-            instances: Default::default(),
-        };
-        let window = Some(Millis::from_secs(600));
-        let parameters = EpochParameters { window, ..EpochParameters::default() };
-        assert!(genesis.check().is_ok() && genesis.clone().with(parameters).check().is_err());
-
-        let next = seal(ROOT_TYPE, Root { parameters, ..next_root() }.to_bytes(), &owner_keys());
-        let mut roots = roots();
-        roots.push(VerifiedRoot::following(verified_root().before(), &next).expect("its owners have signed"));
-        let epochs = Epochs { folder: PathBuf::new(), roots, endings: BTreeMap::new() };
-        let seat = epochs.seat(Epoch::new(2), &genesis, &replica_keys()[0]).expect("it stays");
-        assert_eq!(seat.genesis.parameters.window, Millis::from_secs(600));
-        assert!(Cycle::new(seat).is_ok());
-    }
 }

@@ -95,10 +95,21 @@ impl Replica {
             let entered = match over {
                 Over::Failed(error) => return Ok(Some(error)),
                 Over::Epoch(None) => self.enter_next().await,
-                Over::Epoch(Some(ending)) => match self.member.epochs.note(&ending) {
+                Over::Epoch(Some(ending)) => match self.member.epochs.note(&ending, running.progress()) {
                     Ok(()) => self.enter_next().await,
                     Err(error @ ReplicaError::Ending { error: EndingError::NewerRules { .. }, .. }) => {
                         Err(error)
+                    }
+                    Err(ReplicaError::Ending {
+                        error: error @ EndingError::WouldRollBack { .. }, ..
+                    }) => {
+                        // The peer shows the root again at each handshake.
+                        if running.recovery_alarm.set(error.to_string()).is_ok() {
+                            tracing::error!(target: LOG_TARGET, "{error}");
+                            let (replica, by) = (self.member.me.to_string(), "a peer".to_owned());
+                            tell(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
+                        }
+                        Ok(())
                     }
                     Err(error @ ReplicaError::Ending { .. }) => {
                         tracing::warn!(

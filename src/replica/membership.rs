@@ -11,6 +11,7 @@ use crate::{
 use quorate_config::{Completion, PolicyFile, ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus::Closing;
 use quorate_consensus_io::transport::ask_how_it_ended;
+use quorate_cycle::{EpochProgress, Role};
 use quorate_documents::{
     genesis::Genesis,
     root::{Root, RootError, RootReplica, VerifiedRoot},
@@ -85,7 +86,7 @@ impl Participation {
         if let Some(member) = Membership::of(&epochs, &genesis, &key) {
             return Ok(Self::Member(Box::new(member)));
         }
-        if epochs.had(&key.public()) {
+        if epochs.chain.role(&key.public()) == Role::Former {
             return Err(ReplicaError::Left { epoch: epochs.roots().newest().committee().epoch() });
         }
         let not_named = || ReplicaError::NotAReplica { path: config.key_file.clone() };
@@ -177,7 +178,7 @@ impl Appointment {
                         continue;
                     }
                 };
-                match answer.map(|ending| self.epochs.note(&ending)) {
+                match answer.map(|ending| self.epochs.note(&ending, EpochProgress::default())) {
                     Some(Ok(())) => is_news = true,
                     // It is a liar's, and another one says better.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {

@@ -468,35 +468,40 @@ impl Sources {
         encode_expiries(encoder, &status.expires)?;
         encode_disk(encoder, &self.journal)?;
         encode_targets(encoder, &status)?;
-        let mut links = encoder.encode_descriptor(
-            "link_up",
-            "1 when the link to a replica is up",
-            None,
-            MetricType::Gauge,
-        )?;
-        for peer in &status.peers {
-            let labels = [("replica", peer.replica.as_str())];
-            ConstGauge::new(u64::from(peer.connected)).encode(links.encode_family(&labels)?)?;
-        }
-        let help = "1 when a replica's votes have been missing here for five seconds";
-        let mut not_voting = encoder.encode_descriptor("peer_not_voting", help, None, MetricType::Gauge)?;
-        for peer in &status.peers {
-            let labels = [("replica", peer.replica.as_str())];
-            ConstGauge::new(u64::from(peer.not_voting)).encode(not_voting.encode_family(&labels)?)?;
-        }
-        let mut alarms = encoder.encode_descriptor(
-            "alarms",
-            "Alarms about a replica, by kind",
-            None,
-            MetricType::Gauge,
-        )?;
-        for alarm in &status.alarms {
-            let labels = [("replica", alarm.replica.as_str()), ("kind", alarm.kind.as_str())];
-            ConstGauge::new(alarm.count).encode(alarms.encode_family(&labels)?)?;
-        }
+        encode_peers(encoder, &status)?;
         conduct::encode(encoder, &status)?;
         encode_policies(encoder, &status)
     }
+}
+
+fn encode_peers(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> Result<(), std::fmt::Error> {
+    let mut links = encoder.encode_descriptor(
+        "link_up",
+        "1 when the link to a replica is up",
+        None,
+        MetricType::Gauge,
+    )?;
+    for peer in &status.peers {
+        let labels = [("replica", peer.replica.as_str())];
+        ConstGauge::new(u64::from(peer.connected)).encode(links.encode_family(&labels)?)?;
+    }
+    let help = "1 when a replica's votes have been missing here for five seconds";
+    let mut not_voting = encoder.encode_descriptor("peer_not_voting", help, None, MetricType::Gauge)?;
+    for peer in &status.peers {
+        let labels = [("replica", peer.replica.as_str())];
+        ConstGauge::new(u64::from(peer.not_voting)).encode(not_voting.encode_family(&labels)?)?;
+    }
+    let mut alarms =
+        encoder.encode_descriptor("alarms", "Alarms about a replica, by kind", None, MetricType::Gauge)?;
+    for alarm in &status.alarms {
+        let labels = [("replica", alarm.replica.as_str()), ("kind", alarm.kind.as_str())];
+        ConstGauge::new(alarm.count).encode(alarms.encode_family(&labels)?)?;
+    }
+    if status.recovery_alarm.is_some() {
+        let labels = [("replica", status.replica.as_str()), ("kind", "recovery_refused")];
+        ConstGauge::new(1_u64).encode(alarms.encode_family(&labels)?)?;
+    }
+    Ok(())
 }
 
 /// Nothing where the system does not say.

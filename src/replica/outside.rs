@@ -2,6 +2,8 @@
 //!
 //! It decides nothing; the board shows it.
 
+use std::sync::{Arc, OnceLock};
+
 use crate::api::{AgentApi, HeardAgents};
 use quorate_api::entrance::{Entrance, EntranceMetrics, Expiry};
 use quorate_documents::root::VerifiedRoot;
@@ -24,6 +26,8 @@ pub(crate) struct Outside {
     pub(crate) root_until: UnixMillis,
     /// When the replica began, by its clock.
     pub(crate) began: UnixMillis,
+    /// Why a recovery root that a peer has followed was refused.
+    pub(crate) recovery_alarm: Arc<OnceLock<String>>,
 }
 
 impl Outside {
@@ -39,6 +43,7 @@ impl Outside {
             entrance: entrance.metrics(),
             root_until: root.root().not_after,
             began: wall_clock(),
+            recovery_alarm: Arc::default(),
         }
     }
 

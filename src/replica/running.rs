@@ -10,7 +10,7 @@
 
 use axum::{Extension, Router};
 use bytes::Bytes;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::{
     net::TcpListener,
     sync::{mpsc, watch},
@@ -35,10 +35,10 @@ use quorate_api::{entrance::Entrance, status::StatusSnapshot};
 use quorate_config::ReplicaConfig;
 use quorate_consensus::{QuorumCertificate, Slot, journal::JournalError, limits::LEAST_CHECKPOINT_INTERVAL};
 use quorate_consensus_io::{
-    task::{self, Handles},
+    task::{self, ConsensusStatus, Handles},
     transport::{Inbox, Links, LinksConfig, LinksError},
 };
-use quorate_cycle::{CycleConfig, JournalMark};
+use quorate_cycle::{CycleConfig, EpochProgress, JournalMark};
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, Parameters},
@@ -120,6 +120,11 @@ pub(crate) struct Running {
     stop: watch::Sender<bool>,
     links: Links,
     later: watch::Receiver<Option<Bytes>>,
+    /// What the journal held at the start. Consensus publishes its status only later.
+    at_start: EpochProgress,
+    status: watch::Receiver<ConsensusStatus>,
+    /// Set once a recovery root is refused.
+    pub(crate) recovery_alarm: Arc<OnceLock<String>>,
     consensus: Option<JoinHandle<Result<(), JournalError>>>,
     control: Option<JoinHandle<Ended>>,
     server: Option<JoinHandle<()>>,
@@ -148,6 +153,7 @@ impl Running {
         lasting.go_by(&seat.genesis, config).await;
         // Before anything is signed: the database may know that the journal is not the one that signed.
         let signed = opened.signed_slot();
+        let at_start = EpochProgress { height: opened.committed_height(), is_closed: opened.is_closed() };
         let database = reach_database(config, &seat, member, signed, &mut remembered).await?;
         let peers_listener = server::listen(config.listen).await?;
         let entrance = Entrance::open(&config.entrance, config.http)?;
@@ -186,6 +192,7 @@ impl Running {
         };
         let edges = store.as_ref().map(|store: &StoreEnds| store.edge.clone()).into_iter();
         let outside = Outside::new(edges.chain(lasting.tracer.edge()), &agent_api, &entrance, &member.root);
+        let recovery_alarm = Arc::clone(&outside.recovery_alarm);
         let mut router =
             routes(drilled(lasting.door.clone(), troubled), agent_api, &lasting.metrics, sources);
         if let Some(url) = &config.database {
@@ -198,7 +205,7 @@ impl Running {
             me,
             requests,
             events,
-            consensus: consensus_status,
+            consensus: consensus_status.clone(),
             links: links.sender(),
             monitor: lasting.monitor.clone(),
             submissions,
@@ -221,11 +228,18 @@ impl Running {
             stop,
             later: links.later().subscribe(),
             links,
+            at_start,
+            status: consensus_status,
+            recovery_alarm,
             consensus: Some(consensus),
             control: Some(control),
             server: Some(server),
             store: store_task,
         })
+    }
+
+    pub(crate) fn progress(&self) -> EpochProgress {
+        EpochProgress { height: self.status.borrow().height.max(self.at_start.height), ..self.at_start }
     }
 
     /// Waits until the tasks are over. A caller that stops waiting may wait again.

@@ -83,9 +83,12 @@ impl Line {
 
 pub(super) fn verdict(lines: &[Line]) -> ExitCode {
     let well = |line: &Line| {
-        line.said
-            .as_ref()
-            .is_ok_and(|said| said.is_ready() && said.alarms.is_empty() && said.evidence.is_empty())
+        line.said.as_ref().is_ok_and(|said| {
+            said.is_ready()
+                && said.alarms.is_empty()
+                && said.recovery_alarm.is_none()
+                && said.evidence.is_empty()
+        })
     };
     if lines.iter().all(|line| line.said.is_err()) {
         ExitCode::Failed

@@ -106,6 +106,9 @@ fn write_troubles(f: &mut fmt::Formatter<'_>, said: &StatusSnapshot) -> fmt::Res
     for warning in said.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
         writeln!(f, "{} warns: {warning}", said.replica)?;
     }
+    if let Some(detail) = &said.recovery_alarm {
+        writeln!(f, "alarm at {}: {detail}", said.replica)?;
+    }
     for alarm in &said.alarms {
         let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
         writeln!(

@@ -7,7 +7,8 @@ use tokio::sync::mpsc;
 
 use super::ends::ConsensusRequest;
 use quorate_consensus::{
-    Closing, Config, Core, History, HistoryError, Input, Output, Recovered, Slot, Snapshot, SnapshotId,
+    CLOSED, Closing, Config, Core, History, HistoryError, Input, Output, Recovered, Slot, Snapshot,
+    SnapshotId,
     journal::{Identity, JournalConfig, JournalError, SEGMENT_BYTES},
 };
 use quorate_disk::{FileDisk, FileDiskError, Salt};
@@ -158,6 +159,12 @@ impl Opened {
     #[must_use]
     pub fn signed_slot(&self) -> Slot {
         self.core.signed_slot()
+    }
+
+    /// Returns whether the replica has closed this epoch.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.core.forgotten() == Some(CLOSED)
     }
 
     /// The newest committed height.

@@ -1,0 +1,210 @@
+//! A replica's decisions about epochs: which ending it follows, what its role is, and when it may start or leave.
+//!
+//! The replica adds files and sockets, and the simulator adds its own. Invariant: verified endings lead from the first root to the newest.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{CycleConfig, Ending, EndingError};
+use quorate_documents::{
+    genesis::Genesis,
+    root::{EpochParameters, Roots, VerifiedRoot},
+    rules::Rules,
+};
+use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex, SecretKey};
+
+/// The roots that took effect, and how the epochs before the newest ended.
+#[derive(Clone, Debug)]
+pub struct EpochChain {
+    roots: Roots,
+    endings: BTreeMap<Epoch, Vec<u8>>,
+}
+
+/// How far a replica has come in the newest epoch. The default is that of one that has taken no part in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EpochProgress {
+    /// Its newest committed height.
+    pub height: Height,
+    /// Whether it has closed the epoch (rule CONS-E4).
+    pub is_closed: bool,
+}
+
+/// What a key's holder is in the newest epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It has this place.
+    Member(ReplicaIndex),
+    /// It has left.
+    Former,
+    /// No root has named it.
+    Outsider,
+}
+
+impl EpochChain {
+    /// Starts with the first root.
+    #[must_use]
+    pub fn new(first: VerifiedRoot) -> Self {
+        Self { roots: Roots::new(first), endings: BTreeMap::new() }
+    }
+
+    /// Returns the roots.
+    #[must_use]
+    pub const fn roots(&self) -> &Roots {
+        &self.roots
+    }
+
+    /// Returns the newest epoch.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.roots.newest().committee().epoch()
+    }
+
+    /// Returns the encoded [`Ending`] of each earlier epoch.
+    #[must_use]
+    pub const fn endings(&self) -> &BTreeMap<Epoch, Vec<u8>> {
+        &self.endings
+    }
+
+    /// Moves to the next epoch by an encoded [`Ending`] of the newest.
+    ///
+    /// A recovery root has only the owners' signatures, and stays valid when the quorum comes back and it is not needed. So it does not
+    /// undo what a replica has committed, unless that replica's operator has closed the epoch.
+    ///
+    /// # Errors
+    /// [`EndingError`]; nothing changes then.
+    pub fn follow(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EndingError> {
+        let ending: Ending = borsh::from_slice(bytes).map_err(|_| EndingError::NotAnEnd)?;
+        let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest())?);
+        if let Some(recovery) =
+            next.root().recovery.filter(|it| it.height < progress.height && !progress.is_closed)
+        {
+            return Err(EndingError::WouldRollBack {
+                epoch,
+                to: recovery.height,
+                committed: progress.height,
+            });
+        }
+        self.roots.push(next);
+        self.endings.insert(epoch, bytes.to_vec());
+        Ok(())
+    }
+
+    /// Returns a key's role in the newest epoch.
+    #[must_use]
+    pub fn role(&self, key: &PublicKey) -> Role {
+        let was_member = || self.roots.former().iter().any(|root| root.committee().place_of(key).is_some());
+        match self.roots.newest().committee().place_of(key) {
+            Some(place) => Role::Member(place),
+            None if was_member() => Role::Former,
+            None => Role::Outsider,
+        }
+    }
+
+    /// Returns the keys of all replicas that have left.
+    #[must_use]
+    pub fn former_members(&self) -> Vec<PublicKey> {
+        let earlier = self.roots.former().iter().flat_map(|root| root.committee().iter());
+        let mut keys: Vec<_> =
+            earlier.map(|(_, key)| *key).filter(|key| self.role(key) == Role::Former).collect();
+        keys.sort_unstable_by_key(PublicKey::id);
+        keys.dedup();
+        keys
+    }
+
+    /// Returns how many members of the newest epoch must have entered it before a replica that has left may stop. Until then it may hold
+    /// the only certificate of the last epoch's end.
+    #[must_use]
+    pub fn members_needed_to_leave(&self) -> usize {
+        self.roots.newest().committee().size().quorum()
+    }
+
+    /// Returns how many peers must have met a replica in the newest epoch to prove that its missing journal was lost.
+    #[must_use]
+    pub fn witnesses_of_a_lost_journal(&self) -> usize {
+        self.roots.newest().committee().size().one_honest()
+    }
+
+    /// Returns the configuration with which a key's holder takes part in an epoch, if it does.
+    #[must_use]
+    pub fn seat(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
+        let root = self.roots.of(epoch)?;
+        let me = root.committee().place_of(&key.public())?;
+        let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
+        let rules = root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules);
+        let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
+        let parameters =
+            roots.fold(EpochParameters::default(), |newer, root| newer.or(root.root().parameters));
+        // The state with which a later epoch begins has the policies in force. Those of the founding need not fit its windows.
+        let genesis =
+            if epoch > Epoch::new(1) { genesis.clone().without_policies() } else { genesis.clone() };
+        Some(CycleConfig {
+            genesis: Genesis { rules, ..genesis }.with(parameters),
+            committee: Arc::new(root.committee().clone()),
+            operators: root.operators().clone(),
+            former: self.roots.former().iter().filter(before).cloned().collect(),
+            me,
+            key: key.clone(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{EpochChain, EpochProgress, Role};
+    use crate::{Cycle, Ending, EndingError};
+    use quorate_documents::{
+        fixtures::{finding_policy, next_root, owner_keys, replica_keys, roots, seal, verified_root},
+        genesis::{Genesis, Parameters},
+        policy::{Condition, Statistic},
+        root::{EpochParameters, ROOT_TYPE, Recovery, Root, VerifiedRoot},
+        rules::Rules,
+    };
+    use quorate_types::{Digest, Epoch, Height, Millis, Quantity, SourceId};
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn the_founding_policies_need_not_fit_the_windows_of_a_later_epoch() {
+        let mut policy = finding_policy("flow");
+        policy.indicator.statistic = Statistic::Increase;
+        policy.indicator.selector.source = SourceId::new("engine").ok();
+        let (outflow, stock) = (policy.indicator.selector.clone(), policy.indicator.selector.clone());
+        let over = Millis::from_secs(300);
+        policy.condition = Condition::Conservation { outflow, stock, tolerance: Quantity::ZERO, over };
+        let genesis = Genesis {
+            rules: Rules::NEWEST,
+            parameters: Parameters::default_times(Rules::NEWEST, Millis::from_secs(10)),
+            targets: Vec::new(),
+            sources: Vec::new(),
+            policies: vec![policy],
+            instances: Default::default(),
+        };
+        let window = Some(Millis::from_secs(600));
+        let parameters = EpochParameters { window, ..EpochParameters::default() };
+        assert!(genesis.check().is_ok() && genesis.clone().with(parameters).check().is_err());
+
+        let next = seal(ROOT_TYPE, Root { parameters, ..next_root() }.to_bytes(), &owner_keys());
+        let mut roots = roots();
+        roots.push(VerifiedRoot::following(verified_root().before(), &next).expect("its owners have signed"));
+        let epochs = EpochChain { roots, endings: BTreeMap::new() };
+        let seat = epochs.seat(Epoch::new(2), &genesis, &replica_keys()[0]).expect("it stays");
+        assert_eq!(seat.genesis.parameters.window, Millis::from_secs(600));
+        assert!(Cycle::new(seat).is_ok());
+    }
+
+    #[test]
+    fn a_recovery_root_is_refused_only_above_its_height_in_an_open_epoch() {
+        let recovery = Some(Recovery { height: Height::new(27), state: Digest::ZERO, chunks: 1, bytes: 1 });
+        let mut next = Root { recovery, ..next_root() };
+        next.replicas.pop();
+        let ending = Ending::Lost { next: seal(ROOT_TYPE, next.to_bytes(), &owner_keys()) };
+        let ending = borsh::to_vec(&ending).expect("memory takes all");
+        for (height, is_closed, follows) in
+            [(124, false, false), (124, true, true), (27, false, true), (0, false, true)]
+        {
+            let mut chain = EpochChain::new(verified_root());
+            let followed = chain.follow(&ending, EpochProgress { height: Height::new(height), is_closed });
+            assert_eq!(matches!(followed, Err(EndingError::WouldRollBack { .. })), !follows, "{followed:?}");
+            let last = replica_keys().last().expect("four").public();
+            assert_eq!(chain.role(&last) == Role::Former, follows, "at height {height}");
+        }
+    }
+}
