@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-use crate::{ReplicaError, control::Remembered, storing::Former};
+use crate::{ReplicaError, control::Remembered, first_start::is_missing, storing::Former};
 use quorate_consensus::{Base, Config, HistoryError, Recovered, SnapshotId, ViewTimes};
 use quorate_consensus_io::{
     task::{self, Opened, StartError},
@@ -100,15 +100,24 @@ impl Epochs {
         self.folder.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
 
-    /// Goes into the newest epoch: opens its journal, and goes on to the next when that tells of an end.
+    /// Goes into the newest epoch: opens its journal, and goes on to the next when that tells of an end. Returns `None` if that epoch has
+    /// no journal, unless it is `first_start`.
     ///
     /// # Errors
     /// [`ReplicaError`], also when the newest epoch is one without this replica.
-    pub(crate) fn enter(&mut self, genesis: &Genesis, key: &SecretKey) -> Result<Entered, ReplicaError> {
+    pub(crate) fn enter(
+        &mut self,
+        genesis: &Genesis,
+        key: &SecretKey,
+        first_start: Option<Epoch>,
+    ) -> Result<Option<Entered>, ReplicaError> {
         loop {
             let epoch = self.chain.epoch();
             let seat = self.chain.seat(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
             let folder = self.journal(epoch);
+            if first_start != Some(epoch) && is_missing(&folder) {
+                return Ok(None);
+            }
             let (mut opened, mut remembered) = open_journal(core_config(&seat), &folder)?;
             if seat.committee.origin().is_some() && remembered.base.is_none() {
                 drop(opened);
@@ -126,7 +135,7 @@ impl Epochs {
                 } else {
                     opened.keeping_formats_1()
                 };
-                return Ok(Entered { seat, opened, remembered });
+                return Ok(Some(Entered { seat, opened, remembered }));
             };
             drop(opened);
             let ending = borsh::to_vec(&ending).expect("writing to memory does not fail");

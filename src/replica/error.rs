@@ -105,6 +105,19 @@ pub enum ReplicaError {
     /// The journal is refused.
     #[error(transparent)]
     Start(#[from] StartError),
+    /// It has run in the epoch, and that journal is gone.
+    #[error(
+        "the journal in {} is missing, so this replica does not vote: according to {shown_by}, it has run in epoch {epoch} before",
+        path.display()
+    )]
+    JournalMissing {
+        /// The journal's directory.
+        path: PathBuf,
+        /// The epoch.
+        epoch: Epoch,
+        /// What shows it.
+        shown_by: String,
+    },
     /// The links.
     #[error(transparent)]
     Links(#[from] LinksError),

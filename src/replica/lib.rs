@@ -10,6 +10,7 @@ mod drill;
 mod epochs;
 mod error;
 mod event;
+mod first_start;
 mod gate;
 pub mod health;
 mod lineage_file;

@@ -7,6 +7,7 @@ use std::{fs, path::PathBuf, time::Duration};
 use crate::{
     ReplicaError,
     epochs::{Entered, Epochs, state_at},
+    first_start,
 };
 use quorate_config::{Completion, PolicyFile, ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus::Closing;
@@ -121,8 +122,9 @@ impl Membership {
     /// # Errors
     /// [`ReplicaError`], also when it is not the newest, or this replica does not know what it has signed in it.
     pub fn close(&mut self, epoch: Epoch) -> Result<Closing, ReplicaError> {
-        let Entered { seat, opened, remembered } = self.enter()?;
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
+        let entered = self.open(None)?.ok_or_else(|| cannot("it has no journal of its newest epoch"))?;
+        let Entered { seat, opened, remembered } = entered;
         if seat.committee.epoch() != epoch {
             return Err(cannot("it takes part in another one"));
         }
@@ -138,11 +140,23 @@ impl Membership {
         closing.ok_or_else(|| cannot("its journal was lost, so it does not know what it has signed"))
     }
 
-    /// Goes into the newest epoch that this replica's journals lead to.
-    pub(crate) fn enter(&mut self) -> Result<Entered, ReplicaError> {
-        let entered = self.epochs.enter(&self.genesis, &self.key)?;
-        self.root = VerifiedRoot::clone(self.epochs.roots().newest());
-        self.me = entered.seat.me;
+    /// Goes into the newest epoch that this replica's journals lead to, and creates its journal if this is the first start in it.
+    pub(crate) async fn enter(&mut self, config: &ReplicaConfig) -> Result<Entered, ReplicaError> {
+        let mut checked = None;
+        loop {
+            if let Some(entered) = self.open(checked)? {
+                first_start::record(&config.data_dir, entered.seat.committee.epoch(), self.key.public())?;
+                return Ok(entered);
+            }
+            first_start::check(config, self).await?;
+            checked = Some(self.epochs.chain.epoch());
+        }
+    }
+
+    fn open(&mut self, first_start: Option<Epoch>) -> Result<Option<Entered>, ReplicaError> {
+        let entered = self.epochs.enter(&self.genesis, &self.key, first_start)?;
+        let left = ReplicaError::Left { epoch: self.epochs.chain.epoch() };
+        *self = Self::of(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
         Ok(entered)
     }
 

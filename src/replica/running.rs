@@ -147,7 +147,7 @@ impl Running {
         member: &mut Membership,
         lasting: &mut Lasting,
     ) -> Result<Self, ReplicaError> {
-        let Entered { seat, opened, mut remembered } = member.enter()?;
+        let Entered { seat, opened, mut remembered } = member.enter(config).await?;
         let committee = Arc::clone(&seat.committee);
         warn_of_interval(&seat.genesis.parameters);
         lasting.go_by(&seat.genesis, config).await;

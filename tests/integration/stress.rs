@@ -364,6 +364,15 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
     let mut database = Database::start(folder());
     let url = database.create("r3");
     cluster.kill(&[PLACE]);
+    let journal = cluster.replica_file(PLACE).with_file_name("journal");
+    assert!(journal.is_dir(), "{}", journal.display());
+    let copy = |from: &Path, to: &Path| {
+        let _ = fs::remove_dir_all(to);
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp starts").success());
+    };
+    let elsewhere = cluster.folder().join("elsewhere");
+    fs::create_dir(&elsewhere).expect("the directory is ours");
+    copy(&journal, &elsewhere.join("journal"));
     run(&mut cluster, &url);
     caught_up(&cluster);
 
@@ -374,7 +383,6 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
         4,
         &["belongs to replica r3 of cluster", "give this replica a database of its own"],
     );
-    let elsewhere = cluster.folder().join("elsewhere");
     let mut second = replica(&cluster, PLACE, &url);
     second.arg("--data-dir").arg(&elsewhere);
     refused(&ended(&cluster, second), 4, &["is in use by quorate r3 (process ", "end that process"]);
@@ -382,14 +390,8 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
 
     // An older copy of the journal, and none.
     cluster.kill(&[PLACE]);
-    let journal = cluster.replica_file(PLACE).with_file_name("journal");
-    assert!(journal.is_dir(), "{}", journal.display());
     let aside = |name: &str| cluster.folder().join(name);
     let (older, newest) = (aside("older"), aside("newest"));
-    let copy = |from: &Path, to: &Path| {
-        let _ = fs::remove_dir_all(to);
-        assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp starts").success());
-    };
     copy(&journal, &older);
     run(&mut cluster, &url);
     caught_up(&cluster);
@@ -399,7 +401,8 @@ fn a_lost_journal_and_a_database_of_somebody_else_are_refused_before_anything_is
     fs::rename(&journal, &newest).expect("the folder is ours");
     let lost =
         ["was lost or is an older copy, so this replica does not vote", "next: put the newest journal"];
-    refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &lost);
+    let missing = ["is missing, so this replica does not vote", "next: put the newest journal"];
+    refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &missing);
     copy(&older, &journal);
     refused(&ended(&cluster, replica(&cluster, PLACE, &url)), 4, &lost);
 

@@ -143,6 +143,10 @@ pub(crate) fn failure(error: ReplicaError) -> Failure {
             "keep the journal's folder as it is and look into the cause; a replica without its journal signs \
              nothing until its key is replaced (docs/recovery.md)",
         ),
+        ReplicaError::JournalMissing { .. } => Failure::refused(error).next(
+            "put the newest journal back, or correct data_dir; without that journal this key must not sign again and has to be replaced \
+             (docs/recovery.md)",
+        ),
         ReplicaError::Store(StoreStartError::Url(_)) => Failure::configuration(error)
             .next("correct database_url, or the file that database_url_file names"),
         ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refused(error),

@@ -69,7 +69,7 @@ pub enum OpenError {
     #[error(
         "{file} is damaged at byte {offset}: {damage}. Votes may be missing, so this replica must not sign \
          with its key again: keep the folder as it is, and restore it only from a copy made after this replica \
-         stopped. Without one it needs a new key, and that a new cluster"
+         stopped. Without one it needs a new key (docs/recovery.md)"
     )]
     Damaged {
         /// The file.
@@ -83,7 +83,7 @@ pub enum OpenError {
     #[error(
         "the folder was used and holds no record any more. Votes may be missing, so this replica must not sign with \
          its key again: restore the folder only from a copy made after this replica stopped. Without one it needs a new \
-         key, and that a new cluster"
+         key (docs/recovery.md)"
     )]
     Lost,
 }

@@ -88,7 +88,8 @@ async fn receive(shared: Arc<Shared>, acceptor: TlsAcceptor, tcp: TcpStream, don
     let opened = timeout(HANDSHAKE_TIMEOUT, Connection::open(&shared, &acceptor, tcp)).await;
     done.store(true, Ordering::Relaxed);
     let (mut connection, greeted) = match opened.unwrap_or(Err(LinkError::HandshakeTimeout)) {
-        Ok(opened) => opened,
+        Ok(Some(opened)) => opened,
+        Ok(None) => return,
         Err(error) => return shared.refuse(&error),
     };
     let Some(peer) = shared.peer(connection.from) else { return };
@@ -106,12 +107,12 @@ struct Connection {
 }
 
 impl Connection {
-    /// A connection of a peer, and whether its hello is right.
+    /// A connection of a peer, and whether its hello is right; `None` if it only asked a question.
     async fn open(
         shared: &Shared,
         acceptor: &TlsAcceptor,
         tcp: TcpStream,
-    ) -> Result<(Self, Result<(), LinkError>), LinkError> {
+    ) -> Result<Option<(Self, Result<(), LinkError>)>, LinkError> {
         tcp.set_nodelay(true)?;
         let mut stream = acceptor.accept(tcp).await.map_err(LinkError::Handshake)?;
         let key = tls::peer_key(stream.get_ref().1.peer_certificates()).ok_or(LinkError::Closed)?;
@@ -128,13 +129,17 @@ impl Connection {
         // The answer comes in any case: the other side then knows what differs.
         stream.write_all(&control(&Frame::Hello(shared.greeting(met)))).await?;
         stream.flush().await?;
+        let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
         let greeted = match greeted {
             Ok(theirs) if theirs.hello == shared.hello => Ok(()),
             Ok(theirs) => Err(shared.bridge(theirs.hello, &mut stream, &mut arriving).await),
             Err(wrong) => Err(wrong),
         };
+        if is_probe {
+            return Ok(None);
+        }
         let from = from.ok_or(LinkError::Closed)?;
-        Ok((Self { from, stream, arriving }, greeted))
+        Ok(Some((Self { from, stream, arriving }, greeted)))
     }
 
     /// Serves as the newest connection of the peer, until it ends or a newer one comes; says why it ended.

@@ -50,7 +50,7 @@ pub(super) async fn keep_connected(shared: Arc<Shared>, target: Target, mut clos
         };
         let error = match connected {
             Ok(mut connection) => {
-                let other = connection.met.filter(|met| *met != shared.process);
+                let other = connection.met.filter(|met| *met != shared.process && !met.is_probe());
                 peer.connected((shared.now)(), other.is_some());
                 let began = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;

@@ -40,6 +40,7 @@ const HELLO_BYTES: usize = 4 + 32 + 8 + PROCESS_BYTES + 1 + PROCESS_BYTES;
 
 /// Enough that two processes never have the same number by chance.
 const PROCESS_BYTES: usize = 16;
+const PROBE_PREFIX: &[u8] = b"\0probe\0\0";
 const PING_BYTES: usize = 8;
 const PONG_BYTES: usize = 8 + 8;
 
@@ -124,6 +125,19 @@ impl Process {
     pub(super) fn draw() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; PROCESS_BYTES];
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
+    }
+
+    /// Draws the number of a connection that only asks a question. Peers of earlier releases remember it like any other, so it must be
+    /// recognisable when they return it.
+    pub(super) fn draw_probe() -> Result<Self, getrandom::Error> {
+        let mut process = Self::draw()?;
+        process.0[..PROBE_PREFIX.len()].copy_from_slice(PROBE_PREFIX);
+        Ok(process)
+    }
+
+    /// Rule TRANSPORT-9.
+    pub(super) fn is_probe(&self) -> bool {
+        self.0.starts_with(PROBE_PREFIX)
     }
 
     /// The process with this number in each byte.

@@ -30,6 +30,8 @@
 //!   that doubles.
 //! - **TRANSPORT-8** *Epochs.* When only the epochs differ, whoever is ahead tells how the other one's epoch ended, and only then do they
 //!   close. Those who took part in an earlier epoch and do not any more are let in for that alone.
+//! - **TRANSPORT-9** *Probes.* A connection whose process number starts with `\0probe\0\0` only asks for the answers of TRANSPORT-3 and
+//!   TRANSPORT-8. It is not remembered, and replaces no connection.
 
 mod accept;
 mod dial;
@@ -50,7 +52,7 @@ pub use frame::{Frame, Greeting, Hello, MAX_ENDING_BYTES, MAX_FRAME_BYTES, Proce
 pub use inbox::{INCOMING_BYTES, INCOMING_FRAMES, Inbound, Inbox};
 pub use links::{LinkSender, Links, LinksConfig, LinksError, SendError};
 pub use outbox::{Class, OUTGOING_BYTES, OUTGOING_FRAMES};
-pub use past::{AskError, ask_how_it_ended};
+pub use past::{AskError, ask_how_it_ended, ask_whether_it_ran};
 pub use shared::Past;
 pub use status::{LinkStatus, LinksStatus};
 

@@ -67,35 +67,62 @@ pub async fn ask_how_it_ended(
     cluster: Digest,
     epoch: Epoch,
     secret: &SecretKey,
-    (peer, address): (PublicKey, &str),
+    peer: (PublicKey, &str),
 ) -> Result<Option<Bytes>, AskError> {
-    let asked = timeout(HANDSHAKE_TIMEOUT, ask(Hello::in_epoch(cluster, epoch), secret, peer, address)).await;
-    let asked = asked.unwrap_or(Err(LinkError::HandshakeTimeout));
-    asked.map_err(|error| AskError { address: address.to_owned(), error })
+    Ok(ask(Hello::in_epoch(cluster, epoch), secret, peer).await?.ending)
+}
+
+/// Asks a replica whether one with this key has run in this epoch. A replica remembers that only until its own restart.
+///
+/// # Errors
+/// As [`ask_how_it_ended`].
+pub async fn ask_whether_it_ran(
+    cluster: Digest,
+    epoch: Epoch,
+    secret: &SecretKey,
+    peer: (PublicKey, &str),
+) -> Result<bool, AskError> {
+    let answer = ask(Hello::in_epoch(cluster, epoch), secret, peer).await?;
+    Ok(answer.met.is_some_and(|process| !process.is_probe()))
+}
+
+struct Answer {
+    met: Option<Process>,
+    ending: Option<Bytes>,
 }
 
 async fn ask(
     hello: Hello,
     secret: &SecretKey,
+    (peer, address): (PublicKey, &str),
+) -> Result<Answer, AskError> {
+    let asked = timeout(HANDSHAKE_TIMEOUT, probe(hello, secret, peer, address)).await;
+    let asked = asked.unwrap_or(Err(LinkError::HandshakeTimeout));
+    asked.map_err(|error| AskError { address: address.to_owned(), error })
+}
+
+async fn probe(
+    hello: Hello,
+    secret: &SecretKey,
     peer: PublicKey,
     address: &str,
-) -> Result<Option<Bytes>, LinkError> {
+) -> Result<Answer, LinkError> {
     let tcp = TcpStream::connect(address)
         .await
         .map_err(|error| LinkError::Connect { address: address.to_owned(), error })?;
     let connector =
         tls::connector(secret, peer).map_err(|error| LinkError::Handshake(std::io::Error::other(error)))?;
     let mut stream = connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
-    let process = Process::draw().map_err(|error| LinkError::Io(std::io::Error::other(error)))?;
+    let process = Process::draw_probe().map_err(|error| LinkError::Io(std::io::Error::other(error)))?;
     stream.write_all(&control(&Frame::Hello(Greeting { hello, process, met: None }))).await?;
     stream.flush().await?;
     let mut arriving = FrameReader::default();
-    let theirs = arriving.greeting(&mut stream).await?.hello;
+    let Greeting { hello: theirs, met, .. } = arriving.greeting(&mut stream).await?;
     if !hello.is_before(&theirs) {
-        return Ok(None);
+        return Ok(Answer { met, ending: None });
     }
     match arriving.next(&mut stream).await? {
-        Frame::Ended(ending) => Ok(Some(ending)),
+        Frame::Ended(ending) => Ok(Answer { met, ending: Some(ending) }),
         Frame::Data(_) | Frame::Hello(_) | Frame::Ping { .. } | Frame::Pong { .. } => {
             Err(super::FrameError::Unexpected.into())
         }

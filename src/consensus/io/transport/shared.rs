@@ -111,6 +111,9 @@ impl Peer {
         let (before, is_back) = {
             let mut met = lock(&self.met);
             let before = met.back().copied();
+            if process.is_probe() {
+                return before;
+            }
             let place = met.iter().position(|known| *known == process);
             let is_back = place.is_some() && before != Some(process);
             place.map(|place| met.remove(place));

@@ -1,0 +1,91 @@
+//! Distinguishes a replica's first start in an epoch from a start whose journal was lost.
+//!
+//! A new journal would let the key sign again what it has signed before. Invariant: none is created while the data directory or f + 1 peers
+//! show that this replica has run in the epoch.
+
+use std::{fs, io, path::Path};
+use tokio::task::JoinSet;
+
+use crate::{Membership, ReplicaError};
+use quorate_config::ReplicaConfig;
+use quorate_consensus::journal::BEGUN_FILE;
+use quorate_consensus_io::transport::ask_whether_it_ran;
+use quorate_runtime::durable::replace_file;
+use quorate_types::{Epoch, PublicKey};
+
+/// The file in the data directory that holds the newest epoch in which the replica has run, and its key.
+const STARTED_FILE: &str = "started";
+
+/// Returns whether a directory holds no trace of a journal. An unreadable one is reported when it is opened.
+pub(crate) fn is_missing(journal: &Path) -> bool {
+    match fs::read_dir(journal) {
+        Ok(entries) => !entries.flatten().any(|entry| {
+            entry.file_name() == BEGUN_FILE || entry.path().extension().is_some_and(|it| it == "journal")
+        }),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Checks that the replica has not run in the newest epoch, whose journal is missing.
+pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
+    let (epoch, key) = (member.epochs.chain.epoch(), member.key.public());
+    let shown_by = if started(&config.data_dir, key)? >= epoch {
+        format!("the file {}", config.data_dir.join(STARTED_FILE).display())
+    } else if let Some(peers) = witnesses(config, member).await {
+        // The peers forget it when they restart.
+        record(&config.data_dir, epoch, key)?;
+        format!("its peers {}", peers.join(", "))
+    } else {
+        return Ok(());
+    };
+    Err(ReplicaError::JournalMissing { path: member.epochs.journal(epoch), epoch, shown_by })
+}
+
+/// Records durably that the replica has run in this epoch.
+pub(crate) fn record(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Result<(), ReplicaError> {
+    if started(data_dir, key)? >= epoch {
+        return Ok(());
+    }
+    let path = data_dir.join(STARTED_FILE);
+    let written = fs::create_dir_all(data_dir)
+        .and_then(|()| replace_file(&path, format!("{epoch} {}\n", key.id()).as_bytes()));
+    written.map_err(|error| ReplicaError::Unreadable { path, error })
+}
+
+/// A file of another key proves nothing about this one.
+fn started(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
+    let path = data_dir.join(STARTED_FILE);
+    let epoch = match fs::read_to_string(&path) {
+        Ok(text) => match text.trim().split_once(' ').and_then(|(epoch, id)| Some((epoch.parse().ok()?, id)))
+        {
+            Some((epoch, id)) if id == key.id().to_string() => Ok(Epoch::new(epoch)),
+            Some(_) => Ok(Epoch::ZERO),
+            None => Err(io::Error::other("it does not hold an epoch and a key")),
+        },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Epoch::ZERO),
+        Err(error) => Err(error),
+    };
+    epoch.map_err(|error| ReplicaError::Unreadable { path, error })
+}
+
+/// Returns the peers that have met this replica in the epoch, if they are enough to prove it. It waits only for answers that can matter.
+async fn witnesses(config: &ReplicaConfig, member: &Membership) -> Option<Vec<String>> {
+    let committee = member.root.committee();
+    let (cluster, epoch) = (committee.cluster(), committee.epoch());
+    let mut answers = JoinSet::new();
+    for ((peer, key), address) in committee.iter().zip(member.addresses(config)) {
+        let (key, secret) = (*key, member.key.clone());
+        if peer != member.me {
+            answers.spawn(async move {
+                let has_met = ask_whether_it_ran(cluster, epoch, &secret, (key, &address)).await;
+                has_met.unwrap_or(false).then(|| peer.to_string())
+            });
+        }
+    }
+    let (needed, mut witnesses) = (member.epochs.chain.witnesses_of_a_lost_journal(), Vec::new());
+    while witnesses.len() < needed && witnesses.len() + answers.len() >= needed {
+        witnesses.extend(answers.join_next().await?.ok().flatten());
+    }
+    witnesses.sort();
+    (witnesses.len() >= needed).then_some(witnesses)
+}
