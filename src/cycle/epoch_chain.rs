@@ -111,10 +111,12 @@ impl EpochChain {
     }
 
     /// Returns how many members of the newest epoch must have entered it before a replica that has left may stop. Until then it may hold
-    /// the only certificate of the last epoch's end.
+    /// the only certificate of the last epoch's end. Every quorum includes one of so many. A whole quorum might need a successor that
+    /// waits for the leaver's address.
     #[must_use]
     pub fn members_needed_to_leave(&self) -> usize {
-        self.roots.newest().committee().size().quorum()
+        let size = self.roots.newest().committee().size();
+        size.replicas() - size.quorum() + 1
     }
 
     /// Returns how many peers must have met a replica in the newest epoch to prove that its missing journal was lost.

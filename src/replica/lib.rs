@@ -13,6 +13,7 @@ mod event;
 mod first_start;
 mod gate;
 pub mod health;
+mod leaving;
 mod lineage_file;
 mod membership;
 pub mod metrics;
@@ -31,6 +32,7 @@ use tokio::sync::{mpsc, watch};
 pub use epochs::Epochs;
 pub use error::ReplicaError;
 pub use event::{ReplicaEvent, finding_details, seen};
+pub use leaving::hand_over;
 pub use membership::{Appointment, Membership, Participation};
 pub use storing::StoreStartError;
 

@@ -73,8 +73,7 @@ impl Participation {
     /// # Errors
     /// [`ReplicaError`] names the file and what is wrong with it.
     pub fn read(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
-        let path = config.root_file.clone();
-        let root = VerifiedRoot::first(&read(&path)?).map_err(|error| ReplicaError::Root { path, error })?;
+        let root = read_first_root(config)?;
         let path = config.genesis_file.clone();
         let genesis = PolicyFile::read(&path)?
             .genesis(&Completion::default())
@@ -210,6 +209,11 @@ impl Appointment {
             }
         }
     }
+}
+
+pub(crate) fn read_first_root(config: &ReplicaConfig) -> Result<VerifiedRoot, ReplicaError> {
+    let path = config.root_file.clone();
+    VerifiedRoot::first(&read(&path)?).map_err(|error| ReplicaError::Root { path, error })
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {

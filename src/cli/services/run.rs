@@ -6,7 +6,7 @@ use crate::{ExitCode, Failure, output::Output};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{HistoryError, journal::OpenError};
 use quorate_consensus_io::task::StartError;
-use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError};
+use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError, hand_over};
 use quorate_runtime::{
     lifecycle::{asked_to_end, asked_to_reload, reload_requests, tell_ready},
     telemetry,
@@ -40,12 +40,15 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mut hangups = reload_requests();
     let config = resolved(arguments.replica.clone())?;
-    let participation = Participation::read(&config).map_err(failure)?;
+    let participation = match Participation::read(&config) {
+        Err(left @ ReplicaError::Left { .. }) => Err(left),
+        other => Ok(other.map_err(failure)?),
+    };
     let telemetry = telemetry::init(&telemetry::TelemetryConfig {
         log_format: config.log,
         log_filter: arguments.log_filter,
         otlp_traces: config.otlp_traces.clone(),
-        service_instance: participation.name(),
+        service_instance: participation.as_ref().map_or_else(|_| "leaver".to_owned(), Participation::name),
     })
     .map_err(Failure::configuration)?;
     for warning in config.warnings() {
@@ -53,8 +56,9 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     }
     let mut end = std::pin::pin!(asked_to_end());
     let membership = match participation {
-        Participation::Member(membership) => *membership,
-        Participation::Appointed(appointment) => {
+        Err(left) => return refuse_start(left, &config, end).await,
+        Ok(Participation::Member(membership)) => *membership,
+        Ok(Participation::Appointed(appointment)) => {
             output.say("waiting until the epoch begins in which this replica takes part")?;
             tell_ready();
             tokio::select! {
@@ -63,7 +67,10 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             }
         }
     };
-    let mut replica = Replica::start(&config, membership, telemetry.tracer()).await.map_err(failure)?;
+    let mut replica = match Replica::start(&config, membership, telemetry.tracer()).await {
+        Ok(replica) => replica,
+        Err(error) => return refuse_start(error, &config, end).await,
+    };
     tell_ready();
     let reloads = async {
         loop {
@@ -82,10 +89,30 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         // Its owners wanted it.
         Some(left @ ReplicaError::Left { .. }) => {
             output.say(left)?;
+            tokio::select! {
+                done = hand_over(&config) => done.map_err(failure)?,
+                () = end => {}
+            }
             Ok(ExitCode::Done)
         }
         Some(error) => Err(failure(error)),
     }
+}
+
+/// Ends a start that is refused. A replica that has left first finishes its handover.
+async fn refuse_start(
+    error: ReplicaError,
+    config: &ReplicaConfig,
+    end: impl Future<Output = ()>,
+) -> Result<ExitCode, Failure> {
+    if matches!(error, ReplicaError::Left { .. }) {
+        tell_ready();
+        tokio::select! {
+            done = hand_over(config) => done.map_err(failure)?,
+            () = end => return Ok(ExitCode::Done),
+        }
+    }
+    Err(failure(error))
 }
 
 /// What a replica is told by flags, environment and file.

@@ -6,6 +6,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, VecDeque},
+    convert::Infallible,
     net::IpAddr,
     sync::{
         Arc,
@@ -47,7 +48,11 @@ struct Handshake {
 }
 
 /// Accepts connections until it is cancelled, and all connections with it.
-pub(super) async fn accept_all(shared: Arc<Shared>, listener: TcpListener, acceptor: TlsAcceptor) {
+pub(super) async fn accept_all(
+    shared: Arc<Shared>,
+    listener: TcpListener,
+    acceptor: TlsAcceptor,
+) -> Infallible {
     let mut connections = JoinSet::new();
     let mut handshakes: VecDeque<Handshake> = VecDeque::new();
     loop {

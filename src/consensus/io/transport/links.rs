@@ -4,7 +4,11 @@
 //! [`Links`] is shut down or dropped.
 
 use bytes::Bytes;
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::{Arc, Mutex},
+};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
 use tokio_rustls::rustls;
 
@@ -82,7 +86,7 @@ pub enum SendError {
 pub struct Links {
     sender: LinkSender,
     closing: watch::Sender<bool>,
-    accepting: JoinSet<()>,
+    accepting: JoinSet<Infallible>,
     dialling: JoinSet<()>,
 }
 
@@ -165,6 +169,37 @@ impl Links {
         let _late = timeout(self.sender.0.times.flush, all_ended).await;
         self.dialling.shutdown().await;
     }
+}
+
+/// Serves the endings of earlier epochs to their members and to those of `committee`, for a replica that has left (TRANSPORT-8).
+/// It returns only if it cannot start.
+pub async fn serve_endings(
+    committee: Committee,
+    secret: &SecretKey,
+    listener: TcpListener,
+    past: Past,
+) -> LinksError {
+    let admitted = committee.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
+    let (_, mailroom) = Inbox::new(committee.size());
+    let (acceptor, process) = match (tls::acceptor(secret, admitted.collect()), Process::draw()) {
+        (Ok(acceptor), Ok(process)) => (acceptor, process),
+        (Err(error), _) => return error.into(),
+        (_, Err(error)) => return LinksError::Random(error.to_string()),
+    };
+    // Without peers, no connection outlasts its handshake.
+    let shared = Shared {
+        hello: Hello::of(&committee),
+        process,
+        now: UnixMillis::default,
+        times: Times::USUAL,
+        mailroom,
+        peers: BTreeMap::new(),
+        refused: Mutex::default(),
+        past,
+        later: watch::Sender::new(None),
+        committee,
+    };
+    match accept::accept_all(Arc::new(shared), listener, acceptor).await {}
 }
 
 impl Drop for Links {

@@ -50,7 +50,7 @@ mod tls;
 pub use error::FrameError;
 pub use frame::{Frame, Greeting, Hello, MAX_ENDING_BYTES, MAX_FRAME_BYTES, Process};
 pub use inbox::{INCOMING_BYTES, INCOMING_FRAMES, Inbound, Inbox};
-pub use links::{LinkSender, Links, LinksConfig, LinksError, SendError};
+pub use links::{LinkSender, Links, LinksConfig, LinksError, SendError, serve_endings};
 pub use outbox::{Class, OUTGOING_BYTES, OUTGOING_FRAMES};
 pub use past::{AskError, ask_how_it_ended, ask_whether_it_ran};
 pub use shared::Past;

@@ -1,0 +1,85 @@
+//! The last duty of a replica that has left: it serves the certificate of its epoch's end, of which it may hold the only copy.
+//!
+//! It signs nothing. Invariant: it is done only when every quorum of the next committee has a member that has entered the next epoch.
+
+use std::{collections::BTreeSet, fs, future::pending, time::Duration};
+use tokio::task::JoinSet;
+
+use crate::{Epochs, ReplicaError, membership::read_first_root};
+use quorate_config::{ReplicaConfig, key_file::read_secret_key};
+use quorate_consensus_io::transport::{ask_how_it_ended, serve_endings};
+use quorate_runtime::{durable::replace_file, http::server};
+use quorate_types::{Epoch, SecretKey};
+
+const LOG_TARGET: &str = "quorate::replica::leaving";
+
+/// The file in the data directory that records a finished handover.
+const LEFT_FILE: &str = "left";
+
+/// The pause between two questions to one member of the next committee.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
+/// How often the members that are still awaited are logged.
+const PROGRESS: Duration = Duration::from_secs(30);
+
+/// Serves how the epoch ended until the next committee needs it no longer. Call it after [`ReplicaError::Left`].
+///
+/// # Errors
+/// [`ReplicaError`] when a file cannot be used.
+pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
+    let epochs = Epochs::read(&config.data_dir, read_first_root(config)?)?;
+    let (path, epoch) = (config.data_dir.join(LEFT_FILE), format!("{}\n", epochs.chain.epoch()));
+    if fs::read_to_string(&path).is_ok_and(|finished| finished == epoch) {
+        return Ok(());
+    }
+    let key = read_secret_key(&config.key_file)?;
+    let serving = async {
+        match server::listen(config.listen).await {
+            Ok(listener) => {
+                serve_endings(epochs.roots().newest().committee().clone(), &key, listener, epochs.past())
+                    .await
+            }
+            // Its successor may have the address.
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, %error, "the end of the epoch cannot be served at this address");
+                pending().await
+            }
+        }
+    };
+    tokio::select! {
+        error = serving => return Err(error.into()),
+        () = next_committee_has_started(&epochs, &key) => {}
+    }
+    replace_file(&path, epoch.as_bytes()).map_err(|error| ReplicaError::Unreadable { path, error })
+}
+
+async fn next_committee_has_started(epochs: &Epochs, secret: &SecretKey) {
+    let next = epochs.roots().newest();
+    let (cluster, epoch) = (next.committee().cluster(), next.committee().epoch());
+    let ended = epoch.previous().unwrap_or(Epoch::ZERO);
+    let (mut started, mut awaited) = (JoinSet::new(), BTreeSet::new());
+    for ((place, key), replica) in next.committee().iter().zip(&next.root().replicas) {
+        let (key, secret, address) = (*key, secret.clone(), replica.address.clone().unwrap_or_default());
+        let name = format!("{place} at {address}");
+        awaited.insert(name.clone());
+        started.spawn(async move {
+            while !matches!(ask_how_it_ended(cluster, ended, &secret, (key, &address)).await, Ok(Some(_))) {
+                tokio::time::sleep(ASK_AGAIN).await;
+            }
+            name
+        });
+    }
+    let spare = awaited.len() - epochs.chain.members_needed_to_leave();
+    let mut progress = tokio::time::interval(PROGRESS);
+    while awaited.len() > spare {
+        tokio::select! {
+            Some(Ok(name)) = started.join_next() => drop(awaited.remove(&name)),
+            _ = progress.tick() => tracing::info!(
+                target: LOG_TARGET,
+                "this replica has left, and serves the end of epoch {ended} until {} more of these have started epoch {epoch}: {}",
+                awaited.len() - spare,
+                Vec::from_iter(awaited.iter().cloned()).join(", ")
+            ),
+        }
+    }
+}
