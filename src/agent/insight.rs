@@ -24,7 +24,10 @@ use prometheus_client::{
 use serde::Serialize;
 
 use crate::event::Event;
-use quorate_api::entrance::{EntranceMetrics, encode_expiries};
+use quorate_api::{
+    entrance::{EntranceMetrics, encode_expiries},
+    routes,
+};
 use quorate_runtime::{
     edge::EdgeState,
     edges::{EdgeStatus, SharedEdge, encode_edges},
@@ -149,11 +152,11 @@ impl Insight {
         let mut registry = Registry::with_prefix("quorate");
         registry.register_collector(Box::new(entrance.clone()));
         registry.register_collector(Box::new(Figures(self.clone(), entrance)));
-        let metrics = Router::new().route("/metrics", get(metrics)).with_state(Arc::new(registry));
+        let metrics = Router::new().route(routes::METRICS, get(metrics)).with_state(Arc::new(registry));
         Router::new()
-            .route("/v1/status", get(async |State(insight): State<Self>| Json(insight.status())))
-            .route("/livez", get(async || Json(serde_json::json!({"live": true}))))
-            .route("/readyz", get(ready))
+            .route(routes::STATUS, get(async |State(insight): State<Self>| Json(insight.status())))
+            .route(routes::LIVE, get(async || Json(serde_json::json!({"live": true}))))
+            .route(routes::READY, get(ready))
             .with_state(self.clone())
             .merge(metrics)
     }

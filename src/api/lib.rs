@@ -8,6 +8,7 @@ mod outcome;
 mod outdated_agents;
 pub mod pages;
 mod responses;
+pub mod routes;
 mod series;
 pub mod status;
 #[cfg(any(test, feature = "testing"))]

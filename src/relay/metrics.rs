@@ -27,7 +27,10 @@ use crate::{
     run::Insight,
     status::{DoorStatus, Reach, RelayStatus, ReplicaStatus},
 };
-use quorate_api::entrance::{EntranceMetrics, encode_expiries};
+use quorate_api::{
+    entrance::{EntranceMetrics, encode_expiries},
+    routes,
+};
 use quorate_runtime::edges::encode_edges;
 
 /// `GET /metrics`.
@@ -36,7 +39,7 @@ pub(crate) fn router(insight: Insight, entrance: EntranceMetrics) -> Router {
     registry.register_collector(Box::new(Shared(entrance.clone(), insight.clone())));
     registry.register_collector(Box::new(entrance));
     registry.sub_registry_with_prefix("relay").register_collector(Box::new(insight));
-    Router::new().route("/metrics", get(answer)).with_state(Arc::new(registry))
+    Router::new().route(routes::METRICS, get(answer)).with_state(Arc::new(registry))
 }
 
 async fn answer(State(registry): State<Arc<Registry>>) -> Response {

@@ -20,7 +20,7 @@ use crate::{
     queue::{LaneStatus, OpenError, Queue, QueueConfig, Recovery},
     status::{QueueHealth, RelayStatus, ReplicaStatus},
 };
-use quorate_api::entrance::EntranceMetrics;
+use quorate_api::{entrance::EntranceMetrics, routes};
 use quorate_disk::{Disk, FileDisk, FileDiskError, SALT_BYTES, Salt};
 use quorate_ingest::{origins::SharedOrigins, relays::HEARTBEATS_PATH};
 use quorate_runtime::{
@@ -204,9 +204,9 @@ impl Relay {
     /// The door, and what is told: `/v1/status`, `/metrics` with those of the entrance, `/livez`, `/readyz`.
     pub fn routes(&self, entrance: EntranceMetrics) -> Router {
         let told = Router::new()
-            .route("/v1/status", get(async |State(insight): State<Insight>| Json(insight.status())))
-            .route("/livez", get(live))
-            .route("/readyz", get(ready))
+            .route(routes::STATUS, get(async |State(insight): State<Insight>| Json(insight.status())))
+            .route(routes::LIVE, get(live))
+            .route(routes::READY, get(ready))
             .with_state(self.insight.clone());
         self.insight.door.routes().merge(told).merge(metrics::router(self.insight.clone(), entrance))
     }

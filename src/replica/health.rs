@@ -8,11 +8,14 @@ use axum::{Json, Router, extract::State, http::StatusCode, routing::get};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use quorate_api::status::{NotReady, StatusSnapshot};
+use quorate_api::{
+    routes,
+    status::{NotReady, StatusSnapshot},
+};
 
 /// `GET /livez` and `GET /readyz`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
-    Router::new().route("/livez", get(live)).route("/readyz", get(ready)).with_state(status)
+    Router::new().route(routes::LIVE, get(live)).route(routes::READY, get(ready)).with_state(status)
 }
 
 #[cfg(test)]

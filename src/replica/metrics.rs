@@ -35,6 +35,7 @@ use tokio::sync::watch;
 use crate::api::RefusedDocuments;
 use quorate_api::{
     entrance::{EntranceMetrics, encode_expiries},
+    routes,
     status::{
         AwaitedApprovals, NotReadyReason, RecordStatus, StatusSnapshot, StoreState, TargetStatus, Working,
     },
@@ -609,7 +610,7 @@ pub fn router(metrics: &Metrics, sources: Sources) -> Router {
     metrics.register(&mut registry);
     registry.register_collector(Box::new(sources.entrance.clone()));
     registry.register_collector(Box::new(sources));
-    Router::new().route("/metrics", get(answer)).with_state(Arc::new(registry))
+    Router::new().route(routes::METRICS, get(answer)).with_state(Arc::new(registry))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use crate::api::ApiError;
 use quorate_api::{
     pages::{TargetPage, page_after},
+    routes,
     status::{StatusSnapshot, TargetStatus},
 };
 use quorate_types::TargetId;
@@ -21,9 +22,9 @@ use quorate_types::TargetId;
 /// `GET /v1/status` and the routes below it.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new()
-        .route("/v1/status", get(answer))
-        .route("/v1/status/summary", get(summary))
-        .route("/v1/status/targets", get(targets))
+        .route(routes::STATUS, get(answer))
+        .route(routes::STATUS_SUMMARY, get(summary))
+        .route(routes::STATUS_TARGETS, get(targets))
         .with_state(status)
 }
 

@@ -22,6 +22,7 @@ use super::{
     Scope, TokenName, Tokens,
     file::{ListFileError, read_tokens},
 };
+use crate::routes;
 use quorate_ingest::{
     door::{self, SpeaksFor, answer},
     form::Protocol,
@@ -51,28 +52,12 @@ impl Access {
             return Self::Telemetry(protocol);
         }
         match path {
-            "/livez" | "/readyz" | "/v1/openapi.json" => Self::Open,
             HEARTBEATS_PATH | FORGET_PATH => Self::Needs(&[Scope::Ingest]),
             path if DROPPED_PATHS.contains(&path) => Self::Telemetry(Protocol::Otlp),
-            "/v1/heads" | "/v1/plans" => Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator]),
-            "/v1/receipts" | "/v1/state-reports" => Self::Needs(&[Scope::Agent]),
-            "/v1/status" | "/v1/status/summary" | "/v1/status/targets" | "/metrics" => {
-                Self::Needs(&[Scope::Read, Scope::Operator])
-            }
-            "/v1/evidence"
-            | "/v1/advice"
-            | "/v1/outdated-agents"
-            | "/v1/policies"
-            | "/v1/policies/text"
-            | "/v1/removed-targets"
-            | "/v1/series" => Self::Needs(&[Scope::Read, Scope::Operator]),
-            path if path.starts_with("/v1/evidence/") || path.starts_with("/v1/bundles/") => {
-                Self::Needs(&[Scope::Read, Scope::Operator])
-            }
-            path if path.starts_with("/v1/roots/") || path.starts_with("/v1/rosters/") => {
-                Self::Needs(&[Scope::Agent, Scope::Read, Scope::Operator])
-            }
-            _ => Self::Needs(&[Scope::Operator]),
+            path => match routes::scopes(path) {
+                Some([]) => Self::Open,
+                scopes => Self::Needs(scopes.unwrap_or(&[Scope::Operator])),
+            },
         }
     }
 

@@ -6,10 +6,11 @@ use axum::{Json, Router, extract::State, routing::get};
 use serde::Serialize;
 
 use super::AgentApi;
+use quorate_api::routes;
 use quorate_types::Envelope;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/advice", get(advice))
+    Router::new().route(routes::ADVICE, get(advice))
 }
 
 #[cfg(test)]

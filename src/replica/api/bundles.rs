@@ -14,12 +14,13 @@ use axum::{
 };
 
 use super::{AgentApi, ApiError};
+use quorate_api::routes;
 use quorate_runtime::causes::with_causes;
 use quorate_store::ArchiveReader;
 use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/bundles/{digest}", get(bundle))
+    Router::new().route(routes::BUNDLE, get(bundle))
 }
 
 #[cfg(test)]

@@ -10,11 +10,12 @@ use axum::{
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError, Members};
+use quorate_api::routes;
 use quorate_knowledge::{conduct::Overview, fold::Conduct};
 use quorate_types::{Envelope, ReplicaIndex};
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/replicas", get(overview)).route("/v1/replicas/{replica}/case", get(case))
+    Router::new().route(routes::REPLICAS, get(overview)).route(routes::REPLICA_CASE, get(case))
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@ use axum::{
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError, heard::stated_rules, news};
-use quorate_api::Heads;
+use quorate_api::{Heads, routes};
 use quorate_documents::{head::Head, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{HeadNumber, Shard};
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/heads", get(heads))
+    Router::new().route(routes::HEADS, get(heads))
 }
 
 #[cfg(test)]

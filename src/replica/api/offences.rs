@@ -13,7 +13,7 @@ use axum::{
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError};
-use quorate_api::{ProvenOffences, status::EvidenceStatus};
+use quorate_api::{ProvenOffences, routes, status::EvidenceStatus};
 use quorate_knowledge::{
     evidence::{EVIDENCE_TYPE, VerifiedEvidence},
     fold::Proven,
@@ -21,7 +21,7 @@ use quorate_knowledge::{
 use quorate_types::Digest;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/evidence", get(list)).route("/v1/evidence/{digest}", get(document))
+    Router::new().route(routes::EVIDENCE_LIST, get(list)).route(routes::EVIDENCE, get(document))
 }
 
 #[cfg(test)]

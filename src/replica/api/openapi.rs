@@ -9,13 +9,14 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use quorate_api::routes;
 
 /// The document.
 pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
 /// `GET /v1/openapi.json`.
 pub(super) fn router() -> Router {
-    Router::new().route("/v1/openapi.json", get(answer))
+    Router::new().route(routes::OPENAPI, get(answer))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
 use super::{AgentApi, ApiError, DocumentKind, LONGEST_WAIT_SECONDS, Stage, request_log::OUTCOMES_KEPT};
-use quorate_api::RequestOutcome;
+use quorate_api::{RequestOutcome, routes};
 use quorate_knowledge::{
     log::{command::ControlCommand, refusal::OperatorRefusal},
     operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorRequestError, VerifiedOperatorRequest},
@@ -30,9 +30,7 @@ const LOG_TARGET: &str = "quorate::replica::api::operator_requests";
 
 pub(super) fn router() -> Router<AgentApi> {
     let requests = post(receive).layer(DefaultBodyLimit::max(MAX_TARGET_CHANGE_BYTES));
-    Router::new()
-        .route("/v1/operator-requests", requests)
-        .route("/v1/operator-requests/{digest}", get(outcome))
+    Router::new().route(routes::OPERATOR_REQUESTS, requests).route(routes::OPERATOR_REQUEST, get(outcome))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use axum::{
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError, heard::AgentName};
-use quorate_api::OutdatedAgents;
+use quorate_api::{OutdatedAgents, routes};
 use quorate_documents::rules::Rules;
 use quorate_runtime::clock::wall_clock;
 
@@ -18,7 +18,7 @@ use quorate_runtime::clock::wall_clock;
 const MAX_LISTED: usize = 100;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/outdated-agents", get(answer))
+    Router::new().route(routes::OUTDATED_AGENTS, get(answer))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use axum::{
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError, news};
-use quorate_api::PlanPage;
+use quorate_api::{PlanPage, routes};
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
 use quorate_runtime::causes::with_causes;
@@ -24,7 +24,7 @@ use quorate_types::{CycleNumber, Digest, TargetId};
 const UNAVAILABLE_HEADER: &str = "quorate-plans-unavailable";
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/plans", get(plans))
+    Router::new().route(routes::PLANS, get(plans))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use super::{AgentApi, ApiError};
 use quorate_api::{
     ServedPolicies,
     pages::{PoliciesPage, text_page},
+    routes,
     status::PoliciesStatus,
 };
 use quorate_config::policy_text;
@@ -41,7 +42,7 @@ impl InForce {
 }
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/policies", get(answer)).route("/v1/policies/text", get(page))
+    Router::new().route(routes::POLICIES, get(answer)).route(routes::POLICIES_TEXT, get(page))
 }
 
 #[cfg(test)]

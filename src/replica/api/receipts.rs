@@ -15,6 +15,7 @@ use serde::Serialize;
 use std::sync::Arc;
 
 use super::{AgentApi, ApiError, DocumentKind, Stage};
+use quorate_api::routes;
 use quorate_documents::receipt::{ReceiptError, VerifiedReceipt, claimed_target};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{EnvelopeError, MAX_ENVELOPE_BYTES, TargetId};
@@ -22,7 +23,7 @@ use quorate_types::{EnvelopeError, MAX_ENVELOPE_BYTES, TargetId};
 const LOG_TARGET: &str = "quorate::replica::api::receipts";
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/receipts", post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
+    Router::new().route(routes::RECEIPTS, post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
 }
 
 #[cfg(test)]

@@ -12,12 +12,15 @@ use axum::{
 use serde::Deserialize;
 
 use super::{AgentApi, ApiError};
-use quorate_api::pages::{RemovedPage, page_after};
+use quorate_api::{
+    pages::{RemovedPage, page_after},
+    routes,
+};
 use quorate_documents::policy::TargetKind;
 use quorate_types::TargetId;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/removed-targets", get(answer))
+    Router::new().route(routes::REMOVED_TARGETS, get(answer))
 }
 
 #[cfg(test)]

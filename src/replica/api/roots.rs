@@ -18,6 +18,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{AgentApi, ApiError, DocumentKind, Stage, heard::SILENT_AFTER, outdated_agents};
+use quorate_api::routes;
 use quorate_consensus::CLOSED;
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_cycle::Ending;
@@ -38,7 +39,7 @@ const LOG_TARGET: &str = "quorate::replica::api::roots";
 
 pub(super) fn router() -> Router<AgentApi> {
     let next = post(receive).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES));
-    Router::new().route("/v1/roots", next).route("/v1/roots/{epoch}", get(root))
+    Router::new().route(routes::NEXT_ROOT, next).route(routes::ROOT, get(root))
 }
 
 #[cfg(test)]

@@ -9,10 +9,11 @@ use axum::{
 };
 
 use super::{AgentApi, ApiError};
+use quorate_api::routes;
 use quorate_documents::roster::Roster;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/rosters/{shard}", get(roster))
+    Router::new().route(routes::ROSTER, get(roster))
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use std::{
 };
 
 use super::AgentApi;
-use quorate_api::{ServedHistogram, ServedSeries};
+use quorate_api::{ServedHistogram, ServedSeries, routes};
 use quorate_documents::{
     observation::{AttributeValue, SeriesKey},
     policy::Statistic,
@@ -112,7 +112,7 @@ fn json(value: &AttributeValue) -> Option<Value> {
 }
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/series", get(answer))
+    Router::new().route(routes::SERIES, get(answer))
 }
 
 #[cfg(test)]

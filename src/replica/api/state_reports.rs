@@ -14,14 +14,14 @@ use axum::{
 };
 
 use super::{AgentApi, ApiError, DocumentKind, Stage, receipts};
-use quorate_api::StateNews;
+use quorate_api::{StateNews, routes};
 use quorate_documents::state_report::{Found, STATE_REPORT_LIFETIME, VerifiedStateReport};
 use quorate_knowledge::{fold::Permit, log::command::ControlCommand};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route("/v1/state-reports", post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
+    Router::new().route(routes::STATE_REPORTS, post(receive)).layer(DefaultBodyLimit::max(MAX_ENVELOPE_BYTES))
 }
 
 #[cfg(test)]

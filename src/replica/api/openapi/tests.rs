@@ -123,3 +123,21 @@ async fn every_route_is_described_and_every_described_one_is_served() {
     assert_eq!(served, described);
     assert!(served.len() > 25, "{served:?}");
 }
+
+#[tokio::test]
+async fn every_route_has_its_scopes_listed_and_readers_may_see_conduct() {
+    use quorate_api::{
+        routes::scopes,
+        tokens::{Scope, scopes_for},
+    };
+    for path in paths(&replica()) {
+        assert!(
+            scopes(&path).is_some() || scopes_for(&path) == [Scope::Ingest],
+            "{path} is not in quorate_api::routes"
+        );
+    }
+    assert!(
+        ["/v1/replicas", "/v1/replicas/r0/case"].iter().all(|path| scopes_for(path).contains(&Scope::Read))
+    );
+    assert_eq!(scopes_for("/v1/replicas/r0/case/more"), [Scope::Operator]);
+}

@@ -1,0 +1,60 @@
+//! The paths that servers route, each with the scopes that may use it. Routers and the guard both take them from here.
+//!
+//! The paths for telemetry belong to `quorate_ingest`, and need the scope `ingest`.
+
+use crate::tokens::Scope;
+
+/// A supervisor holds no token, and these answers hold nothing worth one.
+const OPEN: &[Scope] = &[];
+const READERS: &[Scope] = &[Scope::Read, Scope::Operator];
+const AGENTS_AND_READERS: &[Scope] = &[Scope::Agent, Scope::Read, Scope::Operator];
+const AGENTS: &[Scope] = &[Scope::Agent];
+const OPERATORS: &[Scope] = &[Scope::Operator];
+
+macro_rules! routes {
+    ($($name:ident = $path:literal, $scopes:ident;)*) => {
+        $(#[doc = concat!("`", $path, "`")] pub const $name: &str = $path;)*
+        const ALL: &[(&str, &[Scope])] = &[$(($name, $scopes)),*];
+    };
+}
+
+routes! {
+    LIVE = "/livez", OPEN;
+    READY = "/readyz", OPEN;
+    OPENAPI = "/v1/openapi.json", OPEN;
+    METRICS = "/metrics", READERS;
+    STATUS = "/v1/status", READERS;
+    STATUS_SUMMARY = "/v1/status/summary", READERS;
+    STATUS_TARGETS = "/v1/status/targets", READERS;
+    ADVICE = "/v1/advice", READERS;
+    BUNDLE = "/v1/bundles/{digest}", READERS;
+    EVIDENCE_LIST = "/v1/evidence", READERS;
+    EVIDENCE = "/v1/evidence/{digest}", READERS;
+    OUTDATED_AGENTS = "/v1/outdated-agents", READERS;
+    POLICIES = "/v1/policies", READERS;
+    POLICIES_TEXT = "/v1/policies/text", READERS;
+    REMOVED_TARGETS = "/v1/removed-targets", READERS;
+    REPLICAS = "/v1/replicas", READERS;
+    REPLICA_CASE = "/v1/replicas/{replica}/case", READERS;
+    SERIES = "/v1/series", READERS;
+    HEADS = "/v1/heads", AGENTS_AND_READERS;
+    PLANS = "/v1/plans", AGENTS_AND_READERS;
+    ROOT = "/v1/roots/{epoch}", AGENTS_AND_READERS;
+    ROSTER = "/v1/rosters/{shard}", AGENTS_AND_READERS;
+    RECEIPTS = "/v1/receipts", AGENTS;
+    STATE_REPORTS = "/v1/state-reports", AGENTS;
+    NEXT_ROOT = "/v1/roots", OPERATORS;
+    OPERATOR_REQUESTS = "/v1/operator-requests", OPERATORS;
+    OPERATOR_REQUEST = "/v1/operator-requests/{digest}", OPERATORS;
+}
+
+/// Returns the scopes of the route that serves a path, or `None` if none is listed. They are empty if no token is needed.
+#[must_use]
+pub fn scopes(path: &str) -> Option<&'static [Scope]> {
+    let serves = |route: &str| {
+        let mut parts = path.split('/');
+        let fits = |part: &str| parts.next().is_some_and(|given| given == part || part.starts_with('{'));
+        route.split('/').all(fits) && parts.next().is_none()
+    };
+    ALL.iter().find(|(route, _)| serves(route)).map(|(_, scopes)| *scopes)
+}
