@@ -1,9 +1,10 @@
-"""Verifies a plan offline, as docs/formats.md says: python3 verify.py ROOT PLAN [HEAD]. Exit code 0 verified, 4 refused, 2 usage."""
+"""Verifies a plan offline, as docs/formats.md says: python3 verify.py ROOT PLAN [HEAD] [--next-root ROOT]...
+Exit code 0 verified, 4 refused, 2 usage."""
 import base64, hashlib, json, re, sys
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 P, EIGHT = 2**255 - 19, 0x05FC536D880238B13933C6D305ACDFD5F098EFF289F4C345B027B2C28F95E826  # y of a point of order 8
 D, SMALL_ORDER = -121665 * pow(121666, -1, P), {0, 1, P - 1, EIGHT, P - EIGHT}
-# Shapes: dict: exactly these fields; list: such items; tuple: one of these; set: one of these values; range: an integer; str: a pattern.
+# Shapes: dict: these fields, optional with a "?"; list: such items; tuple: one of these; set: one of these values; range: an integer; str: a pattern.
 U16, U32, U64, I64, HEX, TEXT = range(2**16), range(2**32), range(2**64), range(-2**63, 2**63), "[0-9a-f]{64}", "(?s:.*)"
 SHORT = "[A-Za-z0-9._/:-]{1,64}"
 NAME, STATE = "[A-Za-z0-9._/:-]{1,128}", ({"kind": {"slots"}, "slots": U32}, {"kind": {"paused", "running", "untold"}}, {"kind": {"retried"}, "after": U64, "until": U64},
@@ -14,6 +15,13 @@ ENVELOPE = {"payload": TEXT, "payloadType": TEXT, "signatures": [{"keyid": HEX, 
 FIRST_ROOT = {"v": {1}, "cluster": {"0" * 64}, "epoch": {1}, "prev": {"0" * 64},
               "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT}], "owners": [{"name": TEXT, "ed25519": HEX}],
               "operators": [{"name": "[A-Za-z0-9._/:@-]{1,64}", "ed25519": HEX, "owner": TEXT}], "owner_threshold": U32, "genesis": HEX, "not_after": U64}
+LATER_ROOT = FIRST_ROOT | {"v": {2}, "cluster": HEX, "epoch": range(2, 2**64), "prev": HEX, "rules": U32, "standby?": {"on"},
+                           "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT, "address": TEXT}],
+                           "protocol?": {"chained-hotstuff", "pbft"},
+                           "parameters?": {"window?": U64, "series_limit?": U32, "checkpoint_interval?": U64},
+                           "recovery?": {"height": U64, "state": HEX, "chunks": U32, "bytes": U64}}
+ORDER = ("v cluster epoch replicas owners operators owner_threshold genesis not_after prev rules protocol parameters recovery standby "
+         "keyid name ed25519 owner address window series_limit checkpoint_interval height state chunks bytes").split()  # of the fields in a later root
 HEAD = {"v": {1}, "shard": U16, "number": U64, "time": U64, "log_size": U64, "log_root": HEX,
         "targets": [{"target": NAME, "seq": U64, "plan": HEX, "mode": {"act", "waiting", "hold", "revoked"}}]}
 HEAD_OF_RULES_3 = HEAD | {"roster": HEX, "stale_after": U64}
@@ -25,7 +33,9 @@ PLAN = {"v": {1}, "target": NAME, "seq": U64, "prev": HEX, "issued_at": U64, "no
 def need(holds, why):
     if not holds: raise ValueError(why)
 def fits(value, shape):
-    if isinstance(shape, dict): return isinstance(value, dict) and value.keys() == shape.keys() and all(fits(value[k], shape[k]) for k in shape)
+    if isinstance(shape, dict):
+        fields = isinstance(value, dict) and {k.rstrip("?"): one for k, one in shape.items() if k[-1] != "?" or k[:-1] in value}
+        return isinstance(value, dict) and value.keys() == fields.keys() and all(fits(value[k], fields[k]) for k in fields)
     if isinstance(shape, list): return isinstance(value, list) and all(fits(item, shape[0]) for item in value)
     if isinstance(shape, tuple): return any(fits(value, one) for one in shape)
     if isinstance(shape, str): return isinstance(value, str) and re.fullmatch(shape, value) and value.encode() is not None
@@ -46,6 +56,7 @@ def key(raw):
     return Ed25519PublicKey.from_public_bytes(raw)
 def opened(path, kind):
     data, document_type = open(path, "rb").read(2**20), f"application/vnd.quorate.{kind}.v1+json"
+    data = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig").encode()
     need(len(data) <= 64 * 1024 // 3 * 4 + 32 * 1024, f"{kind}: too large")
     envelope = parse(data, ENVELOPE, f"{kind}: envelope")
     body, signatures = unbase64(envelope["payload"]), [(one["keyid"], unbase64(one["sig"])) for one in envelope["signatures"]]
@@ -58,22 +69,49 @@ def signed(kind, signatures, message, keys, threshold):
         need(len(signature) == 64 and int.from_bytes(signature[:32], "little") % 2**255 % P not in SMALL_ORDER, f"{kind}: R has a small order")
         keys[keyid].verify(signature, message)
     need(len(ids) >= threshold >= 1, f"{kind}: {len(ids)} of at least {threshold} signatures")
-def main(root_file, plan_file, head_file=None):
-    (body, signatures, message), digest = opened(root_file, "root"), lambda data: hashlib.sha256(data).hexdigest()
-    root, cluster = parse(body, FIRST_ROOT, "root"), digest(body)
+def digest(data): return hashlib.sha256(data).hexdigest()
+def canonical(root):
+    def ordered(value):
+        if isinstance(value, dict): return {k: ordered(value[k]) for k in ORDER if k in value}
+        return [ordered(one) for one in value] if isinstance(value, list) else value
+    return json.dumps(ordered(root), separators=(",", ":"), ensure_ascii=False).encode()
+def read_root(path):
+    body, signatures, message = opened(path, "root")
+    root = parse(body, (FIRST_ROOT, LATER_ROOT), "root")
+    need(root.get("parameters") != {}, "root: its parameters are empty")
     owners, replicas, operators = ([bytes.fromhex(one["ed25519"]) for one in root[role]] for role in ("owners", "replicas", "operators"))
     names, n = {one["name"] for one in root["owners"]}, len(replicas)
     need(len(set(owners + replicas + operators)) == len(owners) + n + len(operators) and len(names) == len(owners) >= root["owner_threshold"] and n <= 100, "root: a key or name stands twice")
     need(all(one["keyid"] == digest(raw) and one["owner"] in names for one, raw in zip(root["replicas"], replicas)), "root: a wrong keyid or owner")
     need(len({one["name"] for one in root["operators"]}) == len([key(raw) for raw in operators]) <= 64, "root: too many operators, or two of one name")
     need(all(one["owner"] in names for one in root["operators"]), "root: an operator of nobody")
-    signed("root", signatures, message, {digest(raw): key(raw) for raw in owners}, root["owner_threshold"])
-    keys, quorum = {digest(raw): key(raw) for raw in replicas}, (n + (n - 1) // 3) // 2 + 1
+    owners, replicas = ({digest(raw): key(raw) for raw in keys} for keys in (owners, replicas))
+    # A later root also has signatures of the owners and replicas before it, who are not known here.
+    signed("root", [one for one in signatures if root["v"] == 1 or one[0] in owners], message, owners, root["owner_threshold"])
+    return root | {"cluster": digest(body) if root["v"] == 1 else root["cluster"], "digest": digest(body if root["v"] == 1 else canonical(root)), "owners": owners,
+                   "addresses": [one.get("address") for one in root["replicas"]], "replicas": replicas, "signatures": signatures, "message": message}
+def read_chain(pinned_file, other_files):
+    pinned, others = read_root(pinned_file), [read_root(path) for path in other_files]
+    roots = sorted({root["digest"]: root for root in others + [pinned]}.values(), key=lambda root: root["epoch"])
+    for old, new in zip(roots, roots[1:]):
+        follows = (new["epoch"], new["prev"], new["cluster"], new["genesis"]) == (old["epoch"] + 1, old["digest"], old["cluster"], old["genesis"])
+        need(follows, f"root: that of epoch {new['epoch']} does not follow that of epoch {old['epoch']}")
+        if new["epoch"] > pinned["epoch"]:  # up to the pinned root, the digests prove the chain
+            ports = [re.fullmatch(r"(?=.{3,260}$)[A-Za-z0-9.:\[\]_-]+:([0-9]+)", address) for address in new["addresses"]]
+            need(all(port and 0 < int(port[1]) < 2**16 for port in ports), "root: an address is not HOST:PORT")
+            signed("root", new["signatures"], new["message"], old["owners"] | old["replicas"] | new["owners"], 1)
+            signed("root", [one for one in new["signatures"] if one[0] in old["owners"]], new["message"], old["owners"], old["owner_threshold"])
+    return {root["epoch"]: root for root in roots}
+def main(other_roots, root_file, plan_file, head_file=None):
+    roots = read_chain(root_file, other_roots)
     def certified(path, kind, *shapes):
         body, signatures, message = opened(path, kind)
-        signed(kind, signatures, message, keys, quorum)
-        return parse(body, tuple(shape | {"cluster": {cluster}, "epoch": {1}} for shape in shapes), kind), digest(body), len(signatures)
-    plan, plan_digest, count = certified(plan_file, "plan", PLAN)
+        document = parse(body, tuple(shape | {"cluster": {roots[min(roots)]["cluster"]}, "epoch": U64} for shape in shapes), kind)
+        need(document["epoch"] in roots, f"{kind}: it is of epoch {document['epoch']}: add each root up to that one with --next-root")
+        n = len(keys := roots[document["epoch"]]["replicas"])
+        signed(kind, signatures, message, keys, quorum := (n + (n - 1) // 3) // 2 + 1)
+        return document, digest(body), len(signatures), n, quorum
+    plan, plan_digest, count, n, quorum = certified(plan_file, "plan", PLAN)
     need(plan["issued_at"] <= plan["not_before"] <= plan["expires_at"], "plan: its times contradict each other")
     states, limits = (plan["preconditions"]["state"], plan["desired"], plan["rollback"]), plan["limits"]
     kinds = {"slots": {"slots"}, "switch": {"paused", "running"}, "tasks": {"retried"}, "number": {"number"}, "choice": {"chosen"},
@@ -89,6 +127,8 @@ def main(root_file, plan_file, head_file=None):
         lines = [one for one in certified(head_file, "head", HEAD, HEAD_OF_RULES_3)[0]["targets"] if one["target"] == plan["target"]]
         need(len(lines) == 1 and (lines[0]["seq"], lines[0]["plan"]) == (plan["seq"], plan_digest), "head: it names another plan")
     print(f"verified: plan {plan['seq']} for {plan['target']}, signed by {count} of {n} replicas ({quorum} needed): {states[0]} -> {states[1]}")
-if len(sys.argv) not in (3, 4): sys.exit(2)
-try: main(*sys.argv[1:])
+files, other_roots = sys.argv[1:], []
+while "--next-root" in files[:-1]: other_roots.append(files.pop(at := files.index("--next-root")) and files.pop(at))
+if len(files) not in (2, 3) or "--next-root" in files: sys.exit(print(__doc__, file=sys.stderr) or 2)
+try: main(other_roots, *files)
 except Exception as why: sys.exit(print(f"refused: {why or type(why).__name__}", file=sys.stderr) or 4)  # whatever goes wrong, the answer is no

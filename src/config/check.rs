@@ -21,7 +21,7 @@ pub enum Checked {
 /// [`ConfigError`] says what is wrong, and where.
 pub fn check_file(path: &Path) -> Result<Checked, ConfigError> {
     let file = path.display().to_string();
-    let text = std::fs::read_to_string(path)
+    let text = quorate_runtime::text_file::read(path)
         .map_err(|error| ConfigError::of_file(&file, format!("cannot be read: {error}")))?;
     check_text(&file, &text)
 }

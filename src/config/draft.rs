@@ -11,7 +11,7 @@ mod root;
 mod tests;
 mod text;
 
-use std::{fmt, fs, io, path::Path};
+use std::{fmt, io, path::Path};
 
 use jiff::{civil::Date, tz::TimeZone};
 use serde::Deserialize;
@@ -35,6 +35,7 @@ use quorate_documents::{
 use quorate_runtime::{
     config_file::{ConfigError, Source, SpanText},
     durable::replace_file,
+    text_file,
 };
 use quorate_types::{Digest, Millis, Protocol, SecretKey, UnixMillis};
 
@@ -221,7 +222,7 @@ impl Draft {
     /// [`ConfigError`] says what is wrong and where.
     pub fn read(path: &Path) -> Result<Option<Self>, ConfigError> {
         let name = path.display().to_string();
-        match fs::read_to_string(path) {
+        match text_file::read(path) {
             Ok(text) => Source { file: &name, text: &text }.parse().map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ConfigError::of_file(&name, format!("cannot be read: {error}"))),

@@ -12,6 +12,7 @@ use std::{
 use quorate_runtime::{
     durable::{Readers, create_file},
     secret_file::{SecretFileError, open_secret},
+    text_file,
 };
 use quorate_types::{Digest, KeyError, PublicKey, SecretKey};
 
@@ -77,11 +78,10 @@ pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
 }
 
 fn line_of(file: File, path: &Path) -> Result<Digest, KeyFileError> {
-    let mut text = String::new();
-    // A key is 65 bytes with its line end; anything longer is none and need not be read.
-    let read = file.take(100).read_to_string(&mut text);
-    read.map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
-    text.trim_end_matches('\n').parse().map_err(|_| KeyFileError::Malformed(path.to_owned()))
+    // Even in UTF-16 a key has fewer bytes, so a longer file need not be read.
+    let text = text_file::read_from(file.take(256));
+    let text = text.map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
+    text.trim().parse().map_err(|_| KeyFileError::Malformed(path.to_owned()))
 }
 
 /// Writes a secret key to a new file that only its owner can read, whole or not at all.

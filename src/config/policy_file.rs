@@ -75,7 +75,7 @@ impl PolicyFile {
     /// [`ConfigError`] says what is wrong, and where.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let file = path.display().to_string();
-        let text = std::fs::read_to_string(path)
+        let text = quorate_runtime::text_file::read(path)
             .map_err(|error| ConfigError::of_file(&file, format!("cannot be read: {error}")))?;
         Self::parse(&file, &text)
     }

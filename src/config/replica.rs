@@ -338,7 +338,7 @@ fn http_address(
 }
 
 fn read_file(path: &Path, name: &str) -> Result<(String, FileText), ConfigError> {
-    let text = std::fs::read_to_string(path)
+    let text = quorate_runtime::text_file::read(path)
         .map_err(|error| ConfigError::of_file(name, format!("cannot be read: {error}")))?;
     let file = Source { file: name, text: &text }.parse()?;
     Ok((text, file))
@@ -372,7 +372,7 @@ fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<Data
         (Some(url), _) => url,
         (None, Some(path)) => {
             let name = path.display().to_string();
-            let text = std::fs::read_to_string(path)
+            let text = quorate_runtime::text_file::read(path)
                 .map_err(|error| ConfigError::of_file(&name, format!("cannot be read: {error}")))?;
             text.trim().to_owned()
         }

@@ -32,7 +32,7 @@ use quorate_config::{
     scaled,
 };
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
-use quorate_runtime::{causes::with_causes, clock, durable::replace_private_file};
+use quorate_runtime::{causes::with_causes, clock, durable::replace_private_file, text_file};
 use quorate_types::{Digest, ReplicaIndex, TargetId};
 
 const LOG_TARGET: &str = "quorate::dev::cluster";
@@ -498,7 +498,8 @@ fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
     let refused = |path: PathBuf, why: String| DevError::NotAsFounded { path, why };
     let path = layout.root();
     let bytes = std::fs::read(&path).map_err(|error: io::Error| refused(path.clone(), error.to_string()))?;
-    let root = VerifiedRoot::first(&bytes).map_err(|error| refused(path.clone(), error.to_string()))?;
+    let root = VerifiedRoot::first(&text_file::to_utf8(bytes))
+        .map_err(|error| refused(path.clone(), error.to_string()))?;
     let committee = root.committee();
     if committee.size().replicas() != usize::from(plan.replicas) {
         let why = format!("names {} replicas, and dev.json {}", committee.size().replicas(), plan.replicas);

@@ -411,8 +411,11 @@ pub enum RootError {
         expected: Epoch,
     },
     /// It was made for another cluster, or after another root.
-    #[error("root: it follows another root than the one in force: propose it again")]
+    #[error("root: it follows another root than the one before it; a new root must be proposed again")]
     OtherPredecessor,
+    /// It is not the one that the root of this epoch names as the one before.
+    #[error("root: it is not the one before the root of epoch {0}")]
+    NotThePredecessor(Epoch),
     /// Too few of the owners who decide have signed.
     #[error("root: {got} of {whose} owners have signed, and {needed} must")]
     TooFewOwners {

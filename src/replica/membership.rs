@@ -17,6 +17,7 @@ use quorate_documents::{
     genesis::Genesis,
     root::{Root, RootError, RootReplica, VerifiedRoot},
 };
+use quorate_runtime::text_file;
 use quorate_types::{Envelope, Epoch, Height, PublicKey, ReplicaIndex, SecretKey, from_strict_json};
 
 const LOG_TARGET: &str = "quorate::replica::membership";
@@ -217,7 +218,9 @@ pub(crate) fn read_first_root(config: &ReplicaConfig) -> Result<VerifiedRoot, Re
 }
 
 fn read(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
-    fs::read(path).map_err(|error| ReplicaError::Unreadable { path: path.clone(), error })
+    fs::read(path)
+        .map(text_file::to_utf8)
+        .map_err(|error| ReplicaError::Unreadable { path: path.clone(), error })
 }
 
 /// The replicas beside this one that a root names, with their addresses; `None` when this one is not among them.

@@ -12,3 +12,4 @@ pub mod http;
 pub mod lifecycle;
 pub mod secret_file;
 pub mod telemetry;
+pub mod text_file;

@@ -4,7 +4,10 @@
 
 use std::{fmt, io::Read as _, path::PathBuf};
 
-use quorate_runtime::secret_file::{SecretFileError, open_secret};
+use quorate_runtime::{
+    secret_file::{SecretFileError, open_secret},
+    text_file,
+};
 
 /// Tokens with many claims have some 4 KiB; more than that is the wrong file.
 const SECRET_BYTES: u64 = 16 * 1024;
@@ -54,8 +57,9 @@ impl SecretSource {
         let (place, text) = match self {
             Self::File(path) => {
                 let unreadable = |source| SecretFileError::Unreadable { path: path.clone(), source };
-                let mut text = String::new();
-                open_secret(path)?.take(SECRET_BYTES + 1).read_to_string(&mut text).map_err(unreadable)?;
+                // In UTF-16, a secret that is too long must still be too long when it is cut.
+                let text = text_file::read_from(open_secret(path)?.take(2 * SECRET_BYTES + 8))
+                    .map_err(unreadable)?;
                 (path.display().to_string(), text)
             }
             Self::Environment(name) => {
@@ -124,7 +128,7 @@ mod tests {
             (b"\n", 0o600, Some("it is empty")),
             (b"two\nlines\n", 0o600, Some("more than one line")),
             (&[b'x'; 16 * 1024 + 1], 0o600, Some("longer than")),
-            (&[0xff, 0xfe], 0o600, Some("cannot read the secret")),
+            (&[0xc3, 0x28], 0o600, Some("cannot read the secret")),
         ];
         for (content, mode, problem) in rows {
             fs::write(&path, content).expect("the folder is writable");

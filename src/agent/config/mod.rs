@@ -108,8 +108,9 @@ impl AgentFile {
     /// Whether a file is meant as one of these.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
-        let table =
-            std::fs::read_to_string(path).ok().and_then(|text| toml::from_str::<toml::Table>(&text).ok());
+        let table = quorate_runtime::text_file::read(path)
+            .ok()
+            .and_then(|text| toml::from_str::<toml::Table>(&text).ok());
         table.is_some_and(|table| table.contains_key("engine") || table.contains_key("state_dir"))
     }
 
@@ -119,7 +120,7 @@ impl AgentFile {
     /// [`ConfigError`] says what is wrong, and where.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
-        let text = std::fs::read_to_string(path)
+        let text = quorate_runtime::text_file::read(path)
             .map_err(|error| ConfigError::of_file(&name, format!("cannot be read: {error}")))?;
         Self::parse(&name, &text, path.parent().unwrap_or(Path::new("")))
     }

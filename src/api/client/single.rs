@@ -17,7 +17,7 @@ use quorate_execute::feed::{PLANS_KEPT_PER_TARGET, PLANS_PER_ANSWER};
 use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
 use quorate_plan::MAX_BUNDLE_BYTES;
 use quorate_runtime::http::client::{Bounds, HttpClient, HttpError};
-use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
+use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
 /// An operator is waiting for the response, so a slower replica counts as down.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -191,6 +191,17 @@ impl ReplicaClient {
         let limit = (MAX_POLICIES + MAX_INSTANCES) * ADVICE_BYTES;
         let AdviceList { advice } = self.json("/v1/advice", limit, UNEXPECTED).await?;
         Ok(advice.into_iter().map(|entry| entry.envelope).collect())
+    }
+
+    /// Fetches the envelope of an epoch's root, or `None` if the replica has none.
+    ///
+    /// # Errors
+    /// [`ReplicaClientError`] if the request fails.
+    pub async fn root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
+        match self.get(&format!("/v1/roots/{epoch}"), MAX_ENVELOPE_BYTES).await {
+            Err(ReplicaClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            fetched => fetched.map(Some),
+        }
     }
 
     /// Fetches the bytes of an evidence bundle.

@@ -92,7 +92,7 @@ pub fn read_tokens(path: &Path) -> Result<Tokens, ListFileError> {
             ListFileError::Secret(error)
         }
     })?;
-    parse(path, &bytes)
+    parse(path, &quorate_runtime::text_file::to_utf8(bytes))
 }
 
 fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, ListFileError> {

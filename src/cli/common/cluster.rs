@@ -9,6 +9,7 @@ use std::{
 
 use crate::Failure;
 use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::text_file;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
 
 /// The replicas that `quorate dev` starts unless told otherwise.
@@ -39,12 +40,19 @@ pub(crate) fn read_root(path: &Path) -> Result<VerifiedRoot, Failure> {
 /// # Errors
 /// [`Failure`] with code 1 when it cannot be read.
 pub(crate) fn read_envelope(path: &Path) -> Result<Vec<u8>, Failure> {
+    read_document(path, MAX_ENVELOPE_BYTES)
+}
+
+/// Reads a document as UTF-8, however it was saved. One of more than `longest` bytes stays too long, so that it is refused and not cut.
+pub(crate) fn read_document(path: &Path, longest: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    // One byte more than any envelope has, so that a longer file is refused as too large and not cut.
-    let longest = MAX_ENVELOPE_BYTES as u64 + 1;
-    let file = fs::File::open(path).and_then(|file| file.take(longest).read_to_end(&mut bytes));
+    // UTF-16 has at most twice the bytes, and a mark.
+    let file =
+        fs::File::open(path).and_then(|file| file.take(2 * longest as u64 + 4).read_to_end(&mut bytes));
     file.map_err(|error: io::Error| {
         Failure::failed(anyhow::Error::new(error).context(format!("cannot read {}", path.display())))
     })?;
-    Ok(bytes)
+    let mut text = text_file::to_utf8(bytes);
+    text.truncate(longest + 1);
+    Ok(text)
 }

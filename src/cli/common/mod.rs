@@ -5,6 +5,7 @@ pub(super) mod motion;
 pub(super) mod operator;
 pub(super) mod protocol;
 pub(super) mod reach;
+pub(super) mod roots;
 pub(super) mod runtime;
 pub(super) mod table_file;
 pub(super) mod words;

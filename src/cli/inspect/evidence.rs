@@ -1,20 +1,17 @@
 //! `quorate evidence`: what is proven of replicas that broke a rule; and whether a file proves it, offline.
 //!
 //! `verify` asks nobody. Invariant: exit code 0 of `verify` means that the offender's own signatures prove what is shown,
-//! under the committee of the root that was given.
+//! under the committee of one of the roots that were given.
 
-use std::{
-    fmt, fs,
-    io::{self, Read as _},
-    path::{Path, PathBuf},
-};
+use std::{fmt, path::PathBuf};
 
 use serde::Serialize;
 
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, one_replica, read_root},
+        cluster::{DEV_REPLICAS, one_replica, read_document},
+        roots::{RootFiles, verify_in_any},
         runtime::wait_for,
     },
     output::Output,
@@ -57,9 +54,8 @@ struct VerifyArguments {
     /// The document, as `show` writes it
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The pinned root: who the replicas are
-    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-    root: PathBuf,
+    #[command(flatten)]
+    roots: RootFiles,
 }
 
 #[derive(Debug, clap::Args)]
@@ -93,10 +89,11 @@ pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
 }
 
 fn verify(arguments: &VerifyArguments, output: Output) -> Result<ExitCode, Failure> {
-    let root = read_root(&arguments.root)?;
-    let document = read(&arguments.file, MAX_EVIDENCE_DOCUMENT_BYTES)?;
-    let verified = VerifiedEvidence::from_json(&document, root.committee());
-    let verified = verified.map_err(|error| refused(&arguments.file, &error))?;
+    let roots = arguments.roots.read()?;
+    let document = read_document(&arguments.file, MAX_EVIDENCE_DOCUMENT_BYTES)?;
+    let verified = verify_in_any(&roots, &arguments.file, |committee| {
+        VerifiedEvidence::from_json(&document, committee)
+    })?;
     output.event(&Account::of(&verified))?;
     Ok(ExitCode::Done)
 }
@@ -123,21 +120,6 @@ impl AskArguments {
     fn client(&self) -> Result<ReplicaClient, Failure> {
         self.reach.replica(&self.replica)
     }
-}
-
-/// What a file holds, and a byte more than `longest` if it is longer.
-pub(crate) fn read(path: &Path, longest: usize) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    // One byte more than any document has, so that a longer file is refused as too large and not cut.
-    let file = fs::File::open(path).and_then(|file| file.take(longest as u64 + 1).read_to_end(&mut bytes));
-    file.map_err(|error: io::Error| {
-        Failure::failed(anyhow::Error::new(error).context(format!("cannot read {}", path.display())))
-    })?;
-    Ok(bytes)
-}
-
-fn refused(path: &Path, error: &dyn fmt::Display) -> Failure {
-    Failure::refused(anyhow::anyhow!("{}: {error}", path.display()))
 }
 
 /// What a document proves.
@@ -201,7 +183,8 @@ mod tests {
         fs::write(path("root"), verified_root().envelope().to_json()).expect("the folder is writable");
         let code = |bytes: &[u8]| {
             fs::write(path("file"), bytes).expect("the folder is writable");
-            let arguments = VerifyArguments { file: path("file"), root: path("root") };
+            let arguments =
+                VerifyArguments { file: path("file"), roots: super::RootFiles::pinned(path("root")) };
             verify(&arguments, Output::default()).map_err(|failure| failure.code())
         };
         assert_eq!(code(&document), Ok(ExitCode::Done));
@@ -210,7 +193,8 @@ mod tests {
             changed[at] ^= 1;
             assert_eq!(code(&changed), Err(ExitCode::Refused), "byte {at}");
         }
-        let missing = VerifyArguments { file: path("missing"), root: path("root") };
+        let missing =
+            VerifyArguments { file: path("missing"), roots: super::RootFiles::pinned(path("root")) };
         let failed = verify(&missing, Output::default()).map_err(|failure| failure.code());
         assert_eq!(failed, Err(ExitCode::Failed));
     }

@@ -11,6 +11,7 @@ use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
         cluster::{DEV_REPLICAS, one_replica, read_root, target},
+        roots::fetch_chain,
         words::{Awaited, because, word},
     },
     output::Output,
@@ -23,7 +24,7 @@ use quorate_documents::{
     certified::Certified,
     head::{Head, Mode},
     plan::{DesiredState, Plan},
-    root::VerifiedRoot,
+    root::Roots,
 };
 use quorate_execute::feed::PLANS_KEPT_PER_TARGET;
 use quorate_types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMillis, Utc, from_strict_json};
@@ -59,7 +60,7 @@ pub struct Arguments {
     /// At most so many plans a target, the newest
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
-    /// Verify every plan against this root
+    /// Verify every plan against this root, or one that the replica shows to precede or follow it
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: Option<PathBuf>,
     #[command(flatten)]
@@ -81,11 +82,16 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             return Err(Failure::failed(anyhow::anyhow!("{url} knows no target {wanted}")));
         }
     }
-    let heads = heads(&replica, root.as_ref()).await?;
+    let heads = replica.heads().await?;
+    let roots = match root {
+        Some(pinned) => Some(fetch_chain(&replica, pinned).await?),
+        None => None,
+    };
+    let heads = read_heads(url, heads, roots.as_ref())?;
     let mut shown = 0;
     for status in &targets {
         let target = &status.target;
-        output.event(&TargetLine::of(status, &heads, root.is_some()))?;
+        output.event(&TargetLine::of(status, &heads, roots.is_some()))?;
         // Most targets of a fleet have no plan, and each question takes a round trip.
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
@@ -95,7 +101,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             output.event(&UnavailableLine { target, reason })?;
         }
         for envelope in plans {
-            let line = Line::of(envelope, root.as_ref())?;
+            let line = Line::of(envelope, roots.as_ref())?;
             if line.plan.target != *target {
                 return Err(Failure::refused(anyhow::anyhow!(
                     "{url} serves a plan for {} as one for {target}",
@@ -113,10 +119,9 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
 }
 
 /// The newest head of every shard.
-async fn heads(replica: &ReplicaClient, root: Option<&VerifiedRoot>) -> Result<Vec<Head>, Failure> {
-    let (url, heads) = (replica.url(), replica.heads().await?);
-    let head = |envelope: Envelope| match root {
-        Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee())
+fn read_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result<Vec<Head>, Failure> {
+    let head = |envelope: Envelope| match roots {
+        Some(roots) => Certified::<Head>::verify_of_any(&envelope.to_json(), roots.committees())
             .map(|certified| certified.document().clone())
             .map_err(Failure::refused),
         None => from_strict_json(envelope.unverified_body())
@@ -208,14 +213,18 @@ struct Line {
     signers: Vec<String>,
     verified: bool,
     envelope: Envelope,
+    /// Whether a later epoch is known, in which the signers' places may be other replicas'.
+    #[serde(skip)]
+    is_of_earlier_epoch: bool,
 }
 
 impl Line {
-    fn of(envelope: Envelope, root: Option<&VerifiedRoot>) -> Result<Self, Failure> {
-        if let Some(root) = root {
-            let committee = root.committee();
-            let certified =
-                Certified::<Plan>::verify_envelope(envelope, committee).map_err(Failure::refused)?;
+    fn of(envelope: Envelope, roots: Option<&Roots>) -> Result<Self, Failure> {
+        if let Some(roots) = roots {
+            let certified = Certified::<Plan>::verify_of_any(&envelope.to_json(), roots.committees());
+            let certified = certified.map_err(Failure::refused)?;
+            let committee =
+                roots.of(certified.document().epoch).unwrap_or_else(|| roots.newest()).committee();
             let mut places: Vec<_> =
                 certified.signers().iter().filter_map(|key| committee.place_of_id(*key)).collect();
             places.sort_unstable();
@@ -225,6 +234,7 @@ impl Line {
                 signers: places.into_iter().map(|place| place.to_string()).collect(),
                 verified: true,
                 envelope: certified.envelope().clone(),
+                is_of_earlier_epoch: committee.epoch() < roots.newest().committee().epoch(),
             });
         }
         let plan = from_strict_json(envelope.unverified_body())
@@ -235,6 +245,7 @@ impl Line {
             signers: envelope.signatures().iter().map(|(key, _)| key.to_string()).collect(),
             verified: false,
             envelope,
+            is_of_earlier_epoch: false,
         })
     }
 }
@@ -254,7 +265,9 @@ impl fmt::Display for Line {
             Utc(issued)
         )?;
         // Without a root the keys are mere claims, and too long to read.
-        if self.verified {
+        if self.is_of_earlier_epoch {
+            write!(f, "signed by {} of epoch {}", self.signers.join(", "), plan.epoch)
+        } else if self.verified {
             write!(f, "signed by {}", self.signers.join(", "))
         } else {
             write!(f, "{} signatures, not verified", self.signers.len())
@@ -281,7 +294,8 @@ mod tests {
     #[test]
     fn with_a_root_the_signing_replicas_are_named() {
         let envelope = certified_plan(&plan()).envelope().clone();
-        let verified = Line::of(envelope.clone(), Some(&verified_root())).expect("it is certified");
+        let verified =
+            Line::of(envelope.clone(), Some(&super::Roots::new(verified_root()))).expect("it is certified");
         let line = verified.to_string();
         for part in ["extract_pool 37: 3 slots -> 6 slots", "signed by r0, r1, r2"] {
             assert!(line.contains(part), "{part} is missing in {line}");
@@ -294,7 +308,9 @@ mod tests {
     fn with_a_root_a_plan_without_a_quorum_is_refused() {
         let few = seal(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
         let few = Envelope::from_json(&few).expect("it is an envelope");
-        let refused = Line::of(few, Some(&verified_root())).err().expect("two of four do not decide");
+        let refused = Line::of(few, Some(&super::Roots::new(verified_root())))
+            .err()
+            .expect("two of four do not decide");
         assert_eq!(refused.code(), ExitCode::Refused);
     }
 

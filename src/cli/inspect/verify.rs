@@ -8,21 +8,21 @@ use std::{fmt, path::PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    common::cluster::{read_envelope, read_root},
+    common::{
+        cluster::read_envelope,
+        roots::{RootFiles, other_epochs},
+    },
     output::Output,
 };
-use quorate_documents::{
-    head::Mode,
-    plan::DesiredState,
-    root::{RootError, Roots},
-};
-use quorate_execute::offline::{VerifiedDocuments, verify_by};
+use quorate_documents::{head::Mode, plan::DesiredState};
+use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by};
 use quorate_types::{CycleNumber, Digest, HeadNumber, KeyId, TargetId, UnixMillis, Utc};
 
 const EXAMPLES: &str = "\
 Examples:
   quorate verify --root root.json --plan plan.json
   quorate verify --root root.json --plan plan.json --head head.json -o jsonl
+  quorate verify --root root.json --next-root root-2.json --next-root root-3.json --plan plan.json
 
 The root decides everything: get it by hand from the owners, not from whoever gave you the plan. Whether the plan's \
 time has come is not judged; its times are shown. examples/verify.py does the same.";
@@ -31,12 +31,8 @@ time has come is not judged; its times are shown. examples/verify.py does the sa
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// The pinned root: who the replicas and the owners are
-    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-    root: PathBuf,
-    /// The roots that follow it, one after the other, when the plan is of a later epoch
-    #[arg(long, value_name = "FILE")]
-    next_root: Vec<PathBuf>,
+    #[command(flatten)]
+    roots: RootFiles,
     /// The plan's envelope
     #[arg(long, value_name = "FILE")]
     plan: PathBuf,
@@ -50,14 +46,14 @@ pub struct Arguments {
 /// # Errors
 /// [`Failure`] with code 4 when a document is refused, and 1 when a file cannot be read.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
-    let mut roots = Roots::new(read_root(&arguments.root)?);
-    for next in &arguments.next_root {
-        let refused = |error: RootError| Failure::refused(anyhow::anyhow!("{}: {error}", next.display()));
-        roots.follow(&read_envelope(next)?).map_err(refused)?;
-    }
+    let roots = arguments.roots.read()?;
     let plan = read_envelope(&arguments.plan)?;
     let head = arguments.head.as_deref().map(read_envelope).transpose()?;
-    let verified = verify_by(&roots, &plan, head.as_deref()).map_err(Failure::refused)?;
+    let verified = verify_by(&roots, &plan, head.as_deref()).map_err(|error| {
+        let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
+        let failure = Failure::refused(error);
+        if is_uncertified { failure.next(other_epochs(&roots)) } else { failure }
+    })?;
     output.event(&Report::of(&verified))?;
     Ok(ExitCode::Done)
 }
@@ -197,7 +193,7 @@ mod tests {
             .expect("it is writable");
         let code = |plan: &str| {
             let arguments =
-                Arguments { next_root: Vec::new(), root: path("root"), plan: path(plan), head: None };
+                Arguments { roots: super::RootFiles::pinned(path("root")), plan: path(plan), head: None };
             match run(&arguments, Output::default()) {
                 Ok(code) => code,
                 Err(failure) => failure.code(),
@@ -207,7 +203,7 @@ mod tests {
             fs::write(path("broken"), malformed).expect("it is writable");
             let [of_root, of_plan] = [("broken", "plan"), ("root", "broken")].map(|(root, plan)| {
                 let arguments =
-                    Arguments { next_root: Vec::new(), root: path(root), plan: path(plan), head: None };
+                    Arguments { roots: super::RootFiles::pinned(path(root)), plan: path(plan), head: None };
                 run(&arguments, Output::default()).expect_err("it is not an envelope").to_string()
             });
             for told in [of_root, of_plan] {

@@ -10,13 +10,13 @@ use self::shown::{Ranking, ShownCase};
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::read_root,
+        cluster::read_document,
         motion::Seconded,
         operator::{OperatorArguments, ReplicaArguments, Replicas, Session, failure, progress},
+        roots::{RootFiles, verify_in_any},
         runtime::wait_for,
         words::long_span,
     },
-    inspect::evidence::read,
     output::Output,
 };
 use quorate_knowledge::conduct::{ConductSettings, MAX_CASE_BYTES, Motion, VerifiedCase};
@@ -65,9 +65,8 @@ enum ReplicaCommand {
     Verify {
         /// The case, as `show --out` writes it
         file: PathBuf,
-        /// The root of the case's epoch
-        #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-        root: PathBuf,
+        #[command(flatten)]
+        roots: RootFiles,
     },
     /// Sign for other settings; those that are not given stay
     Set {
@@ -149,7 +148,7 @@ pub(crate) fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Fail
     match arguments.command {
         ReplicaCommand::List(replicas) => wait_for(list(replicas, output)),
         ReplicaCommand::Show { name, out, replicas } => wait_for(show(name, out, replicas, output)),
-        ReplicaCommand::Verify { file, root } => verify(&file, &root, output),
+        ReplicaCommand::Verify { file, roots } => verify(&file, &roots, output),
         ReplicaCommand::Set { changes, operator } => wait_for(second(
             operator,
             |settings| Motion::Settings { settings: changes.over(settings) },
@@ -198,9 +197,9 @@ async fn show(
     Ok(ExitCode::Done)
 }
 
-fn verify(file: &Path, root: &Path, output: Output) -> Result<ExitCode, Failure> {
-    let case = VerifiedCase::verify(&read(file, MAX_CASE_BYTES)?, read_root(root)?.committee());
-    let case = case.map_err(|error| Failure::refused(anyhow::anyhow!("{}: {error}", file.display())))?;
+fn verify(file: &Path, roots: &RootFiles, output: Output) -> Result<ExitCode, Failure> {
+    let (document, roots) = (read_document(file, MAX_CASE_BYTES)?, roots.read()?);
+    let case = verify_in_any(&roots, file, |committee| VerifiedCase::verify(&document, committee))?;
     output.event(&ShownCase::of(&case))?;
     Ok(ExitCode::Done)
 }

@@ -21,6 +21,7 @@ use quorate_runtime::{
     config_file::Source,
     durable::replace_file,
     http::client::{ClientSettings, HttpClient, is_confidential},
+    text_file,
 };
 use quorate_types::{Digest, TargetId};
 
@@ -131,7 +132,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         return Err(Failure::usage(error).next("`quorate targets discover --help` lists the names"));
     }
     let file = asked.file.display().to_string();
-    let mut text = fs::read_to_string(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
+    let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
     let (mut after, mut loses_most) = (before.clone(), false);
     for listing in listings {
         let proposal = listing.propose(

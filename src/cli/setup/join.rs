@@ -14,7 +14,7 @@ use super::root::read_draft;
 use crate::{ExitCode, Failure, cluster::draft::failure, common::cluster::read_root, output::Output};
 use quorate_config::{Completion, PolicyFile, founding::ReplicaFile, key_file::read_secret_key, policy_text};
 use quorate_documents::root::VerifiedRoot;
-use quorate_runtime::durable::replace_file;
+use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::Digest;
 
 const EXAMPLES: &str = "\
@@ -137,7 +137,7 @@ impl Founded {
                 .next("take genesis.toml as another replica has it")
         })?;
         let peers = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
-        let genesis = fs::read_to_string(genesis).map_err(Failure::failed)?;
+        let genesis = text_file::read(genesis).map_err(Failure::failed)?;
         Ok(Self { next: Some(root), peers, genesis })
     }
 }
@@ -152,7 +152,7 @@ fn listens_at(address: &str) -> SocketAddr {
 
 /// Writes a file of the cluster. A replica that has run keeps its own.
 fn put(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    if fs::read(path).is_ok_and(|there| there != bytes) {
+    if fs::read(path).is_ok_and(|there| text_file::to_utf8(there).trim_ascii() != bytes.trim_ascii()) {
         let error = anyhow::anyhow!("{} is there, and of another cluster", path.display());
         return Err(Failure::refused(error).next("choose another folder"));
     }

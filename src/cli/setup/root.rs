@@ -16,7 +16,7 @@ use quorate_documents::{
     policy::Target,
     root::{Root, VerifiedRoot},
 };
-use quorate_runtime::durable::replace_file;
+use quorate_runtime::{clock::wall_clock, durable::replace_file, text_file};
 use quorate_types::{CommitteeSize, Digest, Envelope, Utc, from_strict_json};
 
 const EXAMPLES: &str = "\
@@ -138,7 +138,9 @@ pub(crate) fn sign_into(
         return Err(Failure::refused(error).next("look at what has changed, and compare again"));
     }
     let earlier = match fs::read(file) {
-        Ok(bytes) => Some(Envelope::from_json(&bytes).map_err(|error| refused(file, error))?),
+        Ok(bytes) => {
+            Some(Envelope::from_json(&text_file::to_utf8(bytes)).map_err(|error| refused(file, error))?)
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
             return Err(Failure::failed(anyhow::Error::new(error).context(file.display().to_string())));
@@ -157,7 +159,7 @@ fn check(file: &Path, output: Output) -> Result<ExitCode, Failure> {
         output.event(&signed)?;
         return Ok(ExitCode::Degraded);
     }
-    VerifiedRoot::first(&envelope.to_json()).map_err(|error| refused(file, error))?;
+    VerifiedRoot::pinned(&envelope.to_json()).map_err(|error| refused(file, error))?;
     output.event(&signed)?;
     Ok(ExitCode::Done)
 }
@@ -191,6 +193,8 @@ struct Signed {
     signed_by: Vec<String>,
     needed: u32,
     is_enough: bool,
+    #[serde(skip)]
+    is_first: bool,
 }
 
 impl Signed {
@@ -198,18 +202,22 @@ impl Signed {
         let signed_by: Vec<String> = root.signed_by(envelope).map(str::to_owned).collect();
         let needed = root.owner_threshold;
         let is_enough = signed_by.len() >= needed as usize;
-        Self { file: file.display().to_string(), signed_by, needed, is_enough }
+        Self { file: file.display().to_string(), signed_by, needed, is_enough, is_first: root.v == 1 }
     }
 }
 
 impl fmt::Display for Signed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, signed_by, needed, is_enough } = self;
+        let Self { file, signed_by, needed, is_enough, is_first } = self;
         let (count, by) = (signed_by.len(), signed_by.join(", "));
         write!(f, "{file}: signed by {count} of the {needed} owners that it needs ({by})")?;
-        let next =
-            if *is_enough { "\n  next: `quorate join` at each replica" } else { "\n  next: pass it on" };
-        f.write_str(next)
+        match (is_enough, is_first) {
+            (false, _) => f.write_str("\n  next: pass it on"),
+            (true, true) => f.write_str("\n  next: `quorate join` at each replica"),
+            (true, false) => {
+                write!(f, "\n  next: `quorate cluster submit {file}`, which also counts the present owners")
+            }
+        }
     }
 }
 
@@ -238,7 +246,8 @@ struct Member {
 impl Shown {
     fn of(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
         let (addresses, genesis) = draft.unzip();
-        let addresses = addresses.unwrap_or_default();
+        let addresses: Vec<String> =
+            addresses.unwrap_or_else(|| root.replicas.iter().filter_map(|it| it.address.clone()).collect());
         let member = |name: &str, owner: &str| Member { name: name.to_owned(), owner: owner.to_owned() };
         let replica = |(place, owner): (usize, &str)| match addresses.get(place) {
             Some(address) => member(&format!("r{place} at {address}"), owner),

@@ -189,6 +189,25 @@ impl Roots {
         Ok(())
     }
 
+    /// Takes the root before the oldest, which names it by its digest.
+    ///
+    /// # Errors
+    /// [`RootError`]; nothing changes then.
+    pub fn precede(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
+        let (earlier, oldest) = (VerifiedRoot::pinned(envelope_bytes)?, &self.oldest().root);
+        if earlier.committee.root() != oldest.prev {
+            return Err(RootError::NotThePredecessor(oldest.epoch));
+        }
+        self.former.insert(0, Arc::new(earlier));
+        Ok(())
+    }
+
+    /// Returns the oldest.
+    #[must_use]
+    pub fn oldest(&self) -> &Arc<VerifiedRoot> {
+        self.former.first().unwrap_or(&self.newest)
+    }
+
     /// Takes a root that was verified against the newest.
     pub fn push(&mut self, next: VerifiedRoot) {
         self.former.push(std::mem::replace(&mut self.newest, Arc::new(next)));

@@ -169,7 +169,6 @@ fn second_encodings_of_envelopes_are_refused_in_both() {
         ("a line break in base64", envelope_text(padded, &format!("{}\\n{}", &padded[..4], &padded[4..]))),
         ("more padding", envelope_text(padded, &format!("{padded}===="))),
         ("something behind", Documents { plan: format!("{text} x").into_bytes(), ..good() }),
-        ("a byte order mark", Documents { plan: format!("\u{feff}{text}").into_bytes(), ..good() }),
         ("too large", Documents { plan: [text.as_bytes(), &[b' '; 130_000]].concat(), ..good() }),
         ("empty", Documents { plan: Vec::new(), ..good() }),
     ]);

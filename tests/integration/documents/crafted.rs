@@ -257,7 +257,7 @@ fn body_of(envelope: &str) -> Vec<u8> {
 const PRIMITIVES: &str = r#"
 import hashlib, json, sys
 functions = {}
-exec(open(sys.argv[1]).read().split("if len(sys.argv)")[0], functions)
+exec(open(sys.argv[1]).read().split("files, other_roots = ")[0], functions)
 vectors = json.load(sys.stdin)
 def refused(what, call):
     try: call()

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 
-use super::verifiers::{Documents, assert_all};
+use super::verifiers::{Documents, Files, assert_all, library};
 use crate::harness::fixture::{
     agent_key, cluster_of, head_of, operator_key, owner_keys, plan, receipt, replica_keys, request, root,
     seal, sealed_head, sealed_plan, sealed_receipt, sealed_root, verified_root,
@@ -287,10 +287,16 @@ fn second_spellings_of_an_envelope_are_refused() {
             ),
             ("two values", with_plan([Documents::good().plan, Documents::good().plan].concat())),
             ("nothing", with_plan(Vec::new())),
-            ("a byte order mark", with_plan([b"\xef\xbb\xbf".to_vec(), Documents::good().plan].concat())),
             ("bytes that are not UTF-8", with_plan([Documents::good().plan, vec![0xff]].concat())),
         ]),
     );
+}
+
+#[test]
+fn a_byte_order_mark_belongs_to_a_file_and_not_to_its_envelope() {
+    let (mut files, saved) =
+        (Files::new(), with_plan([b"\xef\xbb\xbf".to_vec(), Documents::good().plan].concat()));
+    assert_eq!((library(&saved), files.command(&saved), files.python(&[saved])), (false, true, vec![true]));
 }
 
 #[test]

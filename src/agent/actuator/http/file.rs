@@ -22,6 +22,7 @@ use quorate_runtime::{
     causes::with_causes,
     config_file::{ConfigError, Source, SpanText},
     http::client::{HttpClient, is_confidential},
+    text_file,
 };
 
 /// What every request may name.
@@ -124,13 +125,12 @@ impl HttpFile {
         let name = path.display().to_string();
         let unreadable =
             |error: std::io::Error| ConfigError::of_file(&name, format!("cannot be read: {error}"));
-        let mut text = String::new();
-        let file = std::fs::File::open(path).map_err(unreadable)?;
-        file.take(MOST_FILE_BYTES + 1).read_to_string(&mut text).map_err(unreadable)?;
-        if text.len() as u64 > MOST_FILE_BYTES {
+        let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MOST_FILE_BYTES + 1);
+        let text = text_file::read_from(&mut file);
+        if file.limit() == 0 {
             return Err(ConfigError::of_file(&name, format!("it has more than {MOST_FILE_BYTES} bytes")));
         }
-        Self::parse(&name, &text, path.parent().unwrap_or(Path::new("")))
+        Self::parse(&name, &text.map_err(unreadable)?, path.parent().unwrap_or(Path::new("")))
     }
 
     /// Checks a file's text; `file` is its name in errors, and secrets' paths are relative to `folder`.

@@ -8,11 +8,11 @@ use std::{
     str::FromStr,
 };
 
-use super::super::{evidence::read, plans};
+use super::super::plans;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, one_replica},
+        cluster::{DEV_REPLICAS, one_replica, read_document},
         runtime::wait_for,
     },
     output::{Output, is_stdout},
@@ -107,11 +107,11 @@ impl Source {
             })?;
             return Ok(fetched.expect("it was fetched, or the failure was given back"));
         };
-        let bytes = read(path, MAX_BUNDLE_BYTES)?;
+        let bytes = read_document(path, MAX_BUNDLE_BYTES)?;
         let bundle = EvidenceBundle::from_bytes(&bytes)
             .map_err(|error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display())))?;
         let certified = plan.map(|path| {
-            let envelope = Envelope::from_json(&read(path, MAX_ENVELOPE_BYTES)?)
+            let envelope = Envelope::from_json(&read_document(path, MAX_ENVELOPE_BYTES)?)
                 .map_err(|error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display())))?;
             Ok::<_, Failure>(envelope.unverified_body().to_vec())
         });

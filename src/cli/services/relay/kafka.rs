@@ -53,7 +53,8 @@ impl KafkaFlags {
         };
         let file =
             self.kafka_properties.as_deref().map(open_secret).transpose().map_err(Failure::configuration)?;
-        let properties = file.map(std::io::read_to_string).transpose().map_err(Failure::configuration)?;
+        let properties =
+            file.map(quorate_runtime::text_file::read_from).transpose().map_err(Failure::configuration)?;
         let settings = TopicSettings {
             brokers,
             name,

@@ -92,8 +92,8 @@ impl Credentials {
     /// Reads a token file.
     pub(super) fn read(path: &Path) -> Result<Self, ClientSettingsError> {
         let unreadable = |error| ClientSettingsError::Unreadable { path: path.to_owned(), error };
-        let mut text = String::new();
-        open_secret(path)?.take(MAX_TOKEN_FILE_BYTES).read_to_string(&mut text).map_err(unreadable)?;
+        let text =
+            crate::text_file::read_from(open_secret(path)?.take(MAX_TOKEN_FILE_BYTES)).map_err(unreadable)?;
         let mut credentials = Self::default();
         for (number, line) in text.lines().enumerate() {
             if !line.trim().is_empty() && !line.starts_with('#') {

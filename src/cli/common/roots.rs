@@ -1,0 +1,98 @@
+//! The chain of roots that signed documents are verified against, from files or from a replica.
+//!
+//! Invariant: only the pinned root is trusted. A later one needs the signatures of the owners before it, and an earlier one the digest
+//! that its successor names.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use super::cluster::{read_envelope, read_root};
+use crate::Failure;
+use quorate_api::client::ReplicaClient;
+use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_types::{Committee, Epoch};
+
+/// The roots of an offline verification.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RootFiles {
+    /// The pinned root: who the replicas and the owners are
+    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
+    root: PathBuf,
+    /// For a document of another epoch: each root between that epoch and the pinned one, in any order
+    #[arg(long, value_name = "FILE")]
+    next_root: Vec<PathBuf>,
+}
+
+impl RootFiles {
+    #[cfg(test)]
+    pub(crate) const fn pinned(root: PathBuf) -> Self {
+        Self { root, next_root: Vec::new() }
+    }
+
+    pub(crate) fn read(&self) -> Result<Roots, Failure> {
+        let pinned = read_root(&self.root)?;
+        let pinned_epoch = pinned.committee().epoch();
+        let mut others = Vec::new();
+        for path in &self.next_root {
+            others.push((read_root(path)?.committee().clone(), path));
+        }
+        others.sort_by_key(|(committee, _)| committee.epoch().number().abs_diff(pinned_epoch.number()));
+        let mut roots = Roots::new(pinned);
+        for (committee, path) in others {
+            if roots.committees().any(|known| known.root() == committee.root()) {
+                continue;
+            }
+            let bytes = read_envelope(path)?;
+            let added =
+                if committee.epoch() < pinned_epoch { roots.precede(&bytes) } else { roots.follow(&bytes) };
+            added.map_err(|error| refused(path, error))?;
+        }
+        Ok(roots)
+    }
+}
+
+/// Verifies the document in `path` with the committee of any epoch.
+pub(crate) fn verify_in_any<T, E: fmt::Display>(
+    roots: &Roots,
+    path: &Path,
+    verify: impl Fn(&Committee) -> Result<T, E>,
+) -> Result<T, Failure> {
+    let earlier = |error| roots.former().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
+    verify(roots.newest().committee())
+        .or_else(earlier)
+        .map_err(|error| refused(path, error).next(other_epochs(roots)))
+}
+
+/// Returns the advice for a document that none of these roots verifies.
+pub(crate) fn other_epochs(roots: &Roots) -> String {
+    let (oldest, newest) = (roots.oldest().committee().epoch(), roots.newest().committee().epoch());
+    let given =
+        if oldest == newest { format!("epoch {newest}") } else { format!("epochs {oldest} to {newest}") };
+    format!(
+        "if it is not of {given}, add each root up to its epoch with --next-root; replicas serve them at /v1/roots/EPOCH"
+    )
+}
+
+/// Completes the chain around a pinned root with the roots that a replica serves.
+pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -> Result<Roots, Failure> {
+    let mut roots = Roots::new(pinned);
+    let refused =
+        |epoch, error| Failure::refused(anyhow::anyhow!("{}/v1/roots/{epoch}: {error}", replica.url()));
+    loop {
+        let epoch = roots.newest().committee().epoch().next();
+        let Some(next) = replica.root(epoch).await? else { break };
+        roots.follow(&next).map_err(|error| refused(epoch, error))?;
+    }
+    while let Some(epoch) = roots.oldest().committee().epoch().previous().filter(|it| *it > Epoch::ZERO)
+        && let Some(earlier) = replica.root(epoch).await?
+    {
+        roots.precede(&earlier).map_err(|error| refused(epoch, error))?;
+    }
+    Ok(roots)
+}
+
+fn refused(path: &Path, error: impl fmt::Display) -> Failure {
+    Failure::refused(anyhow::anyhow!("{}: {error}", path.display()))
+}

@@ -1,0 +1,53 @@
+//! Reads text files as editors and shells save them: with a byte-order mark, or in UTF-16.
+
+use std::{fs::File, io, path::Path};
+
+/// Converts a file that starts with a byte-order mark to UTF-8 without it. Any other stays as it is.
+#[must_use]
+pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
+    let decoded = encoding_rs::Encoding::for_bom(&bytes).and_then(|(encoding, mark)| {
+        encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]).map(String::from)
+    });
+    decoded.map_or(bytes, String::into_bytes)
+}
+
+/// Reads all text from a reader.
+///
+/// # Errors
+/// The reader's, or `InvalidData` if it is no text.
+pub fn read_from(mut reader: impl io::Read) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes)?;
+    let not_text = |_| {
+        io::Error::new(io::ErrorKind::InvalidData, "it is neither UTF-8 nor UTF-16 with a byte-order mark")
+    };
+    String::from_utf8(to_utf8(bytes)).map_err(not_text)
+}
+
+/// Reads a text file.
+///
+/// # Errors
+/// As [`read_from`].
+pub fn read(path: &Path) -> io::Result<String> {
+    read_from(File::open(path)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::read_from;
+
+    #[test]
+    fn a_mark_names_the_encoding_and_other_bytes_are_refused_with_the_cause() {
+        let units = || "\u{feff}clé\r\n".encode_utf16();
+        let saved = [
+            "clé\r\n".into(),
+            "\u{feff}clé\r\n".into(),
+            units().flat_map(u16::to_le_bytes).collect(),
+            units().flat_map(u16::to_be_bytes).collect::<Vec<u8>>(),
+        ];
+        for bytes in saved {
+            assert_eq!(read_from(bytes.as_slice()).expect("it is text"), "clé\r\n");
+        }
+        assert!(read_from(b"cl\xe9".as_slice()).is_err_and(|error| error.to_string().contains("UTF-8")));
+    }
+}
