@@ -95,6 +95,17 @@ impl Output {
         }
     }
 
+    /// Writes a warning: among the lines for people, or to standard error beside JSON.
+    ///
+    /// # Errors
+    /// [`OutputError`] when it could not be written.
+    pub fn warn(self, text: impl Display) -> Result<(), OutputError> {
+        match self.format {
+            Format::Human => line(&mut io::stdout().lock(), &format_args!("warning: {text}")),
+            Format::Jsonl => line(&mut io::stderr().lock(), &format_args!("warning: {text}")),
+        }
+    }
+
     /// A record that only programs need.
     ///
     /// # Errors

@@ -163,7 +163,10 @@ impl Draft {
         };
         let parties = in_force.owners.iter().map(party).collect();
         let rules = Some(Self::default_rules(in_force.rules));
-        let (protocol, owners_needed) = (Some(in_force.protocol), Some(in_force.owner_threshold));
+        let protocol = Some(in_force.protocol);
+        // The usual threshold is left out, so that it follows the number of owners.
+        let owners_needed =
+            Some(in_force.owner_threshold).filter(|it| *it != Self::default_threshold(in_force.owners.len()));
         Self { parties, rules, protocol, owners_needed, ..Self::new(until) }
     }
 

@@ -6,7 +6,7 @@
 
 use serde::Serialize;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -192,6 +192,12 @@ pub enum FoundingError {
 pub const fn check_parameters(parameters: &Parameters) -> Result<(), FoundingError> {
     let interval = parameters.checkpoint_interval;
     if interval < LEAST_CHECKPOINT_INTERVAL { Err(FoundingError::Interval(interval)) } else { Ok(()) }
+}
+
+/// Returns an address that stands twice.
+pub fn shared_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let mut seen = BTreeSet::new();
+    addresses.find(|address| !seen.insert(address.to_ascii_lowercase()))
 }
 
 /// Founds a cluster and writes its folders.

@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{ExitCode, Failure, output::Output};
+use crate::{ExitCode, Failure, common::roots::expired, output::Output};
 use quorate_config::{
     Completion, IncompleteTarget, PolicyFile,
     draft::{Draft, DraftError, Role},
@@ -142,6 +142,7 @@ pub(crate) fn failure(error: DraftError) -> Failure {
         | DraftError::Interval(_)
         | DraftError::Missing(_)
         | DraftError::Rules(_)
+        | DraftError::SharedAddress(_)
         | DraftError::Size(_) => Failure::configuration(error),
         DraftError::Key { .. }
         | DraftError::Unproven { .. }
@@ -167,7 +168,10 @@ struct Drafted {
 impl Drafted {
     fn of(file: &Path, draft: &Draft) -> Self {
         let is_next = draft.is_next();
-        let missing = draft.root().err().filter(|_| !is_next).map(|error| error.to_string());
+        let missing = draft
+            .root()
+            .map_or_else(|error| Some(error.to_string()), |root| expired(&root))
+            .filter(|_| !is_next);
         Self { file: file.display().to_string(), replicas: draft.addresses().count(), is_next, missing }
     }
 }

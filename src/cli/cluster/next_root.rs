@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     ExitCode, Failure,
-    common::{cluster::read_root, operator::ReplicaArguments, protocol, runtime::wait_for},
+    common::{cluster::read_root, operator::ReplicaArguments, protocol, roots::obstacle, runtime::wait_for},
     output::Output,
     setup::root::{digits, read_draft, refused, sign_into},
 };
@@ -224,6 +224,11 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
         NextCommand::Sign { draft, after, owner_key, root, fingerprint } => {
             let before = read_root(&after)?;
             let next = read_draft(&draft)?.next(&before).map_err(failure)?;
+            if let Some(why) = obstacle(&before, &next) {
+                return Err(
+                    refused(&draft, why).next("change the draft, and run `quorate cluster propose` again")
+                );
+            }
             let envelope = sign_into(&root, &next, &fingerprint, |earlier| {
                 let key = read_secret_key(&owner_key).map_err(Failure::refused)?;
                 next.sign_after(before.before(), earlier, &key).map_err(|error| refused(&root, error))

@@ -11,8 +11,10 @@ use std::{
 use super::cluster::{read_envelope, read_root};
 use crate::Failure;
 use quorate_api::client::ReplicaClient;
-use quorate_documents::root::{Roots, VerifiedRoot};
-use quorate_types::{Committee, Epoch};
+use quorate_documents::root::{Root, Roots, VerifiedRoot};
+use quorate_knowledge::fold::check_succession;
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Committee, Epoch, Utc};
 
 /// The roots of an offline verification.
 #[derive(Debug, clap::Args)]
@@ -91,6 +93,19 @@ pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -
         roots.precede(&earlier).map_err(|error| refused(epoch, error))?;
     }
     Ok(roots)
+}
+
+/// Returns the warning about a root that has expired.
+pub(crate) fn expired(root: &Root) -> Option<String> {
+    (root.not_after <= wall_clock())
+        .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))
+}
+
+/// Returns why the replicas would refuse a root that follows `before`, as far as that is known offline.
+pub(crate) fn obstacle(before: &VerifiedRoot, next: &Root) -> Option<String> {
+    let (committee, _) = next.check_after(before.before()).ok()?;
+    let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;
+    Some(format!("the replicas would refuse this root: {refusal}"))
 }
 
 fn refused(path: &Path, error: impl fmt::Display) -> Failure {

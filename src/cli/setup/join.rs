@@ -11,7 +11,12 @@ use std::{
 use serde::Serialize;
 
 use super::root::read_draft;
-use crate::{ExitCode, Failure, cluster::draft::failure, common::cluster::read_root, output::Output};
+use crate::{
+    ExitCode, Failure,
+    cluster::draft::failure,
+    common::{cluster::read_root, roots::expired},
+    output::Output,
+};
 use quorate_config::{Completion, PolicyFile, founding::ReplicaFile, key_file::read_secret_key, policy_text};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{durable::replace_file, text_file};
@@ -71,6 +76,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
         }
     };
     let appointed = next.as_ref().unwrap_or(&root);
+    expired(appointed.root()).map_or(Ok(()), |warning| output.warn(warning))?;
     let key_file = arguments.dir.join("replica.key");
     let key = read_secret_key(&key_file).map_err(Failure::refused)?;
     let place = appointed.committee().place_of(&key.public()).ok_or_else(|| {

@@ -9,14 +9,19 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{ExitCode, Failure, cluster::draft::failure, common::cluster::read_envelope, output::Output};
+use crate::{
+    ExitCode, Failure,
+    cluster::draft::failure,
+    common::{cluster::read_envelope, roots::expired},
+    output::Output,
+};
 use quorate_config::{draft::Draft, key_file::read_secret_key};
 use quorate_documents::{
     genesis::Genesis,
     policy::Target,
     root::{Root, VerifiedRoot},
 };
-use quorate_runtime::{clock::wall_clock, durable::replace_file, text_file};
+use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::{CommitteeSize, Digest, Envelope, Utc, from_strict_json};
 
 const EXAMPLES: &str = "\
@@ -137,6 +142,11 @@ pub(crate) fn sign_into(
         let error = anyhow::anyhow!("the draft gives a root with another fingerprint, {}", spaced(&own));
         return Err(Failure::refused(error).next("look at what has changed, and compare again"));
     }
+    if let Some(why) = expired(root) {
+        return Err(
+            refused(file, why).next("set a later `expires` in the draft, and compare the fingerprint again")
+        );
+    }
     let earlier = match fs::read(file) {
         Ok(bytes) => {
             Some(Envelope::from_json(&text_file::to_utf8(bytes)).map_err(|error| refused(file, error))?)
@@ -155,6 +165,7 @@ pub(crate) fn sign_into(
 fn check(file: &Path, output: Output) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified(file)?;
     let signed = Signed::of(file, &root, &envelope);
+    expired(&root).map_or(Ok(()), |warning| output.warn(warning))?;
     if !signed.is_enough {
         output.event(&signed)?;
         return Ok(ExitCode::Degraded);
@@ -215,7 +226,10 @@ impl fmt::Display for Signed {
             (false, _) => f.write_str("\n  next: pass it on"),
             (true, true) => f.write_str("\n  next: `quorate join` at each replica"),
             (true, false) => {
-                write!(f, "\n  next: `quorate cluster submit {file}`, which also counts the present owners")
+                write!(
+                    f,
+                    "\n  next: `quorate cluster submit {file}`, unless its epoch has started. That also checks the owners of the epoch before"
+                )
             }
         }
     }
@@ -234,6 +248,8 @@ struct Shown {
     policies: Vec<String>,
     genesis: Digest,
     until: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
     signed_by: Vec<String>,
 }
 
@@ -266,6 +282,7 @@ impl Shown {
             }),
             genesis: root.genesis,
             until: Utc(root.not_after).to_string(),
+            warning: expired(root),
             signed_by,
         }
     }
@@ -300,6 +317,9 @@ impl fmt::Display for Shown {
             writeln!(f, "policies to begin with: {}", self.policies.join(", "))?;
         }
         writeln!(f, "trusted until {}", self.until)?;
+        if let Some(warning) = &self.warning {
+            writeln!(f, "warning: {warning}")?;
+        }
         if !self.signed_by.is_empty() {
             writeln!(f, "signed by {}", self.signed_by.join(", "))?;
         }

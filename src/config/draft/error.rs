@@ -30,6 +30,11 @@ pub enum DraftError {
     /// An address that no replica can be reached at.
     #[error("{0:?} is not an address: a replica has HOST:PORT, such as 10.0.0.1:7100")]
     Address(String),
+    /// Two replicas would be reached at this address.
+    #[error(
+        "two replicas have the same address, {0}, so one of them could never be reached: give each its own"
+    )]
+    SharedAddress(String),
     /// The policy file lacks something.
     #[error("the policy file: {0}")]
     Incomplete(#[from] IncompleteTarget),

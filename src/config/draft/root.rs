@@ -3,6 +3,7 @@
 use jiff::{civil::Date, tz::TimeZone};
 
 use super::{Draft, DraftError, Key, Party, Role, closings::recovery, error::missing, proof::proven};
+use crate::founding::shared_address;
 use quorate_consensus::limits::LEAST_CHECKPOINT_INTERVAL;
 use quorate_documents::{
     root::{EpochParameters, Root, RootOperator, RootOwner, RootReplica, UnsignedRootError, VerifiedRoot},
@@ -95,10 +96,15 @@ impl Draft {
         Ok(EpochParameters { window, series_limit: *series_limit, checkpoint_interval: *checkpoint_interval })
     }
 
-    /// How many owners must sign: those that the draft says, otherwise a quorum.
+    /// Returns how many of so many owners sign a root unless the draft says otherwise: a quorum.
+    #[must_use]
+    pub fn default_threshold(owners: usize) -> u32 {
+        u32::try_from(CommitteeSize::new(owners).map_or(owners, CommitteeSize::quorum)).unwrap_or(u32::MAX)
+    }
+
     fn threshold(&self, owners: &[RootOwner]) -> Result<u32, DraftError> {
-        let needed = CommitteeSize::new(owners.len())?.quorum();
-        Ok(self.owners_needed.unwrap_or(u32::try_from(needed).unwrap_or(u32::MAX)))
+        CommitteeSize::new(owners.len())?;
+        Ok(self.owners_needed.unwrap_or_else(|| Self::default_threshold(owners.len())))
     }
 
     /// All parties' keys. Those that are not in force in the same role have a proof.
@@ -111,6 +117,12 @@ impl Draft {
             owners.push(RootOwner { name: party.clone(), ed25519: owner.key });
             for replica in own {
                 let key = proven(party, Role::Replica, replica)?;
+                if replica.name.is_empty() {
+                    return Err(missing(format!(
+                        "a replica of party {party} has no address, because a first root states none: write HOST:PORT as each replica's \
+                         `name` in the draft"
+                    )));
+                }
                 replicas.push(RootReplica {
                     keyid: key.id(),
                     ed25519: replica.key,
@@ -128,6 +140,9 @@ impl Draft {
             return Err(missing("no party has added a replica"));
         }
         CommitteeSize::new(replicas.len())?;
+        if let Some(address) = shared_address(self.addresses()) {
+            return Err(DraftError::SharedAddress(address.to_owned()));
+        }
         Ok(Members { owners, replicas, operators })
     }
 

@@ -378,7 +378,7 @@ mod tests;
 
 pub use approvals::Consent;
 pub use conduct::{Conduct, is_standby};
-pub use next_root::{check_ordered, judge_root};
+pub use next_root::{check_ordered, check_succession, judge_root};
 pub use offences::{EvidenceLog, Proof, Proven};
 pub use operations::{MAX_COUNTER_JUMP, Newest, Operations};
 pub use parties::Parties;

@@ -9,10 +9,10 @@ use crate::log::refusal::RootRefusal;
 use quorate_documents::{
     genesis::Genesis,
     policy::TargetKind,
-    root::{Before, VerifiedRoot},
+    root::{Before, Root, VerifiedRoot},
     rules::Rules,
 };
-use quorate_types::{Digest, KeyId, Millis, PublicKey, UnixMillis};
+use quorate_types::{Committee, Digest, KeyId, Millis, PublicKey, UnixMillis};
 
 /// How much longer than agreed time a root must be trusted.
 const LEAST_TRUST: Millis = Millis::from_secs(24 * 3600);
@@ -36,6 +36,31 @@ pub fn check_ordered(next: &VerifiedRoot, parties: Parties<'_>) -> Result<(), Ro
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
 }
 
+/// Checks what needs no state: that enough replicas stay, and that the root is trusted for long enough. `next` is the root's committee.
+///
+/// # Errors
+/// [`RootRefusal::TooFewStay`] and [`RootRefusal::Expires`].
+pub fn check_succession(
+    committee: &Committee,
+    next: &Committee,
+    root: &Root,
+    now: Option<UnixMillis>,
+) -> Result<(), RootRefusal> {
+    let size = next.size();
+    let stay = next.iter().filter(|(_, key)| committee.place_of(key).is_some()).count();
+    // Otherwise a cluster of one could not grow.
+    let grows_by_one = stay == committee.size().replicas() && size.replicas() == stay + 1;
+    // Where the quorum is lost, whoever has the state must be enough.
+    let is_lost = root.recovery.is_some() && stay > 0;
+    if stay < size.quorum() && !grows_by_one && !is_lost {
+        return Err(RootRefusal::TooFewStay { stay, needed: size.quorum() });
+    }
+    if root.not_after < now.unwrap_or_default().plus(LEAST_TRUST) {
+        return Err(RootRefusal::Expires(root.not_after));
+    }
+    Ok(())
+}
+
 /// Judges the envelope of a root that would follow the one in force. `founding` is the digest of the cluster's genesis.
 ///
 /// # Errors
@@ -51,18 +76,7 @@ pub fn judge_root(
     let before = Before { committee, operators, genesis: founding };
     let next = VerifiedRoot::following(before, envelope)
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
-    let size = next.committee().size();
-    let stay = next.committee().iter().filter(|(_, key)| committee.place_of(key).is_some()).count();
-    // Otherwise a cluster of one could not grow.
-    let grows_by_one = stay == committee.size().replicas() && size.replicas() == stay + 1;
-    // Where the quorum is lost, whoever has the state must be enough.
-    let is_lost = next.root().recovery.is_some() && stay > 0;
-    if stay < size.quorum() && !grows_by_one && !is_lost {
-        return Err(RootRefusal::TooFewStay { stay, needed: size.quorum() });
-    }
-    if next.root().not_after < now.unwrap_or_default().plus(LEAST_TRUST) {
-        return Err(RootRefusal::Expires(next.root().not_after));
-    }
+    check_succession(committee, next.committee(), next.root(), now)?;
     let (least, asked) = (genesis.rules, next.root().rules.unwrap_or_default());
     let rules = Rules::numbered(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
         asked,

@@ -12,7 +12,7 @@ use crate::{
     output::Output,
 };
 use quorate_api::{OutdatedAgents, client::Surroundings};
-use quorate_config::{Completion, PolicyFile};
+use quorate_config::{Completion, PolicyFile, ReplicaConfig};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
 /// Extra time to read the rules in force, because a replica that is down can use up `--timeout` first.
@@ -71,7 +71,8 @@ pub(super) fn before(
 ) -> Result<CurrentEpoch, Failure> {
     let Some(after) = after else { return wait_for(fetch_current(wanted, replicas, output)) };
     let root = read_root(after)?;
-    let addresses = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+    let stated = || root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+    let addresses = configured_addresses(after, &root).unwrap_or_else(stated);
     // A first root does not state its rules, but it has the digest of the genesis, which `init` writes beside it.
     let beside = || {
         let genesis = PolicyFile::read(&after.with_file_name("genesis.toml"))
@@ -82,4 +83,13 @@ pub(super) fn before(
     };
     let rules = root.root().rules.or_else(beside);
     Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules, outdated: None })
+}
+
+/// Returns the addresses of a first root's replicas from a configuration that `init` or `join` wrote beside it. The root states none.
+fn configured_addresses(file: &Path, root: &VerifiedRoot) -> Option<Vec<String>> {
+    ["replica.toml", "replicas/r0/replica.toml"].into_iter().find_map(|name| {
+        let (root_file, peers) = ReplicaConfig::founding_peers(&file.with_file_name(name))?;
+        let is_same = read_root(&root_file).ok()?.root() == root.root();
+        (is_same && peers.len() == root.root().replicas.len()).then_some(peers)
+    })
 }

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     ExitCode, Failure,
     cluster::draft::{failure, new_draft},
+    common::roots::obstacle,
     output::Output,
     setup::root::spaced,
 };
@@ -61,9 +62,19 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
     output.event(&Proposal {
         unheard,
         outdated_agents: outdated,
+        warnings: obstacle(&root, &next).into_iter().chain(unusual_threshold(root.root(), &next)).collect(),
         ..Proposal::of(file, root.root(), rules, &next)
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Returns a warning if the number of owners changes and the draft fixes a threshold that a new cluster of that size would not get.
+fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
+    let (owners, needed) = (next.owners.len(), next.owner_threshold);
+    let usual = Draft::default_threshold(owners);
+    (owners != before.owners.len() && needed != usual).then(|| {
+        format!("{needed} of {owners} owners would sign roots, and a new cluster would need {usual}: for that, delete `owners_needed` in the draft")
+    })
 }
 
 /// What a draft would change.
@@ -90,6 +101,9 @@ struct Proposal {
     /// The active agents that are too old for its rules, if it needs upgraded agents and the replicas were asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     outdated_agents: Option<OutdatedAgents>,
+    /// What the owners should change before they sign.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl Proposal {
@@ -124,6 +138,7 @@ impl Proposal {
             newer_rules,
             unheard,
             outdated_agents: None,
+            warnings: Vec::new(),
         }
     }
 }
@@ -183,6 +198,7 @@ impl fmt::Display for Proposal {
             newer_rules,
             unheard,
             outdated_agents,
+            warnings,
         } = self;
         let rules = after.rules.unwrap_or(1);
         writeln!(f, "{file}: epoch {}, by rules {rules}, would follow epoch {}", after.epoch, before.epoch)?;
@@ -211,6 +227,7 @@ impl fmt::Display for Proposal {
             after.owners_needed,
             after.owners.join(", ")
         )?;
+        warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
         if let Some(line) = without_agent(unheard) {
             writeln!(f, "{line}")?;
         }
