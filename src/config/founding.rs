@@ -25,7 +25,7 @@ use quorate_documents::{
     },
     rules::Rules,
 };
-use quorate_runtime::{config_file::ConfigError, durable::replace_file};
+use quorate_runtime::{config_file::ConfigError, durable::replace_file, text_file};
 use quorate_types::{CommitteeSize, Digest, Epoch, Millis, Protocol, SecretKey, TargetId, UnixMillis};
 
 /// How long the first root is trusted.
@@ -194,7 +194,7 @@ pub const fn check_parameters(parameters: &Parameters) -> Result<(), FoundingErr
     if interval < LEAST_CHECKPOINT_INTERVAL { Err(FoundingError::Interval(interval)) } else { Ok(()) }
 }
 
-/// Returns an address that stands twice.
+/// Returns an address that two replicas have.
 pub fn shared_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let mut seen = BTreeSet::new();
     addresses.find(|address| !seen.insert(address.to_ascii_lowercase()))
@@ -215,6 +215,18 @@ pub fn found(founding: &Founding) -> Result<(Layout, VerifiedRoot, Genesis), Fou
 pub fn found_with(
     founding: &Founding,
     agent_keys: AgentKeys,
+) -> Result<(Layout, VerifiedRoot, Genesis), FoundingError> {
+    found_at(founding, agent_keys, &listening_addresses(&founding.replicas))
+}
+
+/// As [`found_with`], for replicas that reach each other at `peers`, such as DNS names, and not where they listen.
+///
+/// # Errors
+/// As [`found`].
+pub fn found_at(
+    founding: &Founding,
+    agent_keys: AgentKeys,
+    peers: &[String],
 ) -> Result<(Layout, VerifiedRoot, Genesis), FoundingError> {
     let layout = Layout::of(founding.folder.clone());
     if layout.root().exists() {
@@ -243,7 +255,6 @@ pub fn found_with(
     let completion = Completion { agents, owner: Some(owner_name(0)), rules: Rules::NEWEST };
     let genesis = scaled(&founding.policies.genesis(&completion)?, founding.speed);
     write(&layout.genesis(), &policy_text(&genesis))?;
-    write_replica_files(&layout, &founding.replicas)?;
     let keys = FoundingKeys { replicas: &replicas, owners: &owners, operators: &operators };
     let root = first_root(keys, &genesis, size, founding.now);
     let mut envelope = None;
@@ -253,8 +264,10 @@ pub fn found_with(
     let envelope = envelope.map_or_else(Vec::new, |envelope| envelope.to_json());
     let root = VerifiedRoot::first(&envelope)?;
     root.check_genesis(&genesis)?;
+    let envelope = String::from_utf8_lossy(&envelope);
+    write_directories(&layout, &founding.replicas, peers, &envelope)?;
     // Last: a folder with a root is founded, one without can be founded again.
-    write(&layout.root(), &String::from_utf8_lossy(&envelope))?;
+    write(&layout.root(), &envelope)?;
     Ok((layout, root, genesis))
 }
 
@@ -263,13 +276,30 @@ pub fn found_with(
 /// # Errors
 /// [`FoundingError::Io`] names the file.
 pub fn write_replica_files(layout: &Layout, replicas: &[ReplicaPlace]) -> Result<(), FoundingError> {
-    let peers: Vec<String> = replicas.iter().map(|replica| replica.peer.to_string()).collect();
+    write_directories(layout, replicas, &listening_addresses(replicas), &read(layout.root())?)
+}
+
+fn listening_addresses(replicas: &[ReplicaPlace]) -> Vec<String> {
+    replicas.iter().map(|replica| replica.peer.to_string()).collect()
+}
+
+/// Each directory gets its own root and genesis, so that it can be moved to another machine.
+fn write_directories(
+    layout: &Layout,
+    replicas: &[ReplicaPlace],
+    peers: &[String],
+    root: &str,
+) -> Result<(), FoundingError> {
+    let genesis = read(layout.genesis())?;
     for (place, replica) in replicas.iter().enumerate() {
+        let own = Layout::of(layout.replica(place));
+        write(&own.root(), root)?;
+        write(&own.genesis(), &genesis)?;
         let file = ReplicaFile {
-            cluster: "../../",
+            cluster: "",
             next_root: false,
             listen: replica.peer,
-            peers: &peers,
+            peers,
             http: replica.http,
             database_url_file: replica.database_url_file.as_deref(),
         };
@@ -394,6 +424,10 @@ fn make_key(path: &Path) -> Result<SecretKey, FoundingError> {
     }
     make_folder_of(path)?;
     Ok(generate_secret_key(path)?)
+}
+
+fn read(path: PathBuf) -> Result<String, FoundingError> {
+    text_file::read(&path).map_err(|error| FoundingError::Io { path, error })
 }
 
 fn write(path: &Path, text: &str) -> Result<(), FoundingError> {

@@ -212,6 +212,13 @@ impl ReplicaConfig {
         Self::merge(flags, file, path.parent().unwrap_or(Path::new("")), source)
     }
 
+    /// Returns the root file and the peers that a founding replica's file names. The other settings may still be incomplete.
+    #[must_use]
+    pub fn founding_peers(path: &Path) -> Option<(PathBuf, Vec<String>)> {
+        let (_, file) = read_file(path, "").ok().filter(|(_, file)| file.next_root_file.is_none())?;
+        Some((path.parent()?.join(file.root_file?), file.peers?.into_inner()))
+    }
+
     /// What is accepted and should be otherwise.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
@@ -262,7 +269,8 @@ impl ReplicaConfig {
         source: Source<'_>,
     ) -> Result<Self, ConfigError> {
         let file_name = source.file;
-        let in_folder = |path: Option<PathBuf>| path.map(|path| folder.join(path));
+        let in_folder =
+            |path: Option<PathBuf>| path.map(|path| PathBuf::from_iter(folder.join(path).components()));
         let missing = |key: &str| {
             let (flag, variable) = (key.replace('_', "-"), key.to_uppercase());
             let message =

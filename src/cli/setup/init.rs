@@ -3,13 +3,20 @@
 //! It starts nothing. Invariant: it never overwrites a file.
 
 use serde::Serialize;
-use std::{fmt, net::SocketAddr, path::PathBuf};
+use std::{
+    fmt,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+};
 
 use crate::{ExitCode, Failure, output::Output};
 use quorate_config::{
     PolicyFile, Speed,
-    founding::{AgentKeys, Founding, FoundingError, ReplicaPlace, check_parameters, found_with},
+    founding::{
+        AgentKeys, Founding, FoundingError, ReplicaPlace, check_parameters, found_at, shared_address,
+    },
 };
+use quorate_documents::root::is_address;
 use quorate_runtime::clock;
 use quorate_types::Digest;
 
@@ -39,19 +46,37 @@ pub struct Arguments {
     /// The first port of replicas on this machine; each takes two
     #[arg(long, value_name = "PORT", default_value_t = 7100, conflicts_with = "replica")]
     base_port: u16,
-    /// One replica: where others reach it, and where its API listens; once for each
+    /// One replica: where others reach it, and where its API listens, each as HOST:PORT; once for each. With a DNS name it listens on all
+    /// addresses
     #[arg(long, value_name = "PEER=HTTP", value_parser = parse_place)]
-    replica: Vec<(SocketAddr, SocketAddr)>,
+    replica: Vec<(String, SocketAddr)>,
     /// Make one agent's key for all targets, DIR/agent/agent.key, instead of one for each
     #[arg(long)]
     one_agent: bool,
 }
 
-fn parse_place(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
+fn parse_place(text: &str) -> Result<(String, SocketAddr), String> {
     let (peer, http) =
         text.split_once('=').ok_or("expected PEER=HTTP, such as 10.0.0.1:7100=10.0.0.1:8100")?;
-    let address = |text: &str| text.parse().map_err(|error| format!("{text:?}: {error}"));
-    Ok((address(peer)?, address(http)?))
+    let is_mistyped_ip = |text: &str| {
+        let host = text.rsplit_once(':').unwrap_or_default().0;
+        let is_numeric = host.contains([':', '[']) || host.chars().all(|it| it.is_ascii_digit() || it == '.');
+        is_numeric && text.parse::<SocketAddr>().is_err()
+    };
+    match [peer, http].into_iter().find(|text| !is_address(text) || is_mistyped_ip(text)) {
+        Some(wrong) => Err(format!("{wrong:?} is not HOST:PORT")),
+        None => Ok((peer.to_owned(), listens_at(http))),
+    }
+}
+
+/// Returns where to listen in order to be reached at `HOST:PORT`. A name says nothing of which of the machine's addresses is meant.
+pub(super) fn listens_at(address: &str) -> SocketAddr {
+    address.parse().unwrap_or_else(|_| {
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        let ip =
+            if host.eq_ignore_ascii_case("localhost") { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
+        SocketAddr::from((ip, port.parse().unwrap_or_default()))
+    })
 }
 
 /// Founds the cluster.
@@ -62,23 +87,30 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
     check_parameters(policies.parameters()).map_err(failure)?;
     let places = if arguments.replica.is_empty() {
-        local_places(arguments.replicas, arguments.base_port)
-            .ok_or_else(|| Failure::usage(anyhow::anyhow!("--base-port: not enough ports above it")))?
+        let local = local_places(arguments.replicas, arguments.base_port)
+            .ok_or_else(|| Failure::usage(anyhow::anyhow!("--base-port: not enough ports above it")))?;
+        local.into_iter().map(|(peer, http)| (peer.to_string(), http)).collect()
     } else {
         arguments.replica.clone()
     };
+    let peers: Vec<String> = places.iter().map(|(peer, _)| peer.clone()).collect();
+    if let Some(address) = shared_address(peers.iter().map(String::as_str)) {
+        return Err(Failure::usage(anyhow::anyhow!(
+            "--replica: two replicas have the same address, {address}"
+        )));
+    }
     let founding = Founding {
         folder: arguments.dir.clone(),
         policies,
         speed: Speed::REAL_TIME,
         replicas: places
             .into_iter()
-            .map(|(peer, http)| ReplicaPlace { peer, http, database_url_file: None })
+            .map(|(peer, http)| ReplicaPlace { peer: listens_at(&peer), http, database_url_file: None })
             .collect(),
         now: clock::wall_clock(),
     };
     let agent_keys = if arguments.one_agent { AgentKeys::Shared } else { AgentKeys::Separate };
-    let (layout, root, _) = found_with(&founding, agent_keys).map_err(failure)?;
+    let (layout, root, _) = found_at(&founding, agent_keys, &peers).map_err(failure)?;
     output.event(&Founded {
         root: layout.root(),
         cluster: root.committee().cluster(),

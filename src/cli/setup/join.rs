@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::root::read_draft;
+use super::{init::listens_at, root::read_draft};
 use crate::{
     ExitCode, Failure,
     cluster::draft::failure,
@@ -146,14 +146,6 @@ impl Founded {
         let genesis = text_file::read(genesis).map_err(Failure::failed)?;
         Ok(Self { next: Some(root), peers, genesis })
     }
-}
-
-/// A name says nothing of which of the machine's addresses is meant.
-fn listens_at(address: &str) -> SocketAddr {
-    address.parse().unwrap_or_else(|_| {
-        let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default();
-        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
-    })
 }
 
 /// Writes a file of the cluster. A replica that has run keeps its own.
