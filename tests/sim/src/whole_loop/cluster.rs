@@ -88,7 +88,10 @@ impl Cluster {
     /// Runs for one second. Returns what the replicas folded, decided and warned of, each with the replica's index.
     pub(super) fn step(&mut self, scenario: &Scenario, now: Seconds) -> Vec<(usize, Output)> {
         let (mut outputs, mut events) = (Vec::new(), Vec::new());
-        self.replicas.iter_mut().for_each(Replica::tick);
+        // Statements of conduct cost CPU time, and only the threat level needs them.
+        let heard =
+            scenario.has_standby_root().then(|| Vec::from_iter(self.running().map(|(it, _)| it.me())));
+        self.replicas.iter_mut().for_each(|replica| replica.tick(heard.as_deref()));
         let may_commit = self.has_quorum() && !scenario.is_active(FaultKind::LogDelay, now);
         loop {
             for replica in self.replicas.iter_mut().filter(|replica| replica.process.is_some()) {

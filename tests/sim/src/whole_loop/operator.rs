@@ -30,6 +30,10 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn step(&mut self, scenario: &Scenario, cluster: &mut Cluster, now: Seconds) {
+        if now == 2 * WINDOW && scenario.has_standby_root() {
+            let envelope = root::standby(cluster.replicas[0].roots.newest());
+            cluster.submit(ControlCommand::Root { envelope }.encode(), now);
+        }
         self.has_work |=
             scenario.faults.iter().any(|fault| [fault.during.start, fault.during.end].contains(&now));
         self.has_work |=

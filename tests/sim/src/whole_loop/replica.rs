@@ -25,7 +25,7 @@ use quorate_documents::{
 use quorate_execute::feed::Feed;
 use quorate_knowledge::log::change::Change;
 use quorate_monitor::{Client, Loss, Monitor, MonitorParameters, Origins, heartbeat::Heartbeat};
-use quorate_types::{ReplicaIndex, SourceId, TargetId, UnixMillis};
+use quorate_types::{ConductCounter, ConductCounts, ReplicaIndex, SourceId, TargetId, UnixMillis};
 
 /// A source's series quota. The production quotas are too large to fill in a short run.
 pub(super) const SERIES_QUOTA: usize = 96;
@@ -44,6 +44,7 @@ pub(super) struct Process {
     reporting: Reporting,
     /// The sources that the policies in force name.
     named: BTreeSet<SourceId>,
+    observed: ConductCounts,
 }
 
 #[derive(Debug)]
@@ -133,6 +134,7 @@ impl Replica {
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
             reporting: Reporting::resume_after(cycle.newest_report(), genesis.parameters, self.now.1),
             named: BTreeSet::new(),
+            observed: ConductCounts::default(),
             cycle,
         };
         process.follow_policies();
@@ -215,13 +217,18 @@ impl Replica {
     }
 
     /// Reports the windows that are due, and runs the cycle's timers.
-    pub(super) fn tick(&mut self) {
+    /// With `heard`, it also states which replicas send it messages.
+    pub(super) fn tick(&mut self, heard: Option<&[ReplicaIndex]>) {
         let (Some(process), now) = (&mut self.process, self.now.1) else { return };
-        let Process { cycle, monitor, origins, reporting, status, .. } = process;
+        let Process { cycle, monitor, origins, reporting, status, observed, .. } = process;
+        observed.extend(heard.into_iter().flatten().map(|peer| (*peer, ConductCounter::Messages, 1)));
         status.progress.record_time(cycle.state().now().unwrap_or_default());
         status.expect_agents(cycle.state(), self.now.0);
         monitor.note_running(now);
         while let Some(window) = reporting.due(now) {
+            if heard.is_some() {
+                cycle.testify(window, observed);
+            }
             monitor.note_relays(window, origins, now);
             if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
                 cycle.report(window, closed.summary, &closed.unseen, now);

@@ -80,6 +80,16 @@ pub(super) fn first(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
 
 /// Returns the envelope of the next root, with the same replicas and rules 3.
 pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
+    let root = following(before);
+    sign(&root, root.replicas.len())
+}
+
+/// Returns the envelope of a root that waits until the threat level recommends PBFT.
+pub(super) fn standby(before: &VerifiedRoot) -> Vec<u8> {
+    sign(&Root { protocol: Protocol::Pbft, standby: true, ..following(before) }, 0)
+}
+
+fn following(before: &VerifiedRoot) -> Root {
     let committee = before.committee();
     let mut root = Root {
         v: 2,
@@ -92,7 +102,7 @@ pub(super) fn next(before: &VerifiedRoot) -> Vec<u8> {
     for (index, replica) in root.replicas.iter_mut().enumerate() {
         replica.address = Some(format!("replica-{index}.invalid:7100"));
     }
-    sign(&root, root.replicas.len())
+    root
 }
 
 /// Signs a root with the keys of the owners and of so many replicas.

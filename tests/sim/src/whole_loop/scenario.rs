@@ -184,6 +184,15 @@ impl Scenario {
         self.faults.push(fault);
     }
 
+    /// Returns whether the owners sign a standby root at the start. A replica's outage can raise the threat level enough for it.
+    pub(super) fn has_standby_root(&self) -> bool {
+        let has = |kind| self.faults.iter().any(|fault| fault.kind == kind);
+        self.clocks.len() > 1
+            && has(FaultKind::ReplicaDown)
+            && !has(FaultKind::NewRoot)
+            && !has(FaultKind::Upgrade)
+    }
+
     /// Returns the faults that are active at this time.
     pub(super) fn active(&self, now: Seconds) -> impl Iterator<Item = &Fault> {
         self.faults.iter().filter(move |fault| fault.during.contains(&now))

@@ -27,6 +27,8 @@ pub(super) enum Count {
     /// A plan that needed an exception.
     Excused(Exception),
     Fault(FaultKind),
+    /// A standby root that took effect.
+    StandbySwitch,
     /// A status that was `full`.
     Full,
     /// A status that was not.
@@ -75,6 +77,7 @@ impl Summary {
             Count::Contested,
             Count::Halted,
             Count::Withdrawn,
+            Count::StandbySwitch,
             Count::Full,
             Count::NotFull,
         ]);

@@ -124,6 +124,7 @@ impl World<'_, '_> {
         for (replica, output) in self.cluster.step(scenario, now) {
             self.observe(replica, &output)?;
         }
+        self.check_standby_root()?;
         self.follow_targets();
         for change in self.agent.step(scenario, &mut self.targets, &mut self.cluster, now) {
             self.containment.check(scenario, &mut self.targets, change, now)?;
@@ -133,6 +134,18 @@ impl World<'_, '_> {
         }
         self.operator.step(scenario, &mut self.cluster, now);
         self.check_status_and_deadlines()
+    }
+
+    /// Checks that a standby root takes effect only after a replica was down.
+    fn check_standby_root(&mut self) -> Result<(), String> {
+        let has_switched = self.cluster.replicas.iter().any(|replica| replica.roots.newest().root().standby);
+        if !has_switched || self.counts.contains_key(&Count::StandbySwitch) {
+            return Ok(());
+        }
+        self.count(Count::StandbySwitch);
+        let mut outages = self.scenario.faults.iter().filter(|fault| fault.kind == FaultKind::ReplicaDown);
+        let has_cause = outages.any(|fault| fault.during.start <= self.now);
+        if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
     }
 
     /// Records for each target whether the cluster has it, and whether the agent may and can serve it.
