@@ -7,12 +7,14 @@
 //! every epoch ends and the next one begins, once most of both committees are there.
 
 mod events;
+mod handover;
 mod loss;
 mod roots;
 mod traitor;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::Arc,
 };
 
@@ -29,8 +31,8 @@ use crate::{
     node::{Clock, Node},
     rng::{Cause, Stream},
 };
-use quorate_consensus::{Config, Snapshot, ViewTimes};
-use quorate_cycle::Ending;
+use quorate_consensus::{Config, Core, Snapshot, ViewTimes};
+use quorate_cycle::{Ending, EndingError, EpochChain, EpochProgress};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_types::{Digest, View};
 
@@ -70,22 +72,62 @@ pub struct Told {
     pub overtaken: u64,
     /// How often one was lied to about that.
     pub lies: u64,
+    /// How often one refused a recovery root that would have rolled it back.
+    pub refused_recoveries: u64,
+    /// How often one that had left finished its handover and stopped.
+    pub handovers: u64,
+}
+
+impl Told {
+    /// Adds another run's counts.
+    pub const fn add(&mut self, other: Self) {
+        let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers } = other;
+        self.heights += heights;
+        self.crashes += crashes;
+        self.transfers += transfers;
+        self.overtaken += overtaken;
+        self.lies += lies;
+        self.refused_recoveries += refused_recoveries;
+        self.handovers += handovers;
+    }
+}
+
+impl fmt::Display for Told {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers } = self;
+        write!(
+            f,
+            "{heights} heights, {crashes} crashes, {transfers} state transfers, {overtaken} endings from peers, {lies} forged endings, \
+             {refused_recoveries} recovery roots refused, {handovers} handovers"
+        )
+    }
 }
 
 /// One member as it knows the cluster.
 #[derive(Debug)]
 struct Member {
-    roots: Roots,
+    chain: EpochChain,
     /// None where the newest epoch that it knows of is one without it.
     node: Option<Node>,
     is_up: bool,
     /// Up to which view it had signed when it closed its epoch.
     closed: Option<View>,
+    /// Whether it has left, finished its handover and stopped.
+    is_gone: bool,
 }
 
 impl Member {
     fn epoch(&self) -> u64 {
-        self.roots.newest().committee().epoch().number()
+        self.chain.epoch().number()
+    }
+
+    fn root(&self) -> &Arc<VerifiedRoot> {
+        self.chain.roots().newest()
+    }
+
+    fn progress(&self) -> EpochProgress {
+        let height = self.node.as_ref().and_then(Node::core).map(Core::committed_height);
+        EpochProgress { height: height.unwrap_or_default(), is_closed: self.closed.is_some() }
     }
 }
 
@@ -116,6 +158,14 @@ struct Epochs {
 /// # Errors
 /// What broke, and when.
 pub fn run(seed: u64) -> Result<Told, String> {
+    run_traced(seed, None)
+}
+
+/// As [`run`], and passes a line for each event to `trace`.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<Told, String> {
     let mut chance = Stream::new(seed, Cause::Casting, 0);
     // A twin needs to know who talks with which of its sides.
     let kinds: Vec<_> = AdversaryKind::ALL.into_iter().filter(|kind| *kind != AdversaryKind::Twin).collect();
@@ -126,8 +176,18 @@ pub fn run(seed: u64) -> Result<Told, String> {
     let is_honest = |who: &u8| traitor.as_ref().is_none_or(|traitor| traitor.who != *who);
     let slow = HEIRS.into_iter().rfind(is_honest).filter(|_| chance.chance(500));
     let first = roots::first(COMMITTEES[0]);
-    let person =
-        |who| (who, Member { roots: Roots::new(first.clone()), node: None, is_up: false, closed: None });
+    let person = |who| {
+        (
+            who,
+            Member {
+                chain: EpochChain::new(first.clone()),
+                node: None,
+                is_up: false,
+                closed: None,
+                is_gone: false,
+            },
+        )
+    };
     let honest = (0..10).filter(|who| traitor.as_ref().is_none_or(|traitor| traitor.who != *who));
     let mut epochs = Epochs {
         seed,
@@ -148,11 +208,11 @@ pub fn run(seed: u64) -> Result<Told, String> {
         told: Told::default(),
     };
     let kind = epochs.traitor.as_ref().map(|traitor| (traitor.who, traitor.kind()));
-    epochs.run().map_err(|what| format!("seed {seed}, {kind:?}, at {} ms: {what}", epochs.now_ms))
+    epochs.run(trace).map_err(|what| format!("at {} s: {what} (Byzantine: {kind:?})", epochs.now_ms / 1_000))
 }
 
 impl Epochs {
-    fn run(&mut self) -> Result<Told, String> {
+    fn run(&mut self, mut trace: Option<&mut dyn FnMut(&str)>) -> Result<Told, String> {
         for member in self.members.keys().copied().collect::<Vec<_>>() {
             self.enter(member, None)?;
         }
@@ -175,6 +235,9 @@ impl Epochs {
                 let stand: Vec<String> = self.members.iter().map(stands).collect();
                 let waiting = self.waiting.len();
                 return Err(format!("{waiting} commands wait in the last epoch: {}", stand.join("; ")));
+            }
+            if let Some(trace) = &mut trace {
+                trace(&format!("{at_ms:>7} ms {:.200}", format!("{event:?}")));
             }
             self.happen(event)?;
         }
@@ -225,7 +288,7 @@ impl Epochs {
     /// A member begins in the newest epoch that it knows of, with the state of its beginning if it has that.
     fn enter(&mut self, who: u8, state: Option<Snapshot>) -> Result<(), String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
-        let (root, epoch, now_ms) = (Arc::clone(member.roots.newest()), member.epoch(), self.now_ms);
+        let (root, epoch, now_ms) = (Arc::clone(member.root()), member.epoch(), self.now_ms);
         // Who is told sooner than it sees the end itself may have the state all the same.
         let state = state.or_else(|| member.node.as_ref().and_then(Node::ended_state));
         (member.node, member.is_up, member.closed) = (None, false, None);
@@ -254,20 +317,23 @@ impl Epochs {
     /// Somebody hears how the newest epoch that it knows of ended. Whether that is so.
     fn learn(&mut self, who: u8, ending: &Ending, from_traitor: bool) -> Result<bool, String> {
         let Some(member) = self.members.get_mut(&who) else { return Ok(false) };
-        let next = match ending.verify(member.roots.newest()) {
-            Ok(next) => next,
+        let (ended, bytes) =
+            (member.epoch(), borsh::to_vec(ending).expect("writing to memory does not fail"));
+        match member.chain.follow(&bytes, member.progress()) {
+            Ok(()) => {}
             Err(_) if from_traitor => return Ok(false),
+            // A lost replica that came back may have committed more than those that closed the epoch.
+            Err(EndingError::WouldRollBack { .. }) if member.closed.is_none() => return Ok(false),
             Err(error) => return Err(format!("{who} does not believe how its epoch ended: {error}")),
-        };
-        let epoch = next.committee().epoch();
+        }
+        let (next, epoch) = (member.root(), member.chain.epoch());
         if self.truth.of(epoch).is_none() && !from_traitor {
-            self.truth.push(next.clone());
-            self.endings.insert(member.epoch(), ending.clone());
+            self.truth.push(VerifiedRoot::clone(next));
+            self.endings.insert(ended, ending.clone());
         }
         if self.truth.of(epoch).is_none_or(|root| root.committee() != next.committee()) {
             return Err(format!("{who} believes that epoch {epoch} began otherwise"));
         }
-        member.roots.push(next);
         Ok(true)
     }
 }

@@ -7,19 +7,14 @@ fn committees_change_and_lose_their_quorum_while_replicas_crash_sleep_and_lie() 
     let (mut all, mut broken) = (Told::default(), Vec::new());
     for seed in 0..40 {
         match run(seed) {
-            Ok(Told { heights, crashes, transfers, overtaken, lies }) => {
-                all.heights += heights;
-                all.crashes += crashes;
-                all.transfers += transfers;
-                all.overtaken += overtaken;
-                all.lies += lies;
-            }
-            Err(what) => broken.push(what),
+            Ok(counts) => all.add(counts),
+            Err(what) => broken.push(format!("seed {seed}: {what}")),
         }
         if broken.len() == 3 {
             break;
         }
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
-    assert!(all.crashes > 100 && all.transfers > 40 && all.overtaken > 40 && all.lies > 10, "{all:?}");
+    assert!(all.crashes > 100 && all.transfers > 40 && all.overtaken > 40 && all.lies > 10, "{all}");
+    assert!(all.refused_recoveries > 100 && all.handovers > 40, "{all}");
 }

@@ -14,7 +14,7 @@ use crate::{
     node::Effect,
 };
 use quorate_consensus::{Command, Input};
-use quorate_cycle::Ending;
+use quorate_cycle::{Ending, Role};
 use quorate_types::{Epoch, UnixMillis};
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Epochs {
         let Some(node) = &mut member.node else { return Ok(()) };
         let started = node.start(now_ms)?;
         member.is_up = true;
-        let (epoch, root) = (member.epoch(), Arc::clone(member.roots.newest()));
+        let (epoch, root) = (member.epoch(), Arc::clone(member.root()));
         for again in started.redelivered {
             let (height, block) = (again.committed.block.height().number(), again.committed.block.id());
             if self.applied.get(&height).is_none_or(|(known, _)| *known != block) {
@@ -141,7 +141,7 @@ impl Epochs {
         let Some(member) = self.members.get(&to).filter(|member| member.epoch() > epoch) else {
             return Ok(());
         };
-        let from = member.roots.newest().committee().place_of(public(from));
+        let from = member.root().committee().place_of(public(from));
         let now_ms = self.now_ms;
         if let (Some(from), Words::Consensus(message), true) = (from, words, self.chance.chance(200))
             && let Some(node) = self.node(to)
@@ -155,7 +155,7 @@ impl Epochs {
     fn tell(&mut self, by: u8, to: u8) -> Result<(), String> {
         let listens = |member: &&Member| member.is_up || member.node.is_none();
         let Some(listener) = self.members.get(&to).filter(listens) else { return Ok(()) };
-        let root = Arc::clone(listener.roots.newest());
+        let root = Arc::clone(listener.root());
         if self.is_traitor(by) {
             let Some(traitor) = &self.traitor else { return Ok(()) };
             let forged = traitor.forged_ending(&root, &mut self.chance);
@@ -163,14 +163,17 @@ impl Epochs {
             // What it tells may be true for once.
             return if self.learn(to, &forged, true)? { self.enter(to, None) } else { Ok(()) };
         }
-        let knows = self.members.get(&by).map_or(0, Member::epoch);
+        let knows = self.members.get(&by).filter(|member| !member.is_gone).map_or(0, Member::epoch);
         let mut is_news = false;
         // A newcomer goes on asking until its epoch has begun.
         while let Some(listener) = self.members.get(&to).filter(|listener| listener.epoch() < knows)
-            && (!is_news || listener.roots.newest().committee().place_of(public(to)).is_none())
+            && (!is_news || listener.chain.role(public(to)) == Role::Outsider)
         {
             let ending = self.endings.get(&listener.epoch()).cloned().ok_or("nobody knows how it ended")?;
-            is_news |= self.learn(to, &ending, false)?;
+            if !self.learn(to, &ending, false)? {
+                break;
+            }
+            is_news = true;
         }
         if is_news {
             self.told.overtaken += 1;
@@ -212,12 +215,15 @@ impl Epochs {
         }
         self.pump(at)?;
         for newcomer in members {
-            if self.members.get(&newcomer).is_some_and(|member| member.node.is_none()) {
+            // The committee also dials a member that is behind, whose own peers may all have left.
+            let is_dialled = |member: &Member| member.epoch() < newest && now_ms.is_multiple_of(2_000);
+            if self.members.get(&newcomer).is_some_and(|member| member.node.is_none() || is_dialled(member)) {
                 self.push(20, Event::Tell { by: at, to: newcomer });
             }
         }
         self.maybe_crash();
-        Ok(())
+        self.hand_over();
+        self.show_unneeded_recovery()
     }
 
     fn maybe_crash(&mut self) {
@@ -252,7 +258,7 @@ impl Epochs {
         loop {
             let now_ms = self.now_ms;
             let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
-            let (epoch, root) = (member.epoch(), Arc::clone(member.roots.newest()));
+            let (epoch, root) = (member.epoch(), Arc::clone(member.root()));
             let Some(node) = &mut member.node else { return Ok(()) };
             let Some(effect) = node.step(now_ms)? else { break };
             match effect {
