@@ -38,6 +38,11 @@ commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev
 whole-loop seeds="10000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
 
+# Large commands, overload, pauses, unfair leaders and well-timed restarts; then committees that change. Minutes
+stress seeds="900":
+    cargo run --locked --profile sim --quiet -p quorate-sim -- stress --seeds {{seeds}}
+    cargo run --locked --profile sim --quiet -p quorate-sim -- epochs --seeds {{seeds}}
+
 # Three hundred simulated hours and more on other seeds: most of an hour on two cores, not part of CI
 sim-hours:
     cargo run --locked --release --quiet -p quorate-sim -- --first 1000 --seeds 3000
@@ -130,7 +135,7 @@ sturdy runs="3":
 fuzz seconds="60" *targets:
     scripts/fuzz run {{seconds}} {{targets}}
 
-# Kills replicas of a real cluster under load so many times, and while 100 epochs end; CI does it 50 times, and 3
+# Kills replicas of a real cluster under load so many times, and while 100 epochs end; CI does it 20 times for each protocol, and 3
 kill-loop kills="1000":
     QUORATE_KILLS={{kills}} cargo test --locked --test integration -- --nocapture kill_loop::replicas_killed_at_any_moment
     QUORATE_SWITCHES=100 cargo test --locked --test integration -- --nocapture epochs::replicas_that_are_killed
@@ -156,7 +161,7 @@ packages:
     scripts/package --older
     packaging/try target/package/quorate_*.deb
 
-# Runs the first released version and this one in one cluster, upgraded replica by replica under load, and once taken back
+# Runs each released version and this one in one cluster: upgraded replica by replica under load, back again, and on to rules 3
 upgrade:
     scripts/upgrade
 
@@ -170,7 +175,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet bench-history postgres-versions kafka packages upgrade peers; do
+    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet bench-history postgres-versions kafka packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted: a step is a recipe with its arguments.
         {{just_executable()}} $step || failed+=("$step")

@@ -6,7 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use bytes::Bytes;
-use std::{fmt, ops::Range, sync::Arc};
+use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc};
 
 use crate::limits::{MAX_COMMAND_BYTES, MAX_GOSSIP_COMMANDS};
 use quorate_types::{Digest, Hasher};
@@ -228,6 +228,17 @@ pub(crate) fn compact(commands: &mut [Command]) {
             }
         }
     }
+}
+
+/// Returns the memory that these commands keep alive, with the whole of each page.
+pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usize {
+    let mut pages = BTreeSet::new();
+    let held = |command: &Command| match &command.0 {
+        Stored::Alone(_) => command.size_bytes(),
+        Stored::InPage(page, _) if pages.insert(Arc::as_ptr(page)) => page.bytes.len(),
+        Stored::InPage(..) => 0,
+    };
+    commands.map(held).sum()
 }
 
 /// The memory of so many commands in a page.

@@ -106,6 +106,13 @@ impl Core {
         with!(&self.0, machine => machine.pending_commands())
     }
 
+    /// Returns the bytes that the waiting commands need, and those that they keep alive. It walks all of them, so it is for tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pending_memory(&self) -> (usize, usize) {
+        with!(&self.0, machine => machine.pending.memory())
+    }
+
     /// What this replica has counted of its peers since its start (rules CONS-O1 to CONS-O3).
     #[must_use]
     pub fn observed(&self) -> &ConductCounts {

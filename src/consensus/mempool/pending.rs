@@ -15,7 +15,7 @@ use super::{
 use crate::{
     chain::{
         block::Payload,
-        command::{Command, compact, weight},
+        command::{Command, compact, held_bytes, weight},
     },
     limits::{
         MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
@@ -138,6 +138,15 @@ impl Pending {
 
     pub(crate) fn len(&self) -> usize {
         self.queues.values().map(|queue| queue.entries.len()).sum()
+    }
+
+    /// Returns the weight of the waiting commands, and the memory that they keep alive.
+    pub(crate) fn memory(&self) -> (usize, usize) {
+        let entries = || self.queues.values().flat_map(|queue| &queue.entries);
+        (
+            weight(entries().map(|entry| entry.bytes).sum(), self.len()),
+            held_bytes(entries().map(|entry| &entry.command)),
+        )
     }
 
     /// How many wait of the submitter with the most.

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::adversary::Side;
-use quorate_consensus::{Message, PbftMessage, certify::Endorsement};
+use quorate_consensus::{Message, PbftMessage, certify::Endorsement, read_batch};
 use quorate_types::{ReplicaIndex, View};
 
 /// What one replica says to another.
@@ -65,6 +65,9 @@ impl Codec {
     /// So many are kept, then none: a broadcast reaches all replicas within far fewer.
     const MOST: usize = 1024;
 
+    /// Larger words are not kept.
+    const LARGE_BYTES: usize = 64 * 1024;
+
     /// What a link would decode from the words' bytes, if anything.
     ///
     /// # Panics
@@ -72,6 +75,14 @@ impl Codec {
     #[must_use]
     pub fn pass(&mut self, words: &Words) -> Option<Words> {
         let bytes = borsh::to_vec(words).expect("writing to memory does not fail");
+        if bytes.len() > Self::LARGE_BYTES {
+            // As on a link, a batch's commands stay in the bytes in which they came.
+            let Words::Consensus(Message::Commands(commands)) = words else {
+                return borsh::from_slice(&bytes).ok();
+            };
+            let batch = read_batch(borsh::to_vec(commands).ok()?.into())?;
+            return Some(Message::Commands(batch).into());
+        }
         if let Some(known) = self.lately.get(&bytes) {
             return known.clone();
         }

@@ -23,6 +23,7 @@ pub mod requests;
 pub mod rng;
 pub mod scenario;
 pub mod statements;
+pub mod stress;
 pub mod telemetry;
 pub mod trace;
 pub mod whole_loop;

@@ -188,6 +188,7 @@ pub(crate) fn quiet(replicas: usize, heal_ms: u64) -> Scenario {
         checkpoint_interval: 16,
         joins: None,
         telemetry: None,
+        stress: None,
     }
 }
 

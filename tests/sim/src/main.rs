@@ -4,13 +4,17 @@
 //! Invariant: exit code 0 means that every seed kept every invariant and enough happened in them, 1 that not, 2 a wrong
 //! argument.
 
-use clap::{Parser, builder::PossibleValuesParser};
+use clap::{
+    Parser,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 use quorate_sim::{
-    Outcome, Report, Scenario, adversary::AdversaryKind, conduct, liveness, report::BUSY_COMMITS_PER_HOUR,
-    run, run_traced, whole_loop,
+    Outcome, Report, Scenario, adversary::AdversaryKind, conduct, epochs, liveness,
+    report::BUSY_COMMITS_PER_HOUR, run, run_traced, stress, whole_loop,
 };
 use quorate_types::Protocol;
 use std::{
+    fmt::Display,
     io::{self, Write as _},
     num::NonZero,
     process::ExitCode,
@@ -36,8 +40,13 @@ struct Arguments {
     #[arg(long, value_delimiter = ',', value_enum)]
     byzantine: Vec<AdversaryKind>,
     /// The protocol; by default the seed chooses
-    #[arg(long, value_parser = PossibleValuesParser::new(Protocol::ALL.map(Protocol::name)))]
-    protocol: Option<String>,
+    #[arg(long, value_parser = protocol())]
+    protocol: Option<Protocol>,
+}
+
+fn protocol() -> impl TypedValueParser<Value = Protocol> {
+    PossibleValuesParser::new(Protocol::ALL.map(Protocol::name))
+        .try_map(|name| Protocol::named(&name).ok_or("unknown"))
 }
 
 /// Which seeds to run, and how.
@@ -72,6 +81,16 @@ enum SimCommand {
     Conduct,
     /// Run the whole loop, from engines to agents, and check its plans and status against the truth
     WholeLoop(Seeds),
+    /// Run large commands, overload, short pauses, unfair leaders and well-timed restarts
+    Stress {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// The protocol; by default the seed chooses
+        #[arg(long, value_parser = protocol())]
+        protocol: Option<Protocol>,
+    },
+    /// Run committees that grow, shrink and lose their quorum
+    Epochs(Seeds),
 }
 
 /// Progress is told each time that so many seeds are done.
@@ -83,6 +102,8 @@ fn main() -> ExitCode {
         Some(SimCommand::Liveness) => tell_liveness(),
         Some(SimCommand::Conduct) => tell_conduct(),
         Some(SimCommand::WholeLoop(seeds)) => simulate_whole_loop(seeds),
+        Some(SimCommand::Stress { seeds, protocol }) => simulate_stress(seeds, protocol),
+        Some(SimCommand::Epochs(seeds)) => simulate_epochs(seeds),
         None => simulate(&arguments),
     };
     match done {
@@ -144,7 +165,7 @@ fn simulate(arguments: &Arguments) -> io::Result<bool> {
 fn scenario(seed: u64, arguments: &Arguments) -> Scenario {
     let scenario =
         Scenario::with_adversaries(seed, arguments.replicas.map(usize::from), &arguments.byzantine);
-    let protocol = arguments.protocol.as_deref().and_then(Protocol::named).unwrap_or(scenario.protocol);
+    let protocol = arguments.protocol.unwrap_or(scenario.protocol);
     Scenario { protocol, ..scenario }
 }
 
@@ -218,24 +239,80 @@ fn in_parallel<T: Send>(
     })
 }
 
+/// Runs the seeds, or the one seed with its trace, and passes each outcome to `collect`.
+fn each_seed<T: Send>(
+    seeds: Seeds,
+    run: impl Fn(u64, Option<&mut dyn FnMut(&str)>) -> T + Sync,
+    is_violation: impl Fn(&T) -> bool + Sync,
+    mut collect: impl FnMut(T) -> io::Result<()>,
+) -> io::Result<()> {
+    match seeds.seed {
+        Some(seed) if seeds.trace => collect(print_trace(|trace| run(seed, Some(trace)))?),
+        Some(seed) => collect(run(seed, None)),
+        None => in_parallel(seeds, |seed| run(seed, None), is_violation, collect),
+    }
+}
+
+fn print_violation(command: &str, seed: u64, violation: Option<impl Display>) -> io::Result<()> {
+    let Some(violation) = violation else { return Ok(()) };
+    writeln!(io::stdout(), "seed {seed}: {violation}\n  replay: quorate-sim {command} --seed {seed} --trace")
+}
+
+fn protocol_flag(protocol: Option<Protocol>) -> String {
+    protocol.map_or(String::new(), |protocol| format!(" --protocol {}", protocol.name()))
+}
+
 /// Returns whether no seed broke an invariant.
 fn simulate_whole_loop(seeds: Seeds) -> io::Result<bool> {
     let mut summary = whole_loop::Summary::default();
-    let mut collect = |outcome: whole_loop::Outcome| {
-        summary.add(&outcome);
-        let (Some(violation), seed) = (outcome.violation, outcome.seed) else { return Ok(()) };
-        writeln!(
-            io::stdout(),
-            "seed {seed}: {violation}\n  replay: quorate-sim whole-loop --seed {seed} --trace"
-        )
-    };
-    match seeds.seed {
-        Some(seed) if seeds.trace => collect(print_trace(|trace| whole_loop::run_traced(seed, trace))?)?,
-        Some(seed) => collect(whole_loop::run(seed))?,
-        None => in_parallel(seeds, whole_loop::run, |outcome| outcome.violation.is_some(), collect)?,
-    }
+    each_seed(
+        seeds,
+        |seed, trace| {
+            trace.map_or_else(|| whole_loop::run(seed), |trace| whole_loop::run_traced(seed, trace))
+        },
+        |outcome| outcome.violation.is_some(),
+        |outcome| {
+            summary.add(&outcome);
+            print_violation("whole-loop", outcome.seed, outcome.violation)
+        },
+    )?;
     writeln!(io::stdout(), "{summary}")?;
     Ok(summary.violations == 0)
+}
+
+/// Returns whether no seed broke an invariant.
+fn simulate_stress(seeds: Seeds, protocol: Option<Protocol>) -> io::Result<bool> {
+    let (mut report, command) = (Report::default(), format!("stress{}", protocol_flag(protocol)));
+    each_seed(
+        seeds,
+        |seed, trace| match trace {
+            Some(trace) => run_traced(stress::scenario(seed, protocol), trace),
+            None => run(stress::scenario(seed, protocol)),
+        },
+        |outcome| outcome.violation.is_some(),
+        |outcome| {
+            report.add(&outcome);
+            print_violation(&command, outcome.seed, outcome.violation)
+        },
+    )?;
+    writeln!(io::stdout(), "{}{report}", report.details())?;
+    Ok(report.violations == 0)
+}
+
+/// Returns whether no seed broke an invariant.
+fn simulate_epochs(seeds: Seeds) -> io::Result<bool> {
+    let (mut all, mut runs, mut violations) = (epochs::Told::default(), 0, 0);
+    each_seed(
+        seeds,
+        |seed, trace| (seed, epochs::run_traced(seed, trace)),
+        |(_, outcome)| outcome.is_err(),
+        |(seed, outcome)| {
+            (runs, violations) = (runs + 1, violations + u64::from(outcome.is_err()));
+            print_violation("epochs", seed, outcome.map(|counts| all.add(counts)).err())
+        },
+    )?;
+    writeln!(io::stdout(), "{all}\nseeds={runs} violations={violations}")?;
+    Ok(violations == 0)
 }
 
 fn tell_violation(out: &mut impl io::Write, outcome: &Outcome, arguments: &Arguments) -> io::Result<()> {
@@ -243,7 +320,7 @@ fn tell_violation(out: &mut impl io::Write, outcome: &Outcome, arguments: &Argum
     let seed = outcome.seed;
     writeln!(out, "seed {seed}: {violation}")?;
     let replicas = arguments.replicas.map_or(String::new(), |replicas| format!(" --replicas {replicas}"));
-    let protocol = arguments.protocol.as_ref().map_or(String::new(), |name| format!(" --protocol {name}"));
+    let protocol = protocol_flag(arguments.protocol);
     let kinds: Vec<_> = arguments.byzantine.iter().filter_map(clap::ValueEnum::to_possible_value).collect();
     let kinds: Vec<_> = kinds.iter().map(clap::builder::PossibleValue::get_name).collect();
     let byzantine =

@@ -43,6 +43,8 @@ pub enum Cause {
     Batches = 17,
     /// The scenario of a whole-loop run, and its engines' jobs.
     WholeLoop = 18,
+    /// The victims, times and sizes of a stress scenario.
+    Stress = 19,
 }
 
 /// A stream of random numbers.

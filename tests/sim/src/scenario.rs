@@ -13,6 +13,7 @@ use crate::{
     net::Weather,
     node::{Clock, Plant},
     requests::Errand,
+    stress::Stress,
     telemetry::Telemetry,
 };
 use quorate_types::{Protocol, ReplicaIndex};
@@ -64,6 +65,11 @@ pub enum Fault {
         by_ms: u64,
         /// For how many milliseconds.
         for_ms: u64,
+    },
+    /// Until all faults are over, no link carries a larger message.
+    Narrow {
+        /// The largest that arrives.
+        most_bytes: usize,
     },
     /// A replica's clock leaps ahead, as after a suspended machine.
     Leap {
@@ -128,6 +134,7 @@ impl Fault {
             Self::Crash { .. } => "crash",
             Self::Clog { .. } => "clogged link",
             Self::Slow { .. } => "slow replica",
+            Self::Narrow { .. } => "narrow links",
             Self::Leap { .. } => "clock leapt",
             Self::SetClock { .. } => "wall clock set",
             Self::SyncFails { .. } => "failing sync",
@@ -213,13 +220,15 @@ pub struct Scenario {
     pub joins: Option<(ReplicaIndex, u64)>,
     /// What the monitors see; without it replicas run consensus alone, and the cluster has idle phases.
     pub telemetry: Option<Arc<Telemetry>>,
+    /// What it is built to stress, if it is not random.
+    pub stress: Option<Stress>,
 }
 
 impl Scenario {
-    /// Returns whether PBFT sends suspicions. A fifth of the seeds change views as earlier rules do.
+    /// Returns whether PBFT sends suspicions. A fifth of the random seeds change views as earlier rules do.
     #[must_use]
     pub const fn uses_suspicions(&self) -> bool {
-        !self.seed.is_multiple_of(5)
+        self.stress.is_some() || !self.seed.is_multiple_of(5)
     }
 
     /// Whether a replica keeps to the rules.

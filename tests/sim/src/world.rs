@@ -6,6 +6,8 @@
 
 mod batches;
 mod clients;
+mod database;
+mod demands;
 mod faults;
 mod judgement;
 
@@ -27,11 +29,12 @@ use crate::{
     requests::Desk,
     rng::{Cause, Stream},
     scenario::Scenario,
+    stress::Stress,
     telemetry::policies,
     trace::{Lines, Trace, describe, fingerprint},
 };
 use quorate_consensus::{
-    Command, CommittedBlock, Config, Input, Message, Rejected, Share, ViewTimes, batches::Batches,
+    Command, CommittedBlock, Config, Input, Message, Rejected, Share, Slot, ViewTimes, batches::Batches,
 };
 use quorate_cycle::{Alarm, Folded};
 use quorate_knowledge::log::change::Change;
@@ -89,6 +92,9 @@ enum Event {
     Restart(ReplicaIndex),
     /// There is room on a replica's disk again.
     Room(ReplicaIndex),
+    /// The time of a submitted command is over.
+    Deadline(usize),
+    Overload,
     Heal,
     Judge,
 }
@@ -135,6 +141,11 @@ struct World<'a> {
     settled_after_ms: Option<u64>,
     faults: BTreeMap<&'static str, u64>,
     reached: BTreeMap<AdversaryKind, Reached>,
+    databases: database::Databases,
+    /// The largest message that links carry, while there is such a limit.
+    narrow: Option<usize>,
+    /// What each sound replica had signed before the commands that follow a run.
+    before_probes: Option<BTreeMap<ReplicaIndex, Slot>>,
     finished: bool,
     trace: Trace<'a>,
 }
@@ -202,6 +213,9 @@ impl<'a> World<'a> {
             gone: BTreeSet::new(),
             waiting: None,
             settled_after_ms: None,
+            databases: database::Databases::default(),
+            narrow: None,
+            before_probes: None,
             finished: false,
             trace: Trace::new(lines),
             scenario,
@@ -223,6 +237,9 @@ impl<'a> World<'a> {
         }
         for index in 0..self.scenario.faults.len() {
             self.push(self.scenario.faults[index].0, Event::Fault(index));
+        }
+        if self.scenario.stress == Some(Stress::Overload) {
+            self.push(0, Event::Overload);
         }
         self.push(self.scenario.heal_ms, Event::Heal);
     }
@@ -279,6 +296,8 @@ impl<'a> World<'a> {
             Event::Mend { from, to } => self.mend(from, to),
             Event::Restart(replica) => self.restart(replica),
             Event::Room(replica) => self.room(replica),
+            Event::Deadline(place) => self.invariant_committed_by_the_deadline(place),
+            Event::Overload => self.overload(),
             Event::Heal => self.heal(),
             Event::Judge => self.judge(),
         }
@@ -426,7 +445,11 @@ impl<'a> World<'a> {
         let sound = self.scenario.is_sound(replica);
         match effect {
             Effect::Inside => {}
-            Effect::Sent { to, words } => self.send(&Letter { from: replica, to, words, mark: None }),
+            Effect::Sent { to, words } => {
+                self.databases.sent(replica, &words);
+                self.invariant_overload_changes_no_view(replica, &words);
+                self.send(&Letter { from: replica, to, words, mark: None });
+            }
             Effect::Committed(committed) => self.committed(replica, &committed),
             Effect::Stable(checkpoint) => {
                 let height = checkpoint.height();
@@ -493,6 +516,8 @@ impl<'a> World<'a> {
             Some(Seat::Adversary(_)) | None => None,
         };
         self.invariants.applied(replica, committed, root);
+        self.databases.store(replica, height);
+        self.invariant_waiting_commands_hold_little_memory(replica);
         self.forget_batches(replica, &committed.block);
         self.note_recovery(replica);
         self.strike_out();
@@ -549,6 +574,10 @@ impl<'a> World<'a> {
     }
 
     fn post(&mut self, letter: &Letter) {
+        if self.narrow.is_some_and(|most| borsh::object_length(&letter.words).is_ok_and(|bytes| bytes > most))
+        {
+            return;
+        }
         for delay_ms in self.network.delays_ms(self.now_ms, letter.from, letter.to) {
             self.push(self.now_ms + delay_ms, Event::Arrive(Box::new(letter.clone())));
         }

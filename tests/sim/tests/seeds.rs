@@ -169,6 +169,9 @@ const fn certain_offences(kind: AdversaryKind) -> &'static [EvidenceKind] {
         | AdversaryKind::StaleProposer
         | AdversaryKind::Impatient
         | AdversaryKind::FalseAccuser
+        | AdversaryKind::ThrottlingLeader
+        | AdversaryKind::CensoringLeader
+        | AdversaryKind::HoardingLeader
         // It is one only where it leads a view before there is any certificate, which few seeds let it.
         | AdversaryKind::FalseGenesis
         // Each falls silent as soon as it meets the other's signature.

@@ -29,6 +29,7 @@ mod signer;
 mod silent;
 mod stale_proposer;
 mod twin;
+mod unfair_leader;
 mod vote_withholder;
 
 use std::fmt;
@@ -55,6 +56,7 @@ use self::{
     silent::Silent,
     stale_proposer::StaleProposer,
     twin::Twin,
+    unfair_leader::{Trick as Unfairness, UnfairLeader},
     vote_withholder::VoteWithholder,
 };
 use crate::{letter::Letter, rng::Stream};
@@ -121,10 +123,16 @@ pub enum AdversaryKind {
     FalseAccuser,
     /// Is two honest replicas with one key, each talking to a part of the committee
     Twin,
+    /// Orders one command of each submitter at a time, and many of its own
+    ThrottlingLeader,
+    /// Orders no command of one submitter
+    CensoringLeader,
+    /// Orders the large commands of its batches, and leaves the tiny ones waiting
+    HoardingLeader,
 }
 
 impl AdversaryKind {
-    /// All of them.
+    /// Those that random seeds draw. The unfair leaders need a load, which only stress scenarios have.
     pub const ALL: [Self; 19] = [
         Self::Silent,
         Self::EquivocatingLeader,
@@ -181,5 +189,8 @@ pub fn adversary(kind: AdversaryKind, config: Config, sides: &Sides, stream: Str
         AdversaryKind::Impatient => Box::new(Puppeteer::new(config, Impatient::new(signer))),
         AdversaryKind::FalseAccuser => Box::new(Puppeteer::new(config, FalseAccuser::new(signer, stream))),
         AdversaryKind::Twin => Box::new(Twin::new(config, sides.clone())),
+        AdversaryKind::ThrottlingLeader => Box::new(UnfairLeader::new(Unfairness::Throttles, config)),
+        AdversaryKind::CensoringLeader => Box::new(UnfairLeader::new(Unfairness::Censors, config)),
+        AdversaryKind::HoardingLeader => Box::new(UnfairLeader::new(Unfairness::Hoards, config)),
     }
 }

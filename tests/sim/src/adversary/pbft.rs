@@ -69,6 +69,9 @@ impl Trick {
             | AdversaryKind::LyingReporter
             | AdversaryKind::Mutator
             | AdversaryKind::FalseAccuser
+            | AdversaryKind::ThrottlingLeader
+            | AdversaryKind::CensoringLeader
+            | AdversaryKind::HoardingLeader
             | AdversaryKind::Twin => None,
         }
     }

@@ -19,6 +19,10 @@ impl Puppet {
         Self { core: Recovery::new(config).finish(), peers, committed: Vec::new() }
     }
 
+    pub(super) fn enable_suspicions(&mut self) {
+        self.core.enable_suspicions();
+    }
+
     /// Gives it an input. What it refuses is no concern of an adversary.
     pub(super) fn handle(&mut self, now_ms: u64, input: Input) {
         let _refused = self.core.handle(Millis::new(now_ms), input).is_err();

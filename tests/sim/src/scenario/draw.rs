@@ -116,6 +116,7 @@ impl Scenario {
             checkpoint_interval: checkpoint_interval(seed),
             joins: None,
             telemetry: telemetry.map(Arc::new),
+            stress: None,
         };
         scenario.sides = scenario.draw_sides(&mut casting, &everybody);
         let spare = size.faults().saturating_sub(scenario.adversaries.len());

@@ -20,6 +20,7 @@ impl World<'_> {
         self.trace.event(self.now_ms, &[13, number(at), index as u64], || format!("{at}: command {index}"));
         self.invariants.submitted(&command);
         self.submitted.push(Submitted { command: command.clone(), at, incarnation: None });
+        self.start_deadline();
         self.submit_false_batches(index);
         self.hand_in(self.submitted.len() - 1);
     }

@@ -42,6 +42,7 @@ impl World<'_> {
             Fault::Slow { replica, by_ms, for_ms } => {
                 self.network.slow_down(replica, by_ms, self.now_ms + for_ms);
             }
+            Fault::Narrow { most_bytes } => self.narrow = Some(most_bytes),
             Fault::Leap { replica, by_ms } => {
                 if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
                     node.leap(by_ms);
@@ -65,7 +66,7 @@ impl World<'_> {
         let counts = match fault {
             Fault::Cut { from, to, .. } | Fault::Clog { from, to, .. } => from != to,
             Fault::Partition { part, .. } => !part.is_empty() && part.len() < self.everybody.len(),
-            Fault::Slow { .. } => true,
+            Fault::Slow { .. } | Fault::Narrow { .. } => true,
             Fault::Leap { replica, .. } | Fault::SetClock { replica, .. } | Fault::Damage { replica, .. } => {
                 self.is_up(*replica)
             }
@@ -115,6 +116,7 @@ impl World<'_> {
             | Fault::Crash { .. }
             | Fault::Clog { .. }
             | Fault::Slow { .. }
+            | Fault::Narrow { .. }
             | Fault::Leap { .. }
             | Fault::SetClock { .. } => {}
         }
@@ -185,6 +187,9 @@ impl World<'_> {
                 return;
             }
         }
+        if !self.check_journal(replica) {
+            return;
+        }
         self.pump(replica);
         for peer in self.everybody.clone() {
             self.link(replica, peer);
@@ -203,6 +208,7 @@ impl World<'_> {
         self.trace.event(self.now_ms, &[17], || "all faults are over".to_owned());
         self.events_at_healing = Some(self.trace.events());
         self.network.calm();
+        self.narrow = None;
         for replica in self.everybody.clone() {
             if let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) {
                 node.spare();

@@ -26,6 +26,7 @@ impl World<'_> {
     pub(super) fn note_recovery(&mut self, by: ReplicaIndex) {
         let Some((view, height)) = self.healed_at else { return };
         if self.recovered.is_none()
+            && self.before_probes.is_none()
             && self.invariants.heights() > height
             && let Some(Seat::Honest(node)) = self.seats.get(&by)
             && let Some(core) = node.core()
@@ -55,7 +56,7 @@ impl World<'_> {
         self.strike_out();
         self.invariant_every_command_is_committed("at rest");
         self.invariant_all_rest_in_one_state();
-        self.finished = true;
+        self.conclude();
     }
 
     pub(super) fn judge(&mut self) {
@@ -64,7 +65,7 @@ impl World<'_> {
         self.invariant_every_command_is_committed("within the bound");
         if healed_ms > liveness_bound_ms(self.scenario.replicas) {
             self.invariant_all_rest_in_one_state();
-            self.finished = true;
+            self.conclude();
         }
     }
 

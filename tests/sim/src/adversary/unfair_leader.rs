@@ -1,0 +1,130 @@
+//! Leaders that keep committing, and choose badly what.
+//!
+//! Invariant: their own commands end after a fixed number of rounds.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::{Adversary, puppet::Puppet};
+use crate::letter::{Letter, Words};
+use quorate_consensus::{Command, Config, Input, Message};
+use quorate_types::{Digest, ReplicaIndex};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trick {
+    /// Each round it orders the oldest few commands, so that each submitter's oldest keeps changing, and many of its own.
+    Throttles,
+    /// It never orders a command of the next replica.
+    Censors,
+    /// Each round it sends a tiny and a large command in one batch, and orders only the large one.
+    Hoards,
+}
+
+#[derive(Debug)]
+pub(super) struct UnfairLeader {
+    trick: Trick,
+    me: ReplicaIndex,
+    peers: Vec<ReplicaIndex>,
+    puppet: Puppet,
+    /// Every command that it has seen. One that is forwarded to it gets no second chance.
+    seen: BTreeSet<Digest>,
+    /// The commands that later rounds order.
+    held: VecDeque<Command>,
+    round: u64,
+    batches: Vec<Vec<Command>>,
+}
+
+impl UnfairLeader {
+    pub(super) fn new(trick: Trick, config: Config) -> Self {
+        let (me, size) = (config.me, config.committee.size().replicas());
+        let mut peers: Vec<_> = config.committee.replicas().collect();
+        peers.rotate_left((me.as_usize() + 1) % size);
+        peers.pop();
+        let mut puppet = Puppet::new(config);
+        puppet.enable_suspicions();
+        Self {
+            trick,
+            me,
+            peers,
+            puppet,
+            seen: BTreeSet::new(),
+            held: VecDeque::new(),
+            round: 0,
+            batches: Vec::new(),
+        }
+    }
+
+    fn next_round_ms(&self) -> Option<u64> {
+        let (rounds, every_ms) = if self.trick == Trick::Hoards { (24, 100) } else { (100, 400) };
+        (self.round < rounds).then_some(self.round * every_ms)
+    }
+
+    fn own_command(&self, number: usize, bytes: usize) -> Command {
+        let head = format!("{} {} {number}", self.me, self.round).into_bytes();
+        let mut body = vec![7; bytes];
+        body.extend(&head);
+        Command::new(head, body).expect("it is not too large")
+    }
+
+    fn play_round(&mut self, now_ms: u64) {
+        let mut ordered: Vec<_> = self.held.drain(..self.held.len().min(self.peers.len())).collect();
+        if self.trick == Trick::Hoards {
+            let batch = vec![self.own_command(0, 0), self.own_command(1, 900_000)];
+            self.seen.extend(batch.iter().map(Command::digest));
+            self.held.push_back(batch[1].clone());
+            self.batches.push(batch);
+        } else {
+            ordered.extend((0..20).map(|number| self.own_command(number, 100)));
+        }
+        self.puppet.handle(now_ms, Input::QueueAll(ordered));
+        self.puppet.handle(now_ms, Input::Seal);
+        self.round += 1;
+    }
+}
+
+impl Adversary for UnfairLeader {
+    fn receive(&mut self, now_ms: u64, letter: Letter) {
+        let (from, Words::Consensus(mut message)) = (letter.from, letter.words) else { return };
+        if let Message::Commands(commands) = &mut message {
+            commands.retain(|command| self.seen.insert(command.digest()));
+            match self.trick {
+                Trick::Throttles => return self.held.extend(commands.drain(..)),
+                Trick::Censors if self.peers.first() == Some(&from) => return,
+                Trick::Censors | Trick::Hoards => {}
+            }
+        }
+        self.puppet.handle(now_ms, Input::Message { from, message });
+    }
+
+    fn submit(&mut self, _: u64, _: &Command) {}
+
+    fn connected(&mut self, now_ms: u64, peer: ReplicaIndex) {
+        self.puppet.handle(now_ms, Input::PeerConnected(peer));
+    }
+
+    fn timer(&mut self, now_ms: u64) {
+        if self.next_round_ms().is_some_and(|due_ms| due_ms <= now_ms) {
+            self.play_round(now_ms);
+        }
+        if self.puppet.next_wake_ms().is_some_and(|due_ms| due_ms <= now_ms) {
+            self.puppet.handle(now_ms, Input::Timer);
+        }
+    }
+
+    fn next_wake_ms(&self) -> Option<u64> {
+        self.next_round_ms().into_iter().chain(self.puppet.next_wake_ms()).min()
+    }
+
+    fn letters(&mut self) -> Vec<Letter> {
+        let mut messages = self.puppet.messages();
+        drop(self.puppet.committed());
+        // Its peers have the large commands from the batches.
+        messages
+            .retain(|(_, message)| self.trick != Trick::Hoards || !matches!(message, Message::Commands(_)));
+        for batch in self.batches.drain(..) {
+            messages.extend(self.peers.iter().map(|to| (*to, Message::Commands(batch.clone()))));
+        }
+        let letter =
+            |(to, message): (_, Message)| Letter { from: self.me, to, words: message.into(), mark: None };
+        messages.into_iter().map(letter).collect()
+    }
+}

@@ -1,0 +1,231 @@
+//! Scenarios for what random faults rarely produce: large commands, overload, unfair primaries and well-timed restarts.
+//!
+//! Each seed has one [`Stress`], and draws its victims, times and sizes. Invariant: the scenario depends on the seed alone.
+
+use std::sync::Arc;
+
+use crate::{
+    adversary::AdversaryKind,
+    disk::Crash,
+    liveness::quiet,
+    net::{Delay, Weather},
+    rng::{Cause, Stream},
+    scenario::{Damage, Fault, Scenario, Submission},
+    telemetry::Telemetry,
+};
+use quorate_types::{Protocol, ReplicaIndex};
+
+/// The leader of the first view.
+const FIRST_LEADER: ReplicaIndex = ReplicaIndex::new(1);
+
+/// What a scenario puts the replicas through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stress {
+    /// Single replicas lose their links for a few seconds while the control cycle runs.
+    Pauses,
+    /// The first leader takes one command of each submitter at a time, and fills its blocks with its own.
+    Throttling,
+    /// The first leader takes no command of one submitter.
+    Censoring,
+    /// The first leader sends each large command beside a tiny one, and commits only the large ones.
+    Hoarding,
+    /// For minutes, the links carry no block with a waiting command's size.
+    NarrowLinks,
+    /// Commands of up to 1 MB, among crashes and a partition.
+    LargeCommands,
+    /// Every replica submits more than the links commit.
+    Overload,
+    /// A replica gets the messages of one height late, between two restarts.
+    LateMessages,
+    /// A replica starts on an older copy of its journal, and has its database.
+    OlderJournal,
+}
+
+impl Stress {
+    /// All of them. A seed has the one at its remainder.
+    pub const ALL: [Self; 9] = [
+        Self::Pauses,
+        Self::Throttling,
+        Self::Censoring,
+        Self::Hoarding,
+        Self::NarrowLinks,
+        Self::LargeCommands,
+        Self::Overload,
+        Self::LateMessages,
+        Self::OlderJournal,
+    ];
+
+    /// Returns the time from a command's submission to its commit at every honest replica, in milliseconds, where no fault excuses more.
+    pub(crate) const fn deadline_ms(self) -> Option<u64> {
+        match self {
+            Self::Throttling | Self::Censoring | Self::Hoarding | Self::Overload => Some(20_000),
+            Self::Pauses
+            | Self::NarrowLinks
+            | Self::LargeCommands
+            | Self::LateMessages
+            | Self::OlderJournal => None,
+        }
+    }
+}
+
+/// Returns the scenario of a seed. Without a protocol, half of the seeds use PBFT.
+#[must_use]
+pub fn scenario(seed: u64, protocol: Option<Protocol>) -> Scenario {
+    let mut random = Stream::new(seed, Cause::Stress, 0);
+    let stress = Stress::ALL[usize::try_from(seed % Stress::ALL.len() as u64).unwrap_or_default()];
+    let drawn =
+        [Protocol::Pbft, Protocol::Pbft, Protocol::HotStuff2, Protocol::ChainedHotStuff][random.index(4)];
+    let is_costly = matches!(stress, Stress::Hoarding | Stress::LargeCommands | Stress::Overload);
+    let replicas = if random.chance(200) && !is_costly { 7 } else { 4 };
+    let protocol = protocol.unwrap_or(drawn);
+    let scenario =
+        Scenario { seed, stress: Some(stress), protocol, submissions: Vec::new(), ..quiet(replicas, 10_000) };
+    let mut draw = Draw { scenario, random };
+    match stress {
+        Stress::Pauses => draw.pauses(),
+        Stress::Throttling => draw.unfair_leader(AdversaryKind::ThrottlingLeader),
+        Stress::Censoring => draw.unfair_leader(AdversaryKind::CensoringLeader),
+        Stress::Hoarding => draw.unfair_leader(AdversaryKind::HoardingLeader),
+        Stress::NarrowLinks => draw.narrow_links(),
+        Stress::LargeCommands => draw.large_commands(),
+        Stress::Overload => draw.overload(),
+        Stress::LateMessages => draw.late_messages(),
+        Stress::OlderJournal => draw.older_journal(),
+    }
+    draw.scenario
+}
+
+struct Draw {
+    scenario: Scenario,
+    random: Stream,
+}
+
+impl Draw {
+    fn replicas(&self) -> Vec<ReplicaIndex> {
+        (0..).map(ReplicaIndex::new).take(self.scenario.replicas).collect()
+    }
+
+    /// Returns a replica other than the first leader.
+    fn follower(&mut self) -> ReplicaIndex {
+        let mut followers = self.replicas();
+        followers.retain(|replica| *replica != FIRST_LEADER);
+        followers[self.random.index(followers.len())]
+    }
+
+    fn submit(&mut self, at_ms: u64, at: ReplicaIndex, bytes: u64) {
+        // A block carries equal bodies only once.
+        let mut body = vec![7; usize::try_from(bytes).expect("it fits a command")];
+        body.extend(self.random.next().to_le_bytes());
+        self.scenario.submissions.push(Submission { at_ms, at, body });
+    }
+
+    fn steady_load(&mut self, every_ms: usize, until_ms: u64) {
+        let mut sound = self.replicas();
+        sound.retain(|replica| self.scenario.is_sound(*replica));
+        for at_ms in (0..until_ms).step_by(every_ms) {
+            sound.iter().for_each(|at| self.submit(at_ms, *at, 0));
+        }
+    }
+
+    fn crash(&mut self, at_ms: u64, replica: ReplicaIndex, away_ms: u64) {
+        let crash = if self.random.chance(500) { Crash::Process } else { Crash::Power };
+        self.scenario.faults.push((at_ms, Fault::Crash { replica, after_outputs: 0, crash, away_ms }));
+    }
+
+    /// The faults end early, so that patterns have time to clear.
+    fn pauses(&mut self) {
+        self.scenario.heal_ms = 120_000;
+        self.scenario.telemetry = Some(Arc::new(Telemetry::of_seed(1, self.scenario.heal_ms, true)));
+        self.steady_load(700, 40_000);
+        for round in 0..self.random.between(1, 3) {
+            let part = vec![self.replicas()[self.random.index(self.scenario.replicas)]];
+            let (at_ms, for_ms) =
+                (round * 12_000 + self.random.below(4_000), self.random.between(300, 6_000));
+            self.scenario.faults.push((at_ms, Fault::Partition { part, for_ms }));
+        }
+    }
+
+    fn unfair_leader(&mut self, kind: AdversaryKind) {
+        self.scenario.adversaries = vec![(FIRST_LEADER, kind)];
+        let is_hoarding = kind == AdversaryKind::HoardingLeader;
+        if is_hoarding {
+            self.keep_journals_short();
+        }
+        let every_ms = if is_hoarding { 1_000 } else { 60 + self.random.index(40) };
+        self.steady_load(every_ms, self.scenario.heal_ms);
+    }
+
+    /// The invariants search a journal for each statement that leaves.
+    const fn keep_journals_short(&mut self) {
+        (self.scenario.segment_bytes, self.scenario.checkpoint_interval) = (1 << 20, 4);
+    }
+
+    /// The command reaches all replicas just before.
+    fn narrow_links(&mut self) {
+        self.keep_journals_short();
+        let (at, bytes) = (self.follower(), self.random.between(200_000, 500_000));
+        self.submit(0, at, bytes);
+        self.scenario.heal_ms = self.random.between(90_000, 130_000);
+        self.scenario.faults.push((1, Fault::Narrow { most_bytes: 100_000 }));
+    }
+
+    fn large_commands(&mut self) {
+        self.keep_journals_short();
+        self.steady_load(2_000, 10_000);
+        for _ in 0..4 {
+            let (at_ms, at) = (self.random.below(9_000), self.follower());
+            let bytes = self.random.between(50_000, 1_000_000);
+            self.submit(at_ms, at, bytes);
+            let (victim, away_ms) = (self.replicas()[self.random.index(4)], self.random.between(1, 1_500));
+            let after_ms = self.random.below(200);
+            self.crash(at_ms + after_ms, victim, away_ms);
+        }
+        let (at_ms, part) = (self.random.below(8_000), vec![FIRST_LEADER, self.follower()]);
+        self.scenario.faults.push((at_ms, Fault::Partition { part, for_ms: 2_000 }));
+    }
+
+    /// The world submits the load. Under PBFT, one replica's single commands may reach the primary only behind the others' backlogs.
+    fn overload(&mut self) {
+        self.keep_journals_short();
+        let delay = Delay::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };
+        (self.scenario.weather, self.scenario.heal_ms) = (Weather { delay, ..Weather::CALM }, 6_000);
+        let from = ReplicaIndex::new(3);
+        (0..6).for_each(|second| self.submit(second * 1_000, from, 0));
+        if self.scenario.protocol == Protocol::Pbft && self.random.chance(500) {
+            self.scenario
+                .faults
+                .push((0, Fault::Cut { from, to: FIRST_LEADER, for_ms: self.scenario.heal_ms }));
+        }
+    }
+
+    fn late_messages(&mut self) {
+        for start_ms in [100, 3_400, 6_700] {
+            let victim = self.follower();
+            let lifted_ms = start_ms + self.random.between(150, 250);
+            for peer in self.replicas().into_iter().filter(|peer| *peer != victim) {
+                self.scenario.faults.extend([
+                    (start_ms, Fault::Cut { from: victim, to: peer, for_ms: 2_500 }),
+                    (start_ms, Fault::Clog { from: peer, to: victim, for_ms: 1_500 }),
+                    (lifted_ms, Fault::Clog { from: peer, to: victim, for_ms: 0 }),
+                ]);
+            }
+            for at_ms in [start_ms + 1, lifted_ms + 1, lifted_ms + 2] {
+                self.submit(at_ms, FIRST_LEADER, 0);
+            }
+            self.crash(start_ms + 500, victim, 10);
+            self.crash(start_ms + 1_700, victim, 10);
+        }
+    }
+
+    fn older_journal(&mut self) {
+        let (replica, damage) = (self.follower(), Damage::OlderCopy);
+        self.scenario.damaged = vec![(replica, damage)];
+        self.steady_load(300, 10_000);
+        let copied_ms = self.random.between(500, 5_000);
+        let damaged_ms = copied_ms + self.random.below(4_000);
+        self.scenario.faults.extend([
+            (copied_ms, Fault::Copy { replica }),
+            (damaged_ms, Fault::Damage { replica, damage, away_ms: 100 }),
+        ]);
+    }
+}

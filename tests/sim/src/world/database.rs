@@ -1,0 +1,77 @@
+//! What each replica's database records of its journal, and the check at a start.
+//!
+//! The record comes from what left on the wire, not from the replica's own account. Invariants: no whole journal is refused, and no
+//! replica with a database starts on a journal that lacks a recorded signature.
+
+use std::collections::BTreeMap;
+
+use super::{Seat, World};
+use crate::{disk::Crash, letter::Words, stress::Stress};
+use quorate_consensus::{Message, PbftMessage, PrePrepare, Slot};
+use quorate_cycle::JournalMark;
+use quorate_types::{Epoch, Height, ReplicaIndex};
+
+const EPOCH: Epoch = Epoch::new(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Databases {
+    newest_vote: BTreeMap<ReplicaIndex, Slot>,
+    recorded: BTreeMap<ReplicaIndex, JournalMark>,
+}
+
+impl Databases {
+    pub(super) fn sent(&mut self, replica: ReplicaIndex, words: &Words) {
+        let slot = if let Words::Consensus(Message::Vote(vote)) = words {
+            Slot::view(vote.view)
+        } else if let Words::Consensus(Message::Pbft(
+            PbftMessage::Prepare(vote)
+            | PbftMessage::Commit(vote)
+            | PbftMessage::PrePrepare(PrePrepare { prepare: vote, .. }),
+        )) = words
+        {
+            Slot { view: vote.view, height: vote.height }
+        } else {
+            return;
+        };
+        let newest = self.newest_vote.entry(replica).or_default();
+        *newest = slot.max(*newest);
+    }
+
+    pub(super) fn newest_vote(&self, replica: ReplicaIndex) -> Slot {
+        self.newest_vote.get(&replica).copied().unwrap_or_default()
+    }
+
+    /// Blocks before the first vote are left out: a journal that has lost all of those is refused although no signature is missing.
+    pub(super) fn store(&mut self, replica: ReplicaIndex, height: Height) {
+        if let Some(signed) = self.newest_vote.get(&replica).copied() {
+            self.recorded.insert(replica, JournalMark { epoch: EPOCH, signed, height });
+        }
+    }
+}
+
+impl World<'_> {
+    /// Returns whether a replica that has just opened its journal may run. In random seeds it always does, as if it had no database.
+    pub(super) fn check_journal(&mut self, replica: ReplicaIndex) -> bool {
+        let Some(Seat::Honest(node)) = self.seats.get_mut(&replica) else { return true };
+        let Some((core, recorded)) = node.core().zip(self.databases.recorded.get(&replica)) else {
+            return true;
+        };
+        let found = JournalMark { epoch: EPOCH, signed: core.signed_slot(), height: core.committed_height() };
+        let is_refused = found.is_older_than(*recorded);
+        let is_whole = self.scenario.is_sound(replica) && self.scenario.plants.is_empty();
+        self.invariants
+            .claim(!(is_refused && is_whole), || format!("{replica}'s database refuses its whole journal"));
+        if self.scenario.stress != Some(Stress::OlderJournal) {
+            return true;
+        }
+        self.invariants.claim(is_refused || found.signed >= recorded.signed, || {
+            format!("{replica} starts on a journal that lacks signatures of which its database knows")
+        });
+        if is_refused {
+            node.crash(Crash::Process);
+            self.gone.insert(replica);
+            *self.faults.entry("journal refused by the database").or_default() += 1;
+        }
+        !is_refused
+    }
+}

@@ -1,0 +1,145 @@
+//! What replicas owe beyond safety: commands within a deadline, bounded memory, a steady view under overload, and a return to voting.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Event, Seat, Submitted, World, liveness_bound_ms};
+use crate::{
+    letter::Words,
+    scenario::{Fault, Submission},
+    stress::Stress,
+};
+use quorate_consensus::{Command, Core, Input, Message, PbftMessage, Slot};
+use quorate_knowledge::conduct::Fact;
+use quorate_types::{Protocol, ReplicaIndex};
+
+/// The commands that each loaded replica keeps waiting: more than two blocks.
+const BACKLOG: usize = 9_000;
+
+/// The commands of one batch, and the time between two top-ups in milliseconds.
+const BATCH: usize = 1_000;
+const TOP_UP_MS: u64 = 200;
+
+/// The replicas from r0 on that submit the overload.
+const LOADED: usize = 3;
+
+/// How much waiting commands may keep alive beyond twice their size: 8 MB between two compactions, and one block.
+const SPARE_BYTES: usize = 14 << 20;
+
+/// How many commands follow a run, half a second apart. A replica may miss a vote by chance, but not so many.
+const PROBES: u64 = 8;
+
+impl World<'_> {
+    fn core(&self, replica: ReplicaIndex) -> Option<&Core> {
+        let Some(Seat::Honest(node)) = self.seats.get(&replica) else { return None };
+        node.core()
+    }
+
+    fn sound(&self) -> impl Iterator<Item = ReplicaIndex> {
+        self.everybody.iter().copied().filter(|replica| self.scenario.is_sound(*replica))
+    }
+
+    /// Starts the deadline of the newest submitted command.
+    pub(super) fn start_deadline(&mut self) {
+        if let Some(deadline_ms) = self.scenario.stress.and_then(Stress::deadline_ms) {
+            self.push(self.now_ms + deadline_ms, Event::Deadline(self.submitted.len() - 1));
+        }
+    }
+
+    pub(super) fn invariant_committed_by_the_deadline(&mut self, place: usize) {
+        let Submitted { command, at, .. } = &self.submitted[place];
+        let lacking = self.sound().find(|replica| !self.invariants.has_committed(*replica, command.digest()));
+        self.invariants.claim(lacking.is_none(), || format!("a command of {at} has missed its deadline"));
+    }
+
+    /// Tops up the backlogs. Only the last command of each batch gets a deadline, because the others are ahead of it.
+    pub(super) fn overload(&mut self) {
+        for at in self.everybody.clone().into_iter().take(LOADED) {
+            let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);
+            for _ in 0..(LOADED * BACKLOG).saturating_sub(waiting).div_ceil(LOADED * BATCH).min(3) {
+                let head = |number| (format!("{} {number}", self.submitted.len()), []);
+                let batch = Command::many(&Vec::from_iter((0..BATCH).map(head))).expect("they are small");
+                batch.iter().for_each(|command| self.invariants.submitted(command));
+                let Some(Seat::Honest(node)) = self.seats.get_mut(&at) else { continue };
+                let (command, incarnation) = (batch[BATCH - 1].clone(), Some(node.incarnation()));
+                let queued = node.handle(self.now_ms, Input::QueueAll(batch));
+                if node.handle(self.now_ms, Input::Seal).and(queued).is_ok() {
+                    self.submitted.push(Submitted { command, at, incarnation });
+                    self.start_deadline();
+                }
+                self.pump(at);
+            }
+        }
+        if self.now_ms + TOP_UP_MS < self.scenario.heal_ms {
+            self.push(self.now_ms + TOP_UP_MS, Event::Overload);
+        }
+    }
+
+    pub(super) fn invariant_overload_changes_no_view(&mut self, replica: ReplicaIndex, words: &Words) {
+        let gives_up = matches!(
+            words,
+            Words::Consensus(Message::Timeout(_) | Message::Pbft(PbftMessage::ViewChange(_)))
+        );
+        let is_overload = self.scenario.stress == Some(Stress::Overload);
+        self.invariants.claim(!(gives_up && is_overload), || {
+            format!("{replica} gives an honest leader up under overload")
+        });
+    }
+
+    pub(super) fn invariant_waiting_commands_hold_little_memory(&mut self, replica: ReplicaIndex) {
+        let Some((needed, held)) = self.core(replica).map(Core::pending_memory) else { return };
+        self.invariants.claim(held <= 2 * needed + SPARE_BYTES, || {
+            format!("{replica} holds {held} bytes for waiting commands of {needed}")
+        });
+    }
+
+    /// Ends a run that has been judged, or first submits more commands to see that every sound replica votes on them.
+    ///
+    /// An adversary may keep its proposals from a replica, one that stays slow may get none in time, and
+    /// without suspicions a PBFT replica may wait alone for the next view.
+    pub(super) fn conclude(&mut self) {
+        // A replica that is alone sends no votes.
+        let signed = |replica| {
+            let (core, is_alone) = (self.core(replica)?, self.scenario.replicas == 1);
+            Some((replica, if is_alone { core.signed_slot() } else { self.databases.newest_vote(replica) }))
+        };
+        let stays_slow = |(at_ms, fault): &(u64, Fault)| {
+            *at_ms > self.scenario.heal_ms && matches!(fault, Fault::Slow { .. })
+        };
+        let now: BTreeMap<ReplicaIndex, Slot> = self.sound().filter_map(signed).collect();
+        let is_owed = self.scenario.stress.is_some()
+            || self.scenario.adversaries.is_empty()
+                && !self.scenario.faults.iter().any(stays_slow)
+                && (self.scenario.protocol != Protocol::Pbft || self.scenario.uses_suspicions());
+        if let (None, true, Some(at)) = (&self.before_probes, is_owed, now.keys().next().copied()) {
+            self.before_probes = Some(now);
+            self.events.retain(|_, event| !matches!(event, Event::Judge));
+            for number in 0..PROBES {
+                let at_ms = self.now_ms + 500 * number;
+                self.push(at_ms, Event::Submit(self.scenario.submissions.len()));
+                self.scenario.submissions.push(Submission { at_ms, at, body: Vec::new() });
+            }
+            let bound_ms = liveness_bound_ms(self.scenario.replicas);
+            return self.push(self.now_ms + bound_ms + 500 * PROBES, Event::Judge);
+        }
+        for (replica, before) in self.before_probes.iter().flatten() {
+            self.invariants
+                .claim(now.get(replica) > Some(before), || format!("{replica} does not vote again"));
+        }
+        self.invariant_patterns_clear();
+        self.finished = true;
+    }
+
+    /// Random seeds end too soon after their faults for that.
+    fn invariant_patterns_clear(&mut self) {
+        let mut open = BTreeSet::new();
+        for (_, fact) in self.chronicle.facts() {
+            if let Fact::PatternBegan { replica, noted } = fact {
+                open.insert((*replica, noted.pattern));
+            } else if let Fact::PatternEnded { replica, pattern } = fact {
+                open.remove(&(*replica, *pattern));
+            }
+        }
+        let is_owed = self.scenario.stress == Some(Stress::Pauses);
+        self.invariants.claim(open.is_empty() || !is_owed, || format!("patterns do not clear: {open:?}"));
+    }
+}

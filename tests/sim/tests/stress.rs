@@ -1,0 +1,26 @@
+//! The stress scenarios, over a few seeds. `just stress` runs many more.
+
+use quorate_sim::{
+    Report, run,
+    stress::{Stress, scenario},
+};
+use quorate_types::Protocol;
+
+#[test]
+fn every_protocol_bears_every_stress() {
+    let mut report = Report::default();
+    for protocol in Protocol::ALL {
+        for seed in 0..Stress::ALL.len() as u64 {
+            let outcome = run(scenario(seed, Some(protocol)));
+            let name = protocol.name();
+            assert_eq!(
+                outcome.violation, None,
+                "replay: quorate-sim stress --protocol {name} --seed {seed} --trace"
+            );
+            report.add(&outcome);
+        }
+    }
+    for fault in ["narrow links", "journal refused by the database", "partition", "clogged link"] {
+        assert!(report.faults.contains_key(fault), "{}", report.details());
+    }
+}
