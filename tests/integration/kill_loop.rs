@@ -22,19 +22,18 @@ use std::{
 use crate::harness::{
     adversaries,
     cluster::{Cluster, Options, REPLICAS},
+    founded::asking,
     http, journal,
     processes::{self, Signal},
 };
 use client::Client;
 use knowledge::Knowledge;
-use quorate_config::founding::Layout;
-use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::clock::Stopwatch;
-use quorate_types::{Committee, Millis, ReplicaIndex};
+use quorate_types::{Committee, Millis, Protocol, ReplicaIndex};
 use statements::Statements;
 
-/// How many replicas are killed in CI.
-const KILLS: usize = 50;
+/// How many replicas are killed in CI, under each protocol.
+const KILLS: usize = 20;
 
 /// The seat that listens.
 const LISTENER: usize = 3;
@@ -106,8 +105,7 @@ fn commits_above(cluster: &Cluster, place: usize, above: u64) -> Millis {
 /// Ends all replicas and looks at everything that they signed and stored.
 fn no_contradiction(cluster: &mut Cluster, wire: &Path) -> (Statements, Vec<Knowledge>) {
     cluster.end_replicas();
-    let root = fs::read(Layout::of(cluster.folder().to_owned()).root()).expect("the cluster is founded");
-    let committee = VerifiedRoot::first(&root).expect("the cluster ran with it").committee().clone();
+    let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
     let statements = statements_of(cluster, wire, committee);
     let stored: Vec<Knowledge> =
         KILLED.iter().map(|place| Knowledge::read(&cluster.replica_file(*place))).collect();
@@ -126,13 +124,59 @@ fn statements_of(cluster: &Cluster, wire: &Path, committee: Committee) -> Statem
 }
 
 #[test]
-fn replicas_killed_at_any_moment_contradict_nothing_and_lose_nothing_that_was_acknowledged() {
+fn replicas_killed_at_any_moment_under_hotstuff_2() {
+    kill_at_any_moment(Protocol::HotStuff2, &["vote", "timeout"]);
+}
+
+#[test]
+fn replicas_killed_at_any_moment_under_chained_hotstuff() {
+    kill_at_any_moment(Protocol::ChainedHotStuff, &["vote", "timeout"]);
+}
+
+#[test]
+fn replicas_killed_at_any_moment_under_pbft() {
+    kill_at_any_moment(Protocol::Pbft, &["prepare", "commit", "suspicion", "view change", "new view"]);
+}
+
+/// Moves the cluster to an epoch with this protocol, unless it agrees by that already.
+fn agree_by(cluster: &Cluster, protocol: Protocol) {
+    if protocol == Protocol::default() {
+        return;
+    }
+    let http: Vec<_> = (0..REPLICAS).map(|place| cluster.http(place)).collect();
+    let run = |command: &str| asking(&http, cluster.folder(), &[], command);
+    let said = run(&format!("cluster propose next.toml --protocol {}", protocol.name()));
+    let fingerprint = said.rsplit(": ").next().expect("it is last").trim().replace(' ', "");
+    for owner in 0..3 {
+        let flags =
+            format!("--owner-key owners/owner-{owner}.key --root root-2.json --fingerprint {fingerprint}");
+        run(&format!("cluster sign next.toml --after root.json {flags}"));
+    }
+    run("cluster submit root-2.json");
+    for place in 0..REPLICAS {
+        cluster.eventually("the next epoch", || {
+            cluster.status(place).filter(|it| it.epoch.number() == 2 && it.is_ready())
+        });
+    }
+}
+
+/// Replicas contradict nothing, and lose nothing that was acknowledged. The listener must hear the protocol's `kinds` of statements.
+#[expect(clippy::print_stdout, reason = "the figures are for people")]
+fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
     let mut cluster = Cluster::start(&quick());
     let engine = cluster.engine();
+    agree_by(&cluster, protocol);
     let wire = listen(&mut cluster);
     let addresses = KILLED.iter().map(|place| cluster.http(*place)).collect();
     let client = Client::start(cluster.folder(), addresses);
+    // A leader stays away until it is replaced, which a quick restart does not force.
+    let view = cluster.status(0).expect("it runs").view.number();
+    let leader = (usize::try_from(view).expect("it is small") % REPLICAS).min(KILLED.len() - 1);
+    let other = (leader + 1) % KILLED.len();
+    cluster.kill(&[leader]);
+    commits_above(&cluster, other, height(&cluster, other).expect("it runs") + 8);
+    cluster.restart(leader);
     let (mut choices, mut killed, mut rounds, mut slowest) = (Choices(7), 0, 0, Millis::ZERO);
     while killed < kills {
         engine.wait_for_slots(if rounds % 4 < 2 { BACKLOG } else { 0 });
@@ -172,7 +216,7 @@ fn replicas_killed_at_any_moment_contradict_nothing_and_lose_nothing_that_was_ac
     let evidence = stored[0].rows("evidence", 0, common);
     assert!(evidence.is_empty(), "honest replicas are accused: {evidence:?}");
     let heard = &statements.heard;
-    for kind in ["vote", "proposal", "timeout", "report", "endorsement"] {
+    for kind in ["proposal", "report", "endorsement"].iter().chain(kinds) {
         assert!(heard.contains_key(kind), "the listener heard no {kind}: {heard:?}");
     }
     println!(

@@ -22,6 +22,7 @@ use quorate_consensus_io::{
     transport::{Class, LinkSender, Links, LinksConfig, LinksStatus, Past},
 };
 use quorate_disk::{FileDisk, SALT_BYTES, Salt};
+use quorate_documents::rules::Rules;
 use quorate_replica::Membership;
 use quorate_runtime::{clock::wall_clock, http::server, lifecycle::asked_to_end};
 use quorate_types::Millis;
@@ -38,10 +39,10 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
         me: membership.me,
         secret: membership.key.clone(),
         listener: server::listen(config.listen).await?,
-        peers: config.peers.clone(),
+        peers: membership.addresses(config),
         now: wall_clock,
     })?;
-    let mut seat = Seat::take(config, membership, links.sender())?;
+    let mut seat = Seat::take(membership, links.sender())?;
     let mut wire = BufWriter::new(File::create(file)?);
     let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
     housekeeping.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -90,8 +91,8 @@ struct Seat {
 
 impl Seat {
     /// Goes on from what the replica's journal holds.
-    fn take(config: &ReplicaConfig, membership: Membership, links: LinkSender) -> anyhow::Result<Self> {
-        let Membership { root, genesis, me, key, .. } = membership;
+    fn take(membership: Membership, links: LinkSender) -> anyhow::Result<Self> {
+        let Membership { root, genesis, me, key, epochs } = membership;
         let identity = Identity { cluster: root.committee().cluster(), key: key.public().id() };
         let consensus = Config {
             committee: Arc::new(root.committee().clone()),
@@ -100,11 +101,15 @@ impl Seat {
             times: ViewTimes::default(),
             checkpoint_interval: genesis.parameters.checkpoint_interval,
         };
-        let disk = FileDisk::open(&config.data_dir.join("journal"))?;
+        let disk = FileDisk::open(&epochs.journal(root.committee().epoch()))?;
         // Nobody attacks this journal.
         let salt = Salt::new([0; SALT_BYTES]);
         let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-        let (history, core, _) = History::open(disk, journal, consensus)?;
+        let (history, mut core, _) = History::open(disk, journal, consensus)?;
+        if root.root().rules.and_then(Rules::numbered).unwrap_or(genesis.rules).suspects_before_view_changes()
+        {
+            core.enable_suspicions();
+        }
         Ok(Self { core, batches: Batches::new(me, LEAST_NAMED_BYTES), history, links })
     }
 

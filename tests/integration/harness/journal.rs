@@ -44,6 +44,8 @@ pub(crate) struct Rules {
     /// What was said of the states after these heights.
     pub(crate) checkpoints: BTreeMap<Height, Digest>,
     pub(crate) committed: BTreeMap<Height, BlockId>,
+    /// What was said in PBFT, by kind, view and height.
+    pub(crate) pbft: BTreeMap<(&'static str, View, Height), Digest>,
     last_timeout: Option<View>,
     last_checkpoint: Option<Height>,
     /// The newest slot of each kind of statement in PBFT.
@@ -54,9 +56,15 @@ pub(crate) struct Rules {
     signed: Signed,
 }
 
-/// Where a replica's journal lies.
+/// Where the journal of a replica's newest epoch lies.
 pub(crate) fn folder(replica_file: &Path) -> PathBuf {
-    config(replica_file).data_dir.join("journal")
+    let member = member(replica_file);
+    member.epochs.journal(member.root.committee().epoch())
+}
+
+/// Who a replica is in its newest epoch.
+pub(crate) fn member(replica_file: &Path) -> Membership {
+    Membership::read(&config(replica_file)).expect("the replica ran with these keys")
 }
 
 /// What a replica runs with.
@@ -78,12 +86,11 @@ pub(crate) fn check(replica_file: &Path) -> Signed {
 /// # Panics
 /// With the contradiction.
 pub(crate) fn read(replica_file: &Path) -> Rules {
-    let config = config(replica_file);
-    let member = Membership::read(&config).expect("the replica ran with these keys");
+    let member = member(replica_file);
     let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
     let salt = Salt::new([7; SALT_BYTES]);
     let journal_config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-    let disk = FileDisk::open(&config.data_dir.join("journal")).expect("the replica has ended");
+    let disk = FileDisk::open(&folder(replica_file)).expect("the replica has ended");
     let mut rules = Rules::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
         RECORD => rules.record(borsh::from_slice(entry.payload).expect("a record decodes")),
@@ -153,12 +160,21 @@ impl Rules {
 
     /// In PBFT each height of a view has votes of its own, and a replica comes to them in their order.
     fn pbft(&mut self, record: PbftRecord) {
-        let (kind, slot) = match record {
-            PbftRecord::Prepare(vote) => ("prepare", (vote.view, vote.height)),
-            PbftRecord::Commit { vote, .. } => ("commit", (vote.view, vote.height)),
-            PbftRecord::ViewChange(change) => ("view change", (change.view, Height::ZERO)),
-            PbftRecord::NewView(_) | PbftRecord::Prepared(_) | PbftRecord::Suspected(_) => return,
+        let (kind, slot, said) = match record {
+            PbftRecord::Prepare(vote) => ("prepare", (vote.view, vote.height), vote.block),
+            PbftRecord::Commit { vote, .. } => ("commit", (vote.view, vote.height), vote.block),
+            PbftRecord::ViewChange(change) => (
+                "view change",
+                (change.view, Height::ZERO),
+                Digest::of_value(&(change.decided, change.prepared)),
+            ),
+            // A backup stores the primary's too, which must be the same for all.
+            PbftRecord::NewView(new) => {
+                ("new view", (new.view, Height::ZERO), Digest::of_value(&new.changes))
+            }
+            PbftRecord::Prepared(_) | PbftRecord::Suspected(_) => return,
         };
+        self.pbft.insert((kind, slot.0, slot.1), said);
         self.signed.votes += 1;
         let earlier = self.slots.insert(kind, slot);
         assert!(earlier < Some(slot), "a {kind} in {slot:?} after one in {earlier:?}");

@@ -41,8 +41,7 @@ impl Client {
     pub(crate) fn start(folder: &Path, replicas: Vec<SocketAddr>) -> Self {
         let layout = Layout::of(folder.to_owned());
         let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
-        let root = std::fs::read(layout.root()).expect("the cluster is founded");
-        let root = VerifiedRoot::first(&root).expect("the cluster runs with it");
+        let root = crate::harness::journal::member(&layout.replica_config(0)).root;
         let ended = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&ended);
         let thread = std::thread::spawn(move || {

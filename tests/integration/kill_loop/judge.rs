@@ -11,15 +11,15 @@ use borsh::BorshSerialize;
 use super::statements::Statements;
 use crate::harness::journal::Rules;
 use quorate_consensus::{
-    Block, Checkpoint, CheckpointVote, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView,
-    Snapshot, Timeout, TimeoutCertificate, Vote,
+    Block, Checkpoint, CheckpointVote, Message, Payload, PbftMessage, Proposal, QuorumCertificate,
+    SignedTimeoutView, Snapshot, Timeout, TimeoutCertificate, Vote,
     certify::{Endorsement, Subject, SubjectKind},
 };
 use quorate_consensus_io::task::Frame;
 use quorate_documents::observation::{Missed, ReportHeader, WindowSummary};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{
-    Committee, Digest, Epoch, ReplicaIndex, SecretKey, Signature, StatementKind, UnixMillis, View,
+    Committee, Digest, Epoch, Protocol, ReplicaIndex, SecretKey, Signature, StatementKind, UnixMillis, View,
     WindowIndex, statement_bytes,
 };
 
@@ -176,13 +176,17 @@ fn committing(block: &Block) -> Rules {
 
 /// What the judge says: nothing, or how it names the first contradiction.
 fn judged(shown: &Shown) -> Option<String> {
+    judged_by(Protocol::HotStuff2, shown)
+}
+
+fn judged_by(protocol: Protocol, shown: &Shown) -> Option<String> {
     let mut wire = Vec::new();
     for (from, frame) in &shown.frames {
         let frame = borsh::to_vec(frame).expect("memory takes all");
         (ReplicaIndex::new(*from), frame).serialize(&mut wire).expect("memory takes all");
     }
     let judge = || {
-        let mut statements = Statements::new(committee());
+        let mut statements = Statements::new(committee().agreeing_by(protocol));
         statements.heard_on_the_wire(&wire);
         for (of, journal) in &shown.journals {
             statements.journal(ReplicaIndex::new(*of), journal);
@@ -335,5 +339,41 @@ fn the_judge_names_every_contradiction() {
     for (name, expected, shown) in cases {
         let said = judged(&shown).unwrap_or_default();
         assert!(said.contains(expected), "{name}: {said:?}");
+    }
+}
+
+#[test]
+fn the_judge_names_contradictions_in_pbft() {
+    const PBFT: u8 = 3;
+    let (one, other) = (first(0), first(1));
+    let signed = |kind, voter, view: u64, block: &Block| {
+        let view = View::new(view);
+        let signature = sign(voter, kind, PBFT, &(view, block.height(), block.id()));
+        Vote { view, signature, ..vote(voter, block) }
+    };
+    let prepare = |view, block| PbftMessage::Prepare(signed(StatementKind::Prepare, 0, view, block));
+    let decided = |voters: &[u16], view, block: &Block| {
+        let votes = voters.iter().map(|voter| signed(StatementKind::Commit, *voter, view, block));
+        let signatures = votes.map(|vote| (vote.voter, vote.signature)).collect();
+        let view = View::new(view);
+        let decided = QuorumCertificate { view, height: block.height(), block: block.id(), signatures };
+        PbftMessage::Status(quorate_consensus::Status { view, decided })
+    };
+    let commit = PbftMessage::Commit(signed(StatementKind::Commit, 0, 1, &other));
+    let cases = [
+        (None, [prepare(1, &one), prepare(2, &other)]),
+        (Some("say different things"), [prepare(1, &one), prepare(1, &other)]),
+        (Some("say different things"), [commit, decided(&[0, 1, 2], 1, &one)]),
+        (Some("different blocks committed"), [decided(&[0, 1, 2], 1, &one), decided(&[1, 2, 3], 2, &other)]),
+        (Some("a certificate of 2"), [prepare(1, &one), decided(&[0, 1], 1, &one)]),
+        (Some("did not sign"), [prepare(1, &one), PbftMessage::Prepare(vote(0, &one))]),
+    ];
+    for (expected, messages) in cases {
+        let said = judged_by(Protocol::Pbft, &Shown::messages(messages.map(Message::Pbft)));
+        assert_eq!(said.is_some(), expected.is_some(), "{said:?}");
+        assert!(
+            said.as_ref().zip(expected).is_none_or(|(said, expected)| said.contains(expected)),
+            "{said:?}"
+        );
     }
 }

@@ -11,10 +11,9 @@ use std::{
     time::Duration,
 };
 
-use sqlx::{Connection as _, PgConnection};
 use tokio::runtime::Runtime;
 
-use super::{BACKLOG, Client, Cluster, Options, REPLICAS, height, history, http, journal, processes, quick};
+use super::{BACKLOG, Client, Cluster, Options, REPLICAS, height, history, http, processes, quick};
 use crate::harness;
 use quorate_api::status::StatusSnapshot;
 use quorate_config::{
@@ -55,13 +54,12 @@ fn recovery_takes_this_long() {
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     println!("load average: {load}\n| what | median | least | most | times |\n|---|---|---|---|---|");
     let mut measured = Measured::start();
-    let kinds: [(&str, Measure); 6] = [
+    let kinds: [(&str, Measure); 5] = [
         ("Postgres is back, until a database holds what was committed meanwhile", Measured::postgres_away),
         ("leader killed, until another replica has the next block", Measured::leaders_killed),
         ("a replica without which there is no quorum started again, until the next block", Measured::needed),
         ("all four started again at once, until the next block", Measured::all_killed),
         ("two of four go on after they stood still for 10 s, until the next block", Measured::stood_still),
-        ("started with an empty disk and database, until it has all blocks", Measured::empty_disk),
     ];
     for (what, measure) in kinds {
         println!("{}", row(what, measure(&mut measured)));
@@ -202,25 +200,6 @@ impl Measured {
         };
         (0..MEASURED_LONGER).map(one).collect()
     }
-
-    /// Its journal is gone with the disk: it follows, and signs nothing any more.
-    fn empty_disk(&mut self) -> Vec<Millis> {
-        let one = |_| {
-            self.cluster.kill(&[LAST]);
-            fs::remove_dir_all(journal::folder(&self.cluster.replica_file(LAST))).expect("it is there");
-            let server = self.server.as_ref().expect("it runs");
-            self.runtime.block_on(async {
-                let mut admin = PgConnection::connect(&server.url("postgres")).await.expect("it runs");
-                let drop = sqlx::raw_sql("DROP DATABASE quorate_r3 WITH (FORCE)");
-                drop.execute(&mut admin).await.expect("it was there");
-                server.ensure_database("quorate_r3").await.expect("it is gone");
-            });
-            let newest = self.height(0);
-            self.cluster.start_again(LAST);
-            self.until(LAST, |status| status.height.number() >= newest)
-        };
-        (0..MEASURED_LONGER).map(one).collect()
-    }
 }
 
 impl Drop for Measured {
@@ -306,19 +285,17 @@ fn restarts_with_a_history() -> Vec<Millis> {
 
 /// How long one without anything takes until it has the same from its peers.
 fn joins_a_history() -> Vec<Millis> {
-    let founded = Founded::new(LAST);
-    let peers: Vec<Running> = (0..LAST).map(|place| founded.start(place)).collect();
-    (0..LAST).for_each(|place| founded.until_whole(place));
     let measure = |_| {
+        // Peers that have met the replica would show that this is not its first start.
+        let founded = Founded::new(LAST);
+        let peers: Vec<Running> = (0..LAST).map(|place| founded.start(place)).collect();
+        (0..LAST).for_each(|place| founded.until_whole(place));
         let watch = Stopwatch::start();
         let replica = founded.start(LAST);
         founded.until_whole(LAST);
         let taken = watch.elapsed();
-        drop(replica);
-        fs::remove_dir_all(journal::folder(&founded.files[LAST])).expect("it is there");
+        drop((replica, peers));
         taken
     };
-    let taken = (0..MEASURED_LONGER).map(measure).collect();
-    drop(peers);
-    taken
+    (0..MEASURED_LONGER).map(measure).collect()
 }

@@ -6,6 +6,8 @@
 //! checked, so that nobody is blamed for what another sent. Invariant: it stops at the first contradiction and names
 //! both places where it was seen.
 
+mod pbft;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -25,7 +27,7 @@ use quorate_consensus::{
 };
 use quorate_consensus_io::task::Frame;
 use quorate_knowledge::log::command::ControlCommand;
-use quorate_types::{Committee, Digest, Height, ReplicaIndex, Signature, View, WindowIndex};
+use quorate_types::{Committee, Digest, Height, Protocol, ReplicaIndex, Signature, View, WindowIndex};
 
 /// More than two thirds of the replicas.
 const QUORUM: usize = REPLICAS - (REPLICAS - 1) / 3;
@@ -40,9 +42,6 @@ mod kind {
     pub(super) const ENDORSEMENT: u8 = 7;
 }
 
-/// The number of HotStuff-2.
-const HOTSTUFF2: u8 = 1;
-
 /// Statements that are not consensus messages belong to no protocol.
 const NO_PROTOCOL: u8 = 0;
 
@@ -55,6 +54,8 @@ enum Slot {
     Endorsement(Subject),
     Report(WindowIndex),
     Checkpoint(Height),
+    /// By kind, view and height.
+    Pbft(&'static str, View, Height),
 }
 
 impl Slot {
@@ -62,13 +63,15 @@ impl Slot {
     fn is_in_the_order_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Endorsement(one), Self::Endorsement(two)) => one.kind == two.kind,
+            (Self::Pbft(one, ..), Self::Pbft(two, ..)) => one == two,
             (
                 Self::Vote(_)
                 | Self::Proposal(_)
                 | Self::Timeout(_)
                 | Self::Endorsement(_)
                 | Self::Report(_)
-                | Self::Checkpoint(_),
+                | Self::Checkpoint(_)
+                | Self::Pbft(..),
                 _,
             ) => std::mem::discriminant(self) == std::mem::discriminant(other),
         }
@@ -127,6 +130,15 @@ impl Statements {
         self.committed.len()
     }
 
+    /// The protocol's number, as docs/formats.md has it.
+    const fn protocol(&self) -> u8 {
+        match self.committee.protocol() {
+            Protocol::HotStuff2 => 1,
+            Protocol::ChainedHotStuff => 2,
+            Protocol::Pbft => 3,
+        }
+    }
+
     fn say(&mut self, who: ReplicaIndex, slot: Slot, what: Digest) {
         let source = &self.source;
         let key = (who, slot);
@@ -179,16 +191,21 @@ impl Statements {
         self.committed_by_the_wire();
     }
 
-    /// A block is committed by a certificate for a child of the very next view that rests on its own certificate.
+    /// HotStuff-2 commits a block with certificates for it and a child in consecutive views. Chained HotStuff needs a grandchild too.
     fn committed_by_the_wire(&mut self) {
+        let follows_its_parent = |block: &&Seen| {
+            let is_next = block.justified.number() + 1 == block.view.number();
+            is_next && block.parent == block.justified_block && block.justified > View::ZERO
+        };
         let mut committed = Vec::new();
         for (view, (block, _)) in &self.certified {
-            let Some(child) = self.blocks.get(block) else { continue };
-            assert_eq!(child.view, *view, "a certificate of another view than its block's");
-            let is_next = child.justified.number() + 1 == child.view.number();
-            if is_next && child.parent == child.justified_block && child.justified_height > Height::ZERO {
-                committed.push((child.justified_height, child.parent));
+            let Some(newest) = self.blocks.get(block) else { continue };
+            assert_eq!(newest.view, *view, "a certificate of another view than its block's");
+            let mut child = Some(newest).filter(follows_its_parent);
+            if self.committee.protocol() == Protocol::ChainedHotStuff {
+                child = child.and_then(|it| self.blocks.get(&it.parent)).filter(follows_its_parent);
             }
+            committed.extend(child.map(|child| (child.justified_height, child.parent)));
         }
         committed.into_iter().for_each(|(height, block)| self.commit(height, block));
     }
@@ -206,7 +223,7 @@ impl Statements {
             }
             Frame::Consensus(Message::Vote(vote)) => {
                 let Vote { view, height, block, voter, signature } = vote;
-                self.signed(voter, (kind::VOTE, HOTSTUFF2), &(view, height, block), &signature);
+                self.signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
                 self.say(voter, Slot::Vote(view), block);
                 "vote"
             }
@@ -242,9 +259,7 @@ impl Statements {
                 self.votes(qc);
                 "checkpoint"
             }
-            Frame::Consensus(Message::Pbft(message)) => {
-                panic!("this committee agrees by HotStuff-2: {message:?}")
-            }
+            Frame::Consensus(Message::Pbft(message)) => self.pbft(from, message),
             Frame::Consensus(Message::BlockRequest(_)) => "block request",
             Frame::Consensus(Message::ChunkRequest(_)) => "chunk request",
             Frame::Consensus(Message::Chunks(_)) => "chunks",
@@ -271,14 +286,14 @@ impl Statements {
         let Proposal { block, entry, signature } = proposal;
         let certificates = Digest::of_value(&(block.justify(), &entry));
         let body = (block.view(), block.id(), certificates);
-        self.signed(block.proposer(), (kind::PROPOSAL, HOTSTUFF2), &body, &signature);
+        self.signed(block.proposer(), (kind::PROPOSAL, self.protocol()), &body, &signature);
         self.say(block.proposer(), Slot::Proposal(block.view()), said);
         self.block(&block);
         self.timeouts(entry);
     }
 
     fn timeout(&mut self, who: ReplicaIndex, view: View, high_qc: View, signature: &Signature) {
-        self.signed(who, (kind::TIMEOUT, HOTSTUFF2), &(view, high_qc), signature);
+        self.signed(who, (kind::TIMEOUT, self.protocol()), &(view, high_qc), signature);
         self.say(who, Slot::Timeout(view), of_view(high_qc));
     }
 
@@ -289,7 +304,7 @@ impl Statements {
         height: Height,
         signature: &Signature,
     ) {
-        self.signed(who, (kind::CHECKPOINT, HOTSTUFF2), checkpoint, signature);
+        self.signed(who, (kind::CHECKPOINT, self.protocol()), checkpoint, signature);
         self.say(who, Slot::Checkpoint(height), Digest::of_value(checkpoint));
     }
 
@@ -303,7 +318,10 @@ impl Statements {
             justified_height: justify.height,
         };
         self.blocks.insert(block.id(), seen);
-        self.votes(justify.clone());
+        // A PBFT block only links to its parent.
+        if self.committee.protocol() != Protocol::Pbft {
+            self.votes(justify.clone());
+        }
         for command in block.payload().commands() {
             self.command(command.head());
         }
@@ -311,14 +329,17 @@ impl Statements {
 
     /// The votes in a certificate, a quorum of distinct ones. Each certificate is looked at once.
     fn votes(&mut self, certificate: QuorumCertificate) {
-        if certificate.height == Height::ZERO || !self.certificates.insert(Digest::of_value(&certificate)) {
+        if self.committee.protocol() == Protocol::Pbft {
+            return self.pbft_certificate("commit", certificate);
+        }
+        if certificate.view == View::ZERO || !self.certificates.insert(Digest::of_value(&certificate)) {
             return;
         }
         let QuorumCertificate { view, height, block, signatures } = certificate;
         let signers: BTreeSet<ReplicaIndex> = signatures.iter().map(|(signer, _)| *signer).collect();
         assert!(signers.len() >= QUORUM, "a certificate of {} in view {view}", signers.len());
         for (voter, signature) in signatures {
-            self.signed(voter, (kind::VOTE, HOTSTUFF2), &(view, height, block), &signature);
+            self.signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
             self.say(voter, Slot::Vote(view), block);
         }
         let earlier = self.certified.insert(view, (block, height));
@@ -366,6 +387,9 @@ impl Statements {
             journal.endorsed.iter().map(|(subject, digest)| (Slot::Endorsement(subject.clone()), *digest)),
         );
         own.extend(journal.checkpoints.iter().map(|(height, said)| (Slot::Checkpoint(*height), *said)));
+        own.extend(
+            journal.pbft.iter().map(|((kind, view, height), said)| (Slot::Pbft(kind, *view, *height), *said)),
+        );
         let mut oldest: Vec<&Slot> = Vec::new();
         for slot in own.keys() {
             if !oldest.iter().any(|other| other.is_in_the_order_of(slot)) {

@@ -1,0 +1,112 @@
+//! What replicas sign in PBFT, restated from docs/formats.md.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Digest, Height, QUORUM, QuorumCertificate, REPLICAS, ReplicaIndex, Signature, Slot, Statements, View,
+    Vote,
+};
+use quorate_consensus::{NewView, PbftMessage, ViewChange};
+
+const PREPARE: u8 = 8;
+const COMMIT: u8 = 9;
+const VIEW_CHANGE: u8 = 10;
+const NEW_VIEW: u8 = 11;
+
+impl Statements {
+    /// Takes a message, and returns the name of its kind.
+    pub(super) fn pbft(&mut self, from: ReplicaIndex, message: PbftMessage) -> &'static str {
+        match message {
+            PbftMessage::PrePrepare(proposal) => {
+                assert_eq!(
+                    proposal.prepare.block,
+                    proposal.block.id(),
+                    "a proposal of another block than it signs"
+                );
+                self.block(&proposal.block);
+                self.pbft_vote("prepare", &proposal.prepare);
+                "proposal"
+            }
+            PbftMessage::Prepare(vote) => self.pbft_vote("prepare", &vote),
+            PbftMessage::Commit(vote) => self.pbft_vote("commit", &vote),
+            PbftMessage::ViewChange(change) => self.view_change(change),
+            PbftMessage::NewView(NewView { view, changes, signature }) => {
+                let primary =
+                    ReplicaIndex::new(u16::try_from(view.number() % REPLICAS as u64).expect("it is small"));
+                let said = Digest::of_value(&changes);
+                self.signed(primary, (NEW_VIEW, self.protocol()), &(view, said), &signature);
+                self.say(primary, Slot::Pbft("new view", view, Height::ZERO), said);
+                assert_quorum(changes.iter().filter(|it| it.view == view).map(|it| it.sender), view);
+                changes.into_iter().for_each(|change| _ = self.view_change(change));
+                "new view"
+            }
+            PbftMessage::Suspicion(suspicion) => self.suspicion(from, suspicion.view, &suspicion.signature),
+            PbftMessage::Suspected(certificate) => {
+                assert_quorum(certificate.signatures.iter().map(|(signer, _)| *signer), certificate.view);
+                for (signer, signature) in &certificate.signatures {
+                    self.suspicion(*signer, certificate.view, signature);
+                }
+                "suspicions"
+            }
+            PbftMessage::Status(status) => {
+                self.pbft_certificate("commit", status.decided);
+                "status"
+            }
+            PbftMessage::Decided(blocks) => {
+                for committed in blocks {
+                    self.block(&committed.block);
+                    self.pbft_certificate("commit", committed.certificate);
+                }
+                "block response"
+            }
+            PbftMessage::Wanted(_) | PbftMessage::Block(_) => "block",
+        }
+    }
+
+    fn pbft_vote(&mut self, kind: &'static str, vote: &Vote) -> &'static str {
+        let (Vote { view, height, block, voter, signature }, number) =
+            (vote, if kind == "commit" { COMMIT } else { PREPARE });
+        self.signed(*voter, (number, self.protocol()), &(view, height, block), signature);
+        self.say(*voter, Slot::Pbft(kind, *view, *height), *block);
+        kind
+    }
+
+    /// A quorum's commits decide a block.
+    pub(super) fn pbft_certificate(&mut self, kind: &'static str, certificate: QuorumCertificate) {
+        if certificate.view == View::ZERO || !self.certificates.insert(Digest::of_value(&certificate)) {
+            return;
+        }
+        let QuorumCertificate { view, height, block, signatures } = certificate;
+        assert_quorum(signatures.iter().map(|(signer, _)| *signer), view);
+        for (voter, signature) in signatures {
+            self.pbft_vote(kind, &Vote { view, height, block, voter, signature });
+        }
+        if kind == "commit" {
+            self.commit(height, block);
+        }
+    }
+
+    fn view_change(&mut self, change: ViewChange) -> &'static str {
+        let ViewChange { view, decided, prepared, sender, signature } = change;
+        let said = Digest::of_value(&(&decided, &prepared));
+        self.signed(sender, (VIEW_CHANGE, self.protocol()), &(view, said), &signature);
+        self.say(sender, Slot::Pbft("view change", view, Height::ZERO), said);
+        self.pbft_certificate("commit", decided);
+        prepared.into_iter().for_each(|prepared| self.pbft_certificate("prepare", prepared.certificate));
+        "view change"
+    }
+
+    /// A suspicion binds nobody, so only its signature is checked.
+    fn suspicion(&self, who: ReplicaIndex, view: View, signature: &Signature) -> &'static str {
+        let domain = (self.committee.cluster(), self.committee.epoch(), self.protocol());
+        let bytes = borsh::to_vec(&(b"quorate/suspicion/1\0", domain, view)).expect("memory takes all");
+        let key = self.committee.key(who).expect("replicas name members only");
+        assert!(key.verify(&bytes, signature).is_ok(), "a suspicion that {who} did not sign");
+        "suspicion"
+    }
+}
+
+fn assert_quorum(signers: impl Iterator<Item = ReplicaIndex>, view: View) {
+    let signers = BTreeSet::from_iter(signers).len();
+    assert!(signers >= QUORUM, "a certificate of {signers} in view {view}");
+}
