@@ -2,6 +2,7 @@
 //! this repository ships: the library, `quorate verify` and `examples/verify.py`, which shares no code with them.
 
 mod crafted;
+mod later_roots;
 mod mutations;
 mod requests;
 mod table;

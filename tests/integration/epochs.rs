@@ -2,6 +2,10 @@
 //!
 //! Invariant: every wait is for a condition, none is for a time.
 
+mod bad_days;
+mod drafts;
+mod readers;
+
 use std::{
     env, fs,
     net::SocketAddr,
@@ -177,6 +181,26 @@ fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
     let root = cluster.folder.path().join("root.json");
     let resume = format!("resume --target {TARGET} --operator-key operator.key --root root.json");
     asking(&cluster.http[..2], &cluster.layout.replica(1), &[&root], &resume);
+}
+
+/// Starts four replicas without databases, under load.
+fn running() -> (Cluster, Engine) {
+    let mut cluster = Cluster::found(&[const { None }; REPLICAS]);
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    (0..REPLICAS).for_each(|place| cluster.start(place));
+    let engine = Engine::start(cluster.http.clone());
+    engine.wait_for_slots(BACKLOG);
+    cluster.checkpoints(0, 1);
+    (cluster, engine)
+}
+
+/// Moves all four replicas to this epoch, and waits until they are in it.
+fn move_to(cluster: &Cluster, next: u64, protocol: &str) {
+    let change = Change::to(cluster, next);
+    let propose = change.typed(&format!("cluster propose next.toml --protocol {protocol}"));
+    asking(&cluster.http, cluster.folder.path(), &[], &propose);
+    assert!(submit_the_same(cluster, &change).wait().expect("it is a child").success());
+    (0..REPLICAS).for_each(|place| epoch(cluster, place, next));
 }
 
 /// Owners sign a root with which everything stays as it is, and one of them submits it; the process that does.

@@ -1,0 +1,71 @@
+//! Roots of later epochs, with every field that the program writes.
+
+use super::verifiers::{Documents, assert_all};
+use crate::harness::fixture::{cluster_of, owner_keys, plan, replica_keys, root, seal, sealed_plan};
+use quorate_documents::{
+    plan::Plan,
+    root::{EpochParameters, ROOT_TYPE, Recovery, Root},
+};
+use quorate_types::{Digest, Epoch, Height, Millis, Protocol};
+
+/// Every field is named, so that a new one does not compile until the script is shown to read it.
+fn later(protocol: Protocol, is_full: bool) -> Root {
+    let Root { mut replicas, owners, operators, owner_threshold, genesis, not_after, .. } = root();
+    replicas
+        .iter_mut()
+        .zip(7100..)
+        .for_each(|(replica, port)| replica.address = Some(format!("[::1]:{port}")));
+    Root {
+        v: 2,
+        cluster: cluster_of(&root()),
+        epoch: Epoch::new(5),
+        replicas,
+        owners,
+        operators,
+        owner_threshold,
+        genesis,
+        not_after,
+        prev: Digest::of(b"the root of epoch 4"),
+        rules: Some(3),
+        protocol,
+        parameters: EpochParameters {
+            window: is_full.then_some(Millis::from_secs(5)),
+            series_limit: is_full.then_some(500),
+            checkpoint_interval: is_full.then_some(256),
+        },
+        recovery: is_full.then_some(Recovery {
+            height: Height::new(9),
+            state: Digest::ZERO,
+            chunks: 1,
+            bytes: 9,
+        }),
+        standby: is_full,
+    }
+}
+
+fn documents(root: &Root, owners: usize, epoch: u64) -> Documents {
+    let signers: Vec<_> = owner_keys().into_iter().take(owners).chain(replica_keys()).collect();
+    let plan = sealed_plan(&Plan { epoch: Epoch::new(epoch), ..plan() });
+    Documents { root: seal(ROOT_TYPE, root.to_bytes(), &signers), plan, head: None }
+}
+
+#[test]
+fn every_verifier_reads_every_kind_of_later_root() {
+    let kinds = Protocol::ALL.into_iter().flat_map(|protocol| [(protocol, false), (protocol, true)]);
+    assert_all(
+        true,
+        &Vec::from_iter(kinds.map(|kind| (format!("{kind:?}"), documents(&later(kind.0, kind.1), 3, 5)))),
+    );
+    let root = later(Protocol::Pbft, false);
+    let refused =
+        [("too few owners", documents(&root, 2, 5)), ("a plan of another epoch", documents(&root, 3, 4))];
+    assert_all(false, &refused.map(|(what, documents)| (what.to_owned(), documents)));
+    let body = String::from_utf8(root.to_bytes()).expect("JSON is UTF-8");
+    let respelled = |from: &str, to: &str| {
+        let sealed = seal(ROOT_TYPE, body.replacen(from, to, 1).into_bytes(), &owner_keys()[..3]);
+        (to.to_owned(), Documents { root: sealed, ..documents(&root, 3, 5) })
+    };
+    let defaults = [r#""hotstuff-2""#, r#""pbft","standby":"off""#, r#""pbft","parameters":{}"#];
+    assert_all(false, &defaults.map(|to| respelled(r#""pbft""#, to)));
+    assert_all(true, &[respelled(r#""rules":3,"protocol":"pbft""#, r#""protocol":"pbft", "rules":3"#)]);
+}

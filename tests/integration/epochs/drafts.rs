@@ -1,0 +1,83 @@
+//! What is refused or pointed out before anyone signs a root, and files as people save and move them.
+
+use std::{fs, path::Path};
+
+use super::{at, quorate};
+
+const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/airflow.toml");
+
+/// Founds a cluster whose replicas have DNS names.
+fn founded(http: &str) -> tempfile::TempDir {
+    let home = tempfile::tempdir().expect("a folder for the test");
+    let replicas = (0..4).map(|place| format!(" --replica r{place}.example.invalid:7100={http}:8100"));
+    at(home.path(), &[], &format!("init --dir c --policy {POLICY}{}", String::from_iter(replicas)));
+    home
+}
+
+/// Runs a command that must fail with this code, and returns its error.
+fn fails(home: &Path, code: i32, command: &str) -> String {
+    let done = quorate().current_dir(home).args(command.split(' ')).output().expect("the binary starts");
+    let error = String::from_utf8_lossy(&done.stderr).into_owned();
+    assert_eq!(done.status.code(), Some(code), "{command}: {error}");
+    error
+}
+
+fn edit(file: &Path, change: impl FnOnce(String) -> String) {
+    fs::write(file, change(fs::read_to_string(file).expect("it is there"))).expect("it is ours");
+}
+
+#[test]
+fn a_replicas_directory_works_alone_also_with_files_saved_on_windows() {
+    let home = founded("localhost");
+    let moved = home.path().join("moved");
+    fs::rename(home.path().join("c/replicas/r1"), &moved).expect("the folder is ours");
+    fs::remove_dir_all(home.path().join("c")).expect("the folder is ours");
+    edit(&moved.join("replica.key"), |key| key.replace('\n', "\r\n"));
+    edit(&moved.join("root.json"), |root| format!("\u{feff}{root}\r\n"));
+    let config = fs::read_to_string(moved.join("replica.toml")).expect("it is there");
+    assert!(config.contains("\"0.0.0.0:7100\"") && config.contains("r3.example.invalid:7100"), "{config}");
+    let utf16 = format!("\u{feff}{config}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    fs::write(moved.join("replica.toml"), utf16).expect("it is ours");
+    for command in ["config check replica.toml", "root check root.json"] {
+        at(&moved, &[], command);
+    }
+    assert!(at(&moved, &[], "cluster propose next.toml --after root.json").contains("fingerprint"));
+}
+
+#[test]
+fn a_root_that_cannot_work_is_not_signed() {
+    let home = founded("0.0.0.0");
+    let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
+    let twice = format!("init --dir d --policy {POLICY} --replica a:1=localhost:2 --replica A:1=localhost:3");
+    assert!(fails(home, 2, &twice).contains("same address"));
+    assert!(fails(home, 2, &twice.replace("A:1", "10.0.0.256:1")).contains("is not HOST:PORT"));
+
+    fs::copy(home.join("c/root.json"), home.join("alone.json")).expect("the folder is ours");
+    assert!(fails(home, 78, "cluster propose other.toml --after alone.json").contains("write HOST:PORT"));
+
+    at(home, &[], propose);
+    let (file, sound) =
+        (home.join("next.toml"), fs::read_to_string(home.join("next.toml")).expect("it is there"));
+    edit(&file, |draft| draft.replace("r3.example", "r0.example"));
+    assert!(fails(home, 78, propose).contains("same address, r0.example.invalid:7100"));
+
+    edit(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));
+    let said = at(home, &[], propose);
+    assert!(said.contains("warning: the replicas would refuse this root"), "{said}");
+    let fingerprint = said.rsplit(": ").next().expect("it is last").trim().replace(' ', "");
+    let flags = format!("--after c/root.json --owner-key c/owners/owner-0.key --fingerprint {fingerprint}");
+    fails(home, 4, &format!("cluster sign next.toml --root root-2.json {flags}"));
+    assert!(!home.join("root-2.json").exists());
+}
+
+#[test]
+fn the_threshold_follows_the_number_of_owners_unless_the_draft_fixes_it() {
+    let home = founded("0.0.0.0");
+    let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
+    at(home, &[], propose);
+    at(home, &[], "key new fifth.key");
+    at(home, &[], "cluster draft next.toml --party fifth --owner fifth.key");
+    assert!(at(home, &[], propose).contains("owners who must sign: 3, then 4"));
+    edit(&home.join("next.toml"), |draft| format!("owners_needed = 3\n{draft}"));
+    assert!(at(home, &[], propose).contains("warning: 3 of 5 owners would sign roots"));
+}

@@ -1,0 +1,171 @@
+//! Every command that reads a root or asks a cluster, and both verifiers, against a cluster in its third epoch.
+
+use std::{fs, path::Path, process::Command};
+
+use super::{BACKLOG, Cluster, TARGET, Value, asking, http, move_to, poll, quorate, running};
+use crate::harness::{fixture::seal, journal};
+use quorate_documents::{
+    observation::{Missed, ReportHeader},
+    root::{ROOT_TYPE, VerifiedRoot},
+};
+use quorate_knowledge::evidence::VerifiedEvidence;
+use quorate_replica::Membership;
+use quorate_types::{Digest, Evidence, SecretKey, SignedStatement, TargetId, UnixMillis, WindowIndex};
+
+/// Each pinned root, with the others in some order.
+const CHAINS: [&str; 3] = [
+    "root.json --next-root root-2.json --next-root root-3.json",
+    "root-2.json --next-root root-3.json --next-root root.json",
+    "root-3.json --next-root root.json --next-root root-2.json",
+];
+
+/// Writes the newest plan, a case and a piece of evidence of the present epoch.
+fn save_documents(cluster: &Cluster, epoch: u64, before: Option<&Value>) -> Value {
+    let home = cluster.folder.path();
+    let plan =
+        cluster.eventually("a new plan", || cluster.newest_plan(0).filter(|plan| Some(plan) != before));
+    fs::write(home.join(format!("plan-{epoch}.json")), plan.to_string()).expect("the folder is ours");
+    asking(&cluster.http, home, &[], &format!("replica show r2 --out case-{epoch}.json --root root.json"));
+    let member = Membership::read(&journal::config(&cluster.layout.replica_config(0))).expect("it runs");
+    let report = |missed| {
+        let (window, signed_at, body) = (WindowIndex::new(7), UnixMillis::ZERO, Digest::ZERO);
+        let header = ReportHeader { replica: member.me, window, selection: None, missed, signed_at, body };
+        let bytes = header.statement(&member.root.committee().domain(0));
+        SignedStatement { signature: member.key.sign(&bytes), bytes }
+    };
+    let evidence = Evidence::contradiction(member.me, report(Missed::Nothing), report(Missed::Anything));
+    let evidence =
+        VerifiedEvidence::verify(evidence, member.root.committee()).expect("it contradicts itself");
+    fs::write(home.join(format!("evidence-{epoch}.json")), evidence.to_json()).expect("the folder is ours");
+    plan
+}
+
+/// Returns the exit codes of all offline verifiers for the documents of an epoch.
+fn verdicts(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>> {
+    let commands = ["verify --plan plan", "replica verify case", "evidence verify evidence"].map(|words| {
+        let mut command = quorate();
+        command.args(format!("{words}-{epoch}.json --root {roots}").split(' '));
+        command
+    });
+    let mut script = Command::new("python3");
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/verify.py"));
+    script.args(format!("{roots} plan-{epoch}.json").split(' '));
+    let code = |mut command: Command| command.current_dir(home).output().expect("it starts").status.code();
+    commands.into_iter().chain([script]).map(code).collect()
+}
+
+/// Writes a root of epoch 2 that only its own new owner has signed.
+fn forge_second_root(cluster: &Cluster) {
+    let file = |name: &str| cluster.folder.path().join(name);
+    let genuine =
+        VerifiedRoot::pinned(&fs::read(file("root-2.json")).expect("it is there")).expect("it is signed");
+    let (mut root, key) = (genuine.root().clone(), SecretKey::from_seed(&[9; 32]));
+    (root.owners[0].ed25519, root.owner_threshold) = (Digest::from_bytes(key.public().to_bytes()), 1);
+    fs::write(file("forged.json"), seal(ROOT_TYPE, root.to_bytes(), &[key])).expect("the directory is ours");
+}
+
+fn an_agent_follows_from_the_first_root(cluster: &Cluster) {
+    let home = cluster.folder.path();
+    let replicas =
+        String::from_iter(cluster.http.iter().map(|address| format!(" --replica http://{address}")));
+    let flags = format!(
+        "--root root.json --target {TARGET} --state-dir agent --actuator exec --command false{replicas}"
+    );
+    let mut agent = quorate();
+    agent.current_dir(home).args(format!("-o jsonl agent run {flags} --key").split(' '));
+    agent.arg(cluster.layout.agent_key(&TargetId::new(TARGET).expect("it is a name")));
+    let events = home.join("agent.jsonl");
+    let mut agent =
+        agent.stdout(fs::File::create(&events).expect("the directory is ours")).spawn().expect("it starts");
+    let is_third = |line: &str| line.contains("\"next_epoch\"") && line.contains("\"epoch\":3");
+    let has_followed = poll(|| {
+        let has_followed = fs::read_to_string(&events).ok()?.lines().any(is_third);
+        (has_followed || agent.try_wait().ok()?.is_some()).then_some(has_followed)
+    });
+    agent.kill().and_then(|()| agent.wait()).expect("it is a child");
+    assert_eq!(has_followed, Some(true));
+}
+
+#[test]
+fn every_reader_follows_the_chain_of_roots_into_the_third_epoch() {
+    let (cluster, engine) = running();
+    let home = cluster.folder.path();
+    let mut plan = save_documents(&cluster, 1, None);
+    for (epoch, protocol) in [(2, "pbft"), (3, "chained-hotstuff")] {
+        move_to(&cluster, epoch, protocol);
+        let carried_over = cluster.newest_plan(0).unwrap_or(plan);
+        engine.wait_for_slots(BACKLOG * epoch.cast_signed());
+        plan = save_documents(&cluster, epoch, Some(&carried_over));
+    }
+    for epoch in 1..=3 {
+        CHAINS
+            .iter()
+            .for_each(|roots| assert_eq!(verdicts(home, epoch, roots), [Some(0); 4], "{epoch}, {roots}"));
+    }
+    for (epoch, roots) in [(3, "root.json"), (1, "root-3.json"), (3, "root.json --next-root root-3.json")] {
+        assert_eq!(verdicts(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
+    }
+
+    forge_second_root(&cluster);
+    let forged = "root.json --next-root forged.json --next-root root-3.json";
+    for (epoch, roots) in [(1, "root.json --next-root forged.json"), (3, forged)] {
+        assert_eq!(verdicts(home, epoch, roots), [Some(4); 4], "{epoch}, {roots}");
+    }
+    an_agent_follows_from_the_first_root(&cluster);
+    every_command_works(&cluster);
+}
+
+fn every_command_works(cluster: &Cluster) {
+    let home = cluster.folder.path();
+    let run = |command: &str| asking(&cluster.http, home, &[], command);
+    let key = format!("--operator-key {}", cluster.layout.operator_key(0).display());
+    fs::write(home.join("policy.toml"), run("policy show")).expect("the folder is ours");
+    for root in ["root.json", "root-2.json", "root-3.json"] {
+        assert!(run(&format!("plans --root {root}")).contains("signed by r"));
+        assert!(run(&format!("cluster show --root {root}")).contains("epoch 3"));
+        for command in [
+            "root show",
+            "root check",
+            "policy show --root",
+            "policy diff policy.toml --root",
+            "replica show r1 --root",
+        ] {
+            run(&format!("{command} {root}"));
+        }
+        for command in ["stop", "resume"] {
+            run(&format!("{command} --target {TARGET} {key} --root {root}"));
+        }
+        run(&format!("replica set --sensitivity high {key} --root {root}"));
+    }
+    let status: Value =
+        serde_json::from_slice(&http::get(cluster.http[0], "/v1/status").expect("it runs")).expect("JSON");
+    let seq = status["targets"].as_array().into_iter().flatten().filter_map(|it| it["seq"].as_u64()).max();
+    for command in ["plan explain", "plan replay", "plan evidence --write bundle.json"] {
+        run(&format!("{command} {}", seq.expect("there are plans")));
+    }
+    fs::write(
+        home.join("changed.toml"),
+        run("policy show").replacen("plans_per_hour = ", "plans_per_hour = 1", 1),
+    )
+    .expect("the directory is ours");
+    fs::create_dir(home.join("joined")).expect("the directory is ours");
+    fs::copy(cluster.layout.replica(0).join("replica.key"), home.join("joined/replica.key"))
+        .expect("it is there");
+    let genesis = cluster.layout.genesis();
+    for command in [
+        &format!(
+            "join --root root.json --next-root root-3.json --genesis {} --dir joined",
+            genesis.display()
+        ),
+        "status --wait-whole",
+        "replica list",
+        "evidence list",
+        "debug bundle --out bundle",
+        "policy check policy.toml",
+        "cluster propose next-4.toml --after root-3.json",
+        &format!("drill delay-links r0 --by 10ms --for 1s {key} --root root.json"),
+        &format!("policy apply changed.toml {key} --root root.json"),
+    ] {
+        run(command);
+    }
+}
