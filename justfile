@@ -140,7 +140,7 @@ kill-loop kills="1000":
     QUORATE_KILLS={{kills}} cargo test --locked --test integration -- --nocapture kill_loop::replicas_killed_at_any_moment
     QUORATE_SWITCHES=100 cargo test --locked --test integration -- --nocapture epochs::replicas_that_are_killed
 
-# Prints a table of how long real processes take to recover: killed leaders, restarts, empty disks, Postgres away; some minutes
+# Prints a table of how long real processes take to recover: killed leaders, restarts, a first start, Postgres away; some minutes
 recovery-times:
     cargo test --locked --release --test integration -- --ignored --nocapture kill_loop::recovery
 

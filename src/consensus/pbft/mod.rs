@@ -45,7 +45,7 @@
 //!   commands to the primary. If they still wait four times a view's time after its own earlier commands are committed, it gives the view up.
 //!   Submitters take turns to be sent, and PBFT-V1 allows the same wait. A fair share is half of an equal part of a block. The primary's blocks
 //!   may have shrunk (CONS-D3), so a block counts as at most a quarter of the largest, and as no more than can have regrown in this view.
-//!   A replica that is catching up does not watch.
+//!   A replica that is catching up does not judge.
 //! - **PBFT-V7** Where the committee uses suspicions, a replica that gives a view up only sends a signed *suspicion*, and keeps voting. It
 //!   joins those of f + 1 others. With a quorum of them it stores them, asks for the view, and sends them before its view change. A replica
 //!   that receives such a quorum does the same. So no honest replica stops voting while the others stay in the view.

@@ -68,7 +68,7 @@ fn recovery_takes_this_long() {
     let what = format!("started with a journal of {HISTORY_BLOCKS} blocks, until it has all of them");
     println!("{}", row(&what, restarts_with_a_history()));
     let what = format!(
-        "started with an empty disk beside peers with {HISTORY_BLOCKS} blocks, until it has all of them"
+        "started for the first time beside peers with {HISTORY_BLOCKS} blocks, until it has all of them"
     );
     println!("{}", row(&what, joins_a_history()));
 }
