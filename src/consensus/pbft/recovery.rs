@@ -62,9 +62,12 @@ impl Machine<Pbft> {
         if vote.view != self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
         }
-        let block = self.tree.get(vote.block).ok_or(RecoveryError::MissingBlock(vote.block))?;
-        self.protocol.proposals.insert(vote.height, Arc::clone(block));
         let is_prepare = kind == StatementKind::Prepare;
+        let Some(block) = self.tree.get(vote.block) else {
+            // Format 2 allows a commit without its block. Safety needs only the signed slot and the prepared certificate.
+            return if is_prepare { Err(RecoveryError::MissingBlock(vote.block)) } else { Ok(()) };
+        };
+        self.protocol.proposals.insert(vote.height, Arc::clone(block));
         let votes = if is_prepare { &mut self.protocol.prepares } else { &mut self.protocol.commits };
         votes.count(Verified::vouch(vote));
         Ok(())

@@ -226,6 +226,15 @@ fn a_block_is_stored_before_its_commit_is_signed() {
     });
     let commits = |record: &Record| matches!(record, Record::Pbft(PbftRecord::Commit { .. }));
     assert!(cluster.journals[3].iter().any(commits));
+    let is_its_block =
+        |record: &Record| matches!(record, Record::Block(block) if block.height().number() == 1);
+    let until_the_commit = cluster.journals[3].iter().position(commits).expect("it is there") + 1;
+    cluster.journals[3].truncate(until_the_commit);
+    assert!(cluster.journals[3].iter().any(is_its_block));
+    cluster.restart(3);
+    // As format 2 wrote it.
+    cluster.journals[3].truncate(until_the_commit);
+    cluster.journals[3].retain(|record| !is_its_block(record));
     cluster.restart(3);
 }
 
