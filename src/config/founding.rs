@@ -194,10 +194,15 @@ pub const fn check_parameters(parameters: &Parameters) -> Result<(), FoundingErr
     if interval < LEAST_CHECKPOINT_INTERVAL { Err(FoundingError::Interval(interval)) } else { Ok(()) }
 }
 
-/// Returns an address that two replicas have.
+/// Returns an address that two replicas have, in any spelling. It resolves no names.
 pub fn shared_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let mut seen = BTreeSet::new();
-    addresses.find(|address| !seen.insert(address.to_ascii_lowercase()))
+    addresses.find(|address| {
+        let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+        let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+        let ip = if host == "localhost" { "127.0.0.1" } else { &host }.parse::<std::net::IpAddr>();
+        !seen.insert((ip.map_or(host, |ip| ip.to_canonical().to_string()), port.trim_start_matches('0')))
+    })
 }
 
 /// Founds a cluster and writes its folders.

@@ -61,6 +61,17 @@ fn a_root_that_cannot_work_is_not_signed() {
     edit(&file, |draft| draft.replace("r3.example", "r0.example"));
     assert!(fails(home, 78, propose).contains("same address, r0.example.invalid:7100"));
 
+    let respelled = sound
+        .replace("r2.example.invalid", "localhost")
+        .replace("r3.example.invalid:", "[::ffff:127.0.0.1]:0");
+    edit(&file, |_| respelled);
+    assert!(fails(home, 78, propose).contains("same address"));
+    edit(&file, |_| sound.replace("r3.example", "r9.example"));
+    assert!(
+        at(home, &[], propose)
+            .contains("address of r3: r3.example.invalid:7100, then r9.example.invalid:7100")
+    );
+
     edit(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));
     let said = at(home, &[], propose);
     assert!(said.contains("warning: the replicas would refuse this root"), "{said}");

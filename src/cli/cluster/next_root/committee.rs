@@ -46,6 +46,31 @@ pub(super) struct Committee {
 }
 
 impl Committee {
+    /// Lists the replicas that leave, those that join, and what changes for those that stay.
+    pub(super) fn replica_changes(&self, next: &Self) -> Vec<String> {
+        let mut changes = Vec::new();
+        for old in &self.replicas {
+            let Some(new) = next.replicas.iter().find(|new| new.keyid == old.keyid) else {
+                changes.push(format!("- {old}"));
+                continue;
+            };
+            let parts = [
+                ("address", &old.address, &new.address),
+                ("owner", &old.owner, &new.owner),
+                ("name", &old.name, &new.name),
+            ];
+            let changed = parts.into_iter().filter(|(_, before, after)| before != after);
+            changes.extend(
+                changed
+                    .map(|(what, before, after)| format!("{what} of {}: {before}, then {after}", old.name)),
+            );
+        }
+        let joining =
+            next.replicas.iter().filter(|new| self.replicas.iter().all(|old| old.keyid != new.keyid));
+        changes.extend(joining.map(|new| format!("+ {new}")));
+        changes
+    }
+
     pub(super) fn of(root: &Root, addresses: &[String]) -> Self {
         let replica = |(place, replica): (usize, &RootReplica)| Replica {
             name: format!("r{place}"),

@@ -63,7 +63,7 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
         unheard,
         outdated_agents: outdated,
         warnings: obstacle(&root, &next).into_iter().chain(unusual_threshold(root.root(), &next)).collect(),
-        ..Proposal::of(file, root.root(), rules, &next)
+        ..Proposal::of(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
 }
@@ -107,14 +107,15 @@ struct Proposal {
 }
 
 impl Proposal {
-    fn of(file: &Path, before: &Root, rules_in_force: Option<u32>, next: &Root) -> Self {
+    fn of(file: &Path, before: &Root, known: &[String], rules_in_force: Option<u32>, next: &Root) -> Self {
         let fingerprint = spaced(&Digest::of(&next.to_bytes()).to_string());
-        // Who stays is reached where the draft says.
-        let address = |old: &RootReplica| {
-            let same = next.replicas.iter().find(|new| new.ed25519 == old.ed25519);
-            same.or(Some(old)).and_then(|it| it.address.clone()).unwrap_or_default()
+        // A first root states no addresses. Where no replica has named one either, the draft's is the only one known.
+        let address = |(place, old): (usize, &RootReplica)| {
+            let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
+            let known = known.get(place).filter(|it| !it.is_empty()).cloned();
+            old.address.clone().or(known).or_else(drafted).unwrap_or_default()
         };
-        let addresses: Vec<String> = before.replicas.iter().map(address).collect();
+        let addresses: Vec<String> = before.replicas.iter().enumerate().map(address).collect();
         let (before, after) = (Committee::of(before, &addresses), Committee::of(next, &[]));
         let mut changes = changes(&before, &after);
         if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
@@ -144,13 +145,11 @@ impl Proposal {
 }
 
 fn changes(before: &Committee, after: &Committee) -> Vec<String> {
-    let mut changes = Vec::new();
+    let mut changes = before.replica_changes(after);
     let mut compare = |what: &str, before: BTreeSet<String>, after: BTreeSet<String>| {
         changes.extend(before.difference(&after).map(|gone| format!("- {what}{gone}")));
         changes.extend(after.difference(&before).map(|new| format!("+ {what}{new}")));
     };
-    let lines = |of: &Committee| of.replicas.iter().map(ToString::to_string).collect();
-    compare("", lines(before), lines(after));
     let names = |names: &[String]| names.iter().cloned().collect();
     compare("owner ", names(&before.owners), names(&after.owners));
     compare("operator ", names(&before.operators), names(&after.operators));
@@ -206,7 +205,7 @@ impl fmt::Display for Proposal {
             writeln!(
                 f,
                 "epoch {} has lost its quorum: what it decided after height {height} is lost, and every target is on hold until its \
-                 owner's operator resumes it",
+                 owner's operator resumes it. Do not sign this while a quorum of that epoch runs",
                 before.epoch
             )?;
         }
@@ -300,7 +299,7 @@ mod tests {
     fn a_proposal_lists_a_change_of_rules_and_offers_newer_ones() {
         let text = |in_force: Option<u32>, rules: u32| {
             let next = Root { rules: Some(rules), ..next_root() };
-            Proposal::of(Path::new("next.toml"), &root(), in_force, &next).to_string()
+            Proposal::of(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
         };
         let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
         assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
@@ -312,7 +311,7 @@ mod tests {
     fn a_proposal_names_the_agents_that_are_too_old_for_its_rules() {
         let text = |outdated| {
             let next = Root { rules: Some(3), ..next_root() };
-            let proposal = Proposal::of(Path::new("next.toml"), &root(), Some(2), &next);
+            let proposal = Proposal::of(Path::new("next.toml"), &root(), &[], Some(2), &next);
             Proposal { outdated_agents: Some(outdated), ..proposal }.to_string()
         };
         let none = OutdatedAgents { complete: true, ..OutdatedAgents::default() };
