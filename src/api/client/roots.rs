@@ -49,7 +49,8 @@ impl OperatorClient {
         }
     }
 
-    /// Hands the next root to all replicas and waits until its epoch has begun: until more than half of them serve it. `progress`
+    /// Hands the next root to all replicas and waits until its epoch has begun: until more than half of them serve it, or
+    /// all that answer, if those are f + 1. `progress`
     /// hears what each replica newly says to it.
     ///
     /// # Errors
@@ -128,7 +129,10 @@ impl OperatorClient {
                 (Digest::of(served.unverified_body()) == root.committee().root()).then_some(())
             };
             let served_by = answers.read(is_it).len();
-            if served_by >= majority {
+            // Replicas that have left answer no more, so a majority of the given ones may never serve it.
+            let all_that_answer =
+                answers.latest.len() == self.given() && served_by + answers.open(served_by) == self.given();
+            if served_by >= majority || all_that_answer && served_by >= self.enough(before) {
                 return Ok(served_by);
             }
         }

@@ -71,7 +71,7 @@ fn a_leaver_serves_the_end_of_its_epoch_across_restarts_until_the_next_committee
     let change = Change::to(&cluster, 2);
     asking(&cluster.http, cluster.folder.path(), &[], &change.typed("cluster remove next.toml r3"));
     cluster.kill(2);
-    assert!(submit_to(&cluster.http[..2], &cluster, &change).wait().expect("it is a child").success());
+    assert!(submit_to(&cluster.http, &cluster, &change).wait().expect("it is a child").success());
     assert!(poll(|| cluster.ended(3)).expect("two of three have it").success());
 
     // As if it had been killed earlier, and were the only one that r2 can reach.

@@ -12,7 +12,7 @@ use crate::{
     },
     output::Output,
 };
-use quorate_api::client::Handed;
+use quorate_api::client::{Handed, OperatorClientError};
 use quorate_documents::root::{Root, VerifiedRoot};
 use quorate_knowledge::{conduct::Standby, fold::is_standby};
 use quorate_types::{Digest, Envelope, Epoch};
@@ -45,7 +45,15 @@ pub(super) async fn submit(
     } else {
         client.submit_root(&root, &next, refusals.collect()).await
     };
-    let served_by = served_by.map_err(operator::failure)?;
+    let served_by = served_by.map_err(|error| {
+        let may_have_split = next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
+        let failure = operator::failure(error);
+        if may_have_split {
+            failure.next("run `quorate status`: replicas that have closed the epoch may have followed this root alone (docs/recovery.md)")
+        } else {
+            failure
+        }
+    })?;
     refusals.print();
     output.event(&Begun { epoch: next.committee().epoch(), served_by, asked: client.given() })?;
     Ok(ExitCode::Done)
