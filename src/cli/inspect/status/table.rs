@@ -57,7 +57,12 @@ impl fmt::Display for Table<'_> {
         let rows: Vec<_> = self.0.iter().filter_map(|line| line.said.as_ref().ok()).map(row).collect();
         if !rows.is_empty() {
             let (word, without) = works(self.0);
-            let without = without.into_iter().collect::<Vec<_>>().join("; without ");
+            let mut without = Vec::from_iter(without);
+            // Many targets must not bury a replica.
+            without.sort_by_key(|it| {
+                !["a quorum", "replica ", "the replica "].iter().any(|first| it.starts_with(first))
+            });
+            let without = without.join("; without ");
             let separator = if without.is_empty() { "" } else { ", without " };
             writeln!(f, "{}{separator}{without}", word.as_str())?;
             write_table(f, &HEADING, rows.into_iter().map(Vec::from))?;
