@@ -68,8 +68,8 @@ pub enum EndingError {
     /// A recovery root would undo blocks of an epoch that this replica has not closed.
     #[error(
         "refused a recovery root that would roll epoch {epoch} back from height {committed} to {to}. If the owners want that, stop this \
-         replica, run `quorate cluster close` and start it again. Otherwise replace the replica that has followed the root \
-         (docs/recovery.md)"
+         replica, run `quorate cluster close` and start it again. Otherwise replace the replicas that `quorate status` \
+         shows in the next epoch (docs/recovery.md)"
     )]
     WouldRollBack {
         /// The epoch that the root would end.

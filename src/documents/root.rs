@@ -403,7 +403,7 @@ pub enum RootError {
     #[error("the key is not one of the root's owners'")]
     NotAnOwner,
     /// It does not follow the root that is known.
-    #[error("root: it begins epoch {got}, and the next one is {expected}: no epoch may be left out")]
+    #[error("root: it is for epoch {got}, but only a root for epoch {expected} can come next")]
     NotTheNextEpoch {
         /// Its epoch.
         got: Epoch,

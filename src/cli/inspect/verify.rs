@@ -51,11 +51,24 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let head = arguments.head.as_deref().map(read_envelope).transpose()?;
     let verified = verify_by(&roots, &plan, head.as_deref()).map_err(|error| {
         let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
-        let failure = Failure::refused(error);
+        let failure = match claimed_epoch(&plan).filter(|epoch| is_uncertified && roots.of(*epoch).is_none())
+        {
+            Some(epoch) => Failure::refused(anyhow::anyhow!(
+                "the plan names epoch {epoch}, whose root was not given: {error}"
+            )),
+            None => Failure::refused(error),
+        };
         if is_uncertified { failure.next(other_epochs(&roots)) } else { failure }
     })?;
     output.event(&Report::of(&verified))?;
     Ok(ExitCode::Done)
+}
+
+/// Returns the epoch that an unverified document names.
+fn claimed_epoch(envelope: &[u8]) -> Option<quorate_types::Epoch> {
+    let envelope = quorate_types::Envelope::from_json(envelope).ok()?;
+    let body: serde_json::Value = serde_json::from_slice(envelope.unverified_body()).ok()?;
+    body["epoch"].as_u64().map(quorate_types::Epoch::new)
 }
 
 /// What the documents say.

@@ -221,7 +221,7 @@ impl fmt::Display for Signed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, signed_by, needed, is_enough, is_first } = self;
         let (count, by) = (signed_by.len(), signed_by.join(", "));
-        write!(f, "{file}: signed by {count} of the {needed} owners that it needs ({by})")?;
+        write!(f, "{file}: signed by {count} owners ({by}); it needs {needed}")?;
         match (is_enough, is_first) {
             (false, _) => f.write_str("\n  next: pass it on"),
             (true, true) => f.write_str("\n  next: `quorate join` at each replica"),

@@ -332,7 +332,7 @@ pub enum RootRefusal {
     #[error("the key of an agent of target {0} has another role in it")]
     AgentKeyTaken(TargetId),
     /// It ends too soon.
-    #[error("it is trusted until {} only: give it a later day", Utc(*.0))]
+    #[error("it is trusted until {} only: it must last for at least 24 more hours", Utc(*.0))]
     Expires(UnixMillis),
     /// States by rules 1 do not hold them.
     #[error(
