@@ -9,7 +9,10 @@ use std::{
 };
 
 use crate::{intake::Unseen, origins::Origins, point::MetricKind, series::Entry, share::Kinds};
-use quorate_documents::observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary};
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, Awaited, SeriesKey, SeriesSummary},
+    policy::Selector,
+};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
@@ -147,10 +150,18 @@ impl Rounds {
         }
     }
 
-    /// Takes the intervals that were saved before the start, and saves those that were measured since.
+    /// Takes the intervals and selectors that were saved before the start, and saves what has changed since.
     pub(crate) fn exchange_intervals(&mut self, origins: &mut Origins) {
         self.inherited.get_or_insert_with(|| origins.intervals().clone());
         self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
+        let Some(selection) = &self.selection else {
+            self.selection = origins.settled_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
+            return;
+        };
+        let is_settled = |selector: &&Selector| {
+            self.added.iter().all(|(_, added, _)| added.selectors().binary_search(selector).is_err())
+        };
+        origins.record_settled_selectors(selection.selectors().iter().filter(is_settled));
     }
 
     /// Records the selection of a window that closes.

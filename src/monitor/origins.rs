@@ -11,6 +11,7 @@ use crate::{
     awaited::ExportIntervals,
     heartbeat::{Heartbeat, MAX_CARRIED},
 };
+use quorate_documents::policy::Selector;
 use quorate_types::{Digest, Millis, SourceId, UnixMillis};
 
 /// What a saved copy starts with. A digest of the rest follows.
@@ -94,6 +95,8 @@ pub struct Origins {
     clients: BTreeMap<Client, Sent>,
     /// After a restart, a slow worker is missing from sums until its next export.
     intervals: ExportIntervals,
+    /// The selectors whose slow workers have had time to export. After a restart, any other one counts as just added.
+    settled: Option<Vec<Selector>>,
     /// Whether a saved copy was unreadable, so that any source may have a relay.
     #[borsh(skip)]
     is_damaged: bool,
@@ -148,6 +151,19 @@ impl Origins {
                 .all(|(new, old)| new.0 == old.0 && new.1.abs_diff(old.1) <= old.1 / 16);
         if !is_same {
             (self.intervals, self.is_unsaved) = (measured, true);
+        }
+    }
+
+    pub(crate) fn settled_selectors(&self) -> Option<&[Selector]> {
+        self.settled.as_deref()
+    }
+
+    pub(crate) fn record_settled_selectors<'a>(
+        &mut self,
+        selectors: impl Iterator<Item = &'a Selector> + Clone,
+    ) {
+        if self.settled.as_ref().is_none_or(|saved| !selectors.clone().eq(saved)) {
+            (self.settled, self.is_unsaved) = (Some(selectors.cloned().collect()), true);
         }
     }
 

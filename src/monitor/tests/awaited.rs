@@ -180,6 +180,28 @@ fn a_new_selector_makes_only_its_own_values_bounds_until_slow_workers_have_expor
 }
 
 #[test]
+fn a_selector_that_was_added_just_before_a_restart_is_still_new() {
+    let both = [("a", "old"), ("a", "new")];
+    let run = |origins: &mut Origins, names: &[&str], windows: u64| {
+        let mut monitor = Monitor::new(parameters(), STARTED_AT);
+        select(&mut monitor, names);
+        let mut awaited = Vec::new();
+        for offset in 0..windows {
+            monitor.note_relays(window(offset), origins, STARTED_AT);
+            awaited = awaited_keys(&mut monitor, 10 * offset + 2, &both);
+        }
+        *origins = Origins::restore(&origins.save()).expect("it is whole");
+        awaited
+    };
+    let mut origins = Origins::default();
+    assert_eq!(run(&mut origins, &["old"], 5), [""; 0]);
+    assert_eq!(run(&mut origins, &["old", "new"], 5), ["a new"]);
+    assert_eq!(run(&mut origins, &["old", "new"], 5), ["a new"], "a second restart does not end the wait");
+    assert_eq!(run(&mut origins, &["old", "new"], 12), [""; 0]);
+    assert_eq!(run(&mut origins, &["old", "new"], 5), [""; 0]);
+}
+
+#[test]
 fn a_wider_selector_awaits_the_workers_that_were_not_read() {
     let mut monitor = monitor(Rules::Three, 100);
     let SeriesKey { source, name, .. } = series("pollers");
