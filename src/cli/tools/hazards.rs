@@ -6,6 +6,7 @@ use anyhow::{Context as _, anyhow};
 use flate2::bufread::MultiGzDecoder;
 use serde_json::{json, value::RawValue};
 use std::{
+    collections::BTreeSet,
     fmt::Display,
     fs::{self, File},
     io::{self, BufRead, BufReader, Read as _},
@@ -17,6 +18,7 @@ use crate::{
     output::{Output, STREAM},
 };
 use quorate_lineage::{Confidence, Event, Examined, Flaw, Flaws};
+use quorate_runtime::text_file;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -31,17 +33,21 @@ same time, and otherwise `possible`. How to record events, and what counts as ha
 /// The most bytes of a line, or of a file that is one indented document.
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
 
+/// The flaws that leave events, runs or pairs of runs out.
+const HIDE_HAZARDS: [Flaw; 5] =
+    [Flaw::BadEvent, Flaw::EndBeforeStart, Flaw::ClockOff, Flaw::ReusedRunId, Flaw::TooManyAtOnce];
+
 /// Find races and waiting circles between workflows in recorded OpenLineage events.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// Events, one a line or as JSON documents, gzipped or not: files, folders of them, or - for standard input.
+    /// Events, one a line or as JSON documents, gzipped or not: files, directories with their subdirectories, or - for standard input.
     #[arg(long = "in", value_name = "FILE", required = true, num_args = 1..)]
     inputs: Vec<PathBuf>,
     /// Also show hazards that are only possible.
     #[arg(long)]
     all: bool,
-    /// Exit with 3 when a hazard is shown.
+    /// Exit with 3 when a hazard is shown, or when input was skipped or not compared.
     #[arg(long)]
     check: bool,
 }
@@ -52,13 +58,8 @@ pub struct Arguments {
 /// [`Failure`] when a file cannot be read or none holds an event.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mut recording = Recording::default();
-    for input in &arguments.inputs {
-        let unreadable = |path: &Path| format!("cannot read {}", path.display());
-        for path in files(input).with_context(|| unreadable(input)).map_err(Failure::failed)? {
-            recording.read(&path).with_context(|| unreadable(&path)).map_err(Failure::failed)?;
-        }
-    }
-    let Recording { events, skipped } = recording;
+    arguments.inputs.iter().try_for_each(|input| recording.read_all(input)).map_err(Failure::failed)?;
+    let Recording { events, skipped, .. } = recording;
     if events.is_empty() {
         let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
         let failure = Failure::failed(anyhow!("the input has no OpenLineage event of a run{why}"));
@@ -81,27 +82,50 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
         "events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}"
     ))?;
     output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
-    Ok(if arguments.check && found > 0 { ExitCode::Degraded } else { ExitCode::Done })
+    let is_incomplete = flaws.iter().any(|flawed| HIDE_HAZARDS.contains(&flawed.flaw));
+    if arguments.check && is_incomplete {
+        output.say("the check fails, because the input that was left out may hide a hazard")?;
+    }
+    Ok(if arguments.check && (found > 0 || is_incomplete) { ExitCode::Degraded } else { ExitCode::Done })
 }
 
-/// By default OpenLineage's file transport writes a file for each event.
-fn files(input: &Path) -> io::Result<Vec<PathBuf>> {
-    if !input.is_dir() {
-        return Ok(vec![input.to_owned()]);
-    }
-    let mut files = fs::read_dir(input)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    files.retain(|path| path.is_file());
-    files.sort();
-    Ok(files)
+#[derive(serde::Deserialize)]
+struct Page<'a> {
+    #[serde(borrow)]
+    events: &'a RawValue,
 }
 
 #[derive(Default)]
 struct Recording {
     events: Vec<Event>,
     skipped: Flaws,
+    /// Links may lead to one of them twice, or in a circle.
+    directories: BTreeSet<PathBuf>,
 }
 
 impl Recording {
+    /// Reads a file or a directory. By default OpenLineage's file transport writes a file for each event.
+    fn read_all(&mut self, path: &Path) -> anyhow::Result<()> {
+        let unreadable = || format!("cannot read {}", path.display());
+        if !path.is_dir() {
+            return self.read(path).with_context(unreadable);
+        }
+        if !self.directories.insert(path.canonicalize().with_context(unreadable)?) {
+            return Ok(());
+        }
+        let entries = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let entries: BTreeSet<PathBuf> = entries.with_context(unreadable)?;
+        for entry in entries {
+            if entry.is_dir() || entry.is_file() {
+                self.read_all(&entry)?;
+            } else {
+                self.skipped
+                    .note(Flaw::BadEvent, format_args!("{}: it is not a regular file", entry.display()));
+            }
+        }
+        Ok(())
+    }
+
     fn read(&mut self, path: &Path) -> io::Result<()> {
         let mut input: Box<dyn BufRead> = if path == Path::new(STREAM) {
             Box::new(io::stdin().lock())
@@ -110,6 +134,18 @@ impl Recording {
         };
         if input.fill_buf()?.starts_with(&[0x1f, 0x8b]) {
             input = Box::new(BufReader::new(MultiGzDecoder::new(input)));
+        }
+        match input.fill_buf()? {
+            [0xef, 0xbb, 0xbf, ..] => input.consume(3),
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+                let mut bounded = input.take(MAX_DOCUMENT_BYTES);
+                let text = text_file::read_from(&mut bounded);
+                if bounded.limit() == 0 {
+                    return Err(io::Error::other("it is UTF-16 of more than 256 MiB; save it as UTF-8"));
+                }
+                input = Box::new(io::Cursor::new(text?));
+            }
+            _ => {}
         }
         let (mut text, mut is_first) = (Vec::new(), true);
         for line in 1_u64.. {
@@ -154,7 +190,39 @@ impl Recording {
             return;
         }
         let mut skip = |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{place}: {why}"));
+        // Marquez answers with an object around the list.
+        let page = document
+            .trim_ascii_start()
+            .starts_with(b"{")
+            .then(|| serde_json::from_slice::<Page<'_>>(document).ok());
+        let document = page.flatten().map_or(document, |page| page.events.get().as_bytes());
         let events = quorate_lineage::decode(document).inspect_err(|why| skip(why)).unwrap_or_default();
         self.events.extend(events.into_iter().filter_map(|event| event.inspect_err(|why| skip(why)).ok()?));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Flaw, Recording, fs, json};
+
+    #[test]
+    fn exports_are_read_from_subdirectories_and_what_is_skipped_is_counted() {
+        let home = tempfile::tempdir().expect("a directory for the test");
+        let (top, below) = (home.path(), home.path().join("2026/03"));
+        let event = json!({"eventTime": "2026-03-01T12:00:00Z", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"}});
+        let list = format!("\u{feff}{:#}", json!([event, event]));
+        fs::create_dir_all(&below).expect("it is ours");
+        for (path, bytes) in [
+            (below.join("list.json"), list.clone().into_bytes()),
+            (below.join("utf16.json"), list.encode_utf16().flat_map(u16::to_le_bytes).collect()),
+            (top.join("marquez.json"), json!({"events": [event], "totalCount": 1}).to_string().into_bytes()),
+        ] {
+            fs::write(path, bytes).expect("it is ours");
+        }
+        std::os::unix::fs::symlink(top, below.join("circle")).expect("it is ours");
+        std::os::unix::fs::symlink("nowhere", top.join("broken")).expect("it is ours");
+        let mut recording = Recording::default();
+        recording.read_all(top).expect("it can be read");
+        assert_eq!((recording.events.len(), recording.skipped.count(Flaw::BadEvent)), (5, 1));
     }
 }
