@@ -167,6 +167,8 @@ capabilities! {
     quantiles_are_intervals since 3;
     /// A report lists the series of a metric that export in other windows, so that they count in its sums (MERGE-17).
     reports_await_series since 3;
+    /// Lineage follows OpenLineage's naming conventions, accepts late events, and joins the runs of one statement.
+    joins_lineage_names_and_runs since 3;
 
     // Analysis
 

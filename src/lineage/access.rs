@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     event::{Dataset, Mention, Phase},
     flaws::{Flaw, Flaws},
+    names,
     order::Order,
     rows::{Key, Rows},
     run::{Run, Runs},
-    sql::{Effect, Write},
+    sql::{Effect, Script, Write},
+    statements,
 };
 use quorate_types::UnixMillis;
 
@@ -41,21 +43,22 @@ pub(crate) struct Opening<'a> {
 }
 
 impl<'a> Access<'a> {
-    fn of(run: &'a Run, mentions: &[&'a Mention]) -> Option<Self> {
+    fn of(runs: &Runs, run: &'a Run, script: Option<&Script>, mentions: &[&'a Mention]) -> Option<Self> {
         let (outputs, inputs): (Vec<&Mention>, Vec<&Mention>) =
             mentions.iter().partition(|it| it.write.is_some());
-        // Often only one of a run's events names partitions.
+        // Often only one of a run's events names partitions. Under rules 3, another spelling may name other rows.
         let rows = |side: &[&Mention]| {
-            side.iter()
-                .map(|it| it.rows.clone())
-                .filter(|rows| !rows.is_all())
-                .reduce(Rows::or)
-                .unwrap_or_default()
+            let mut by_spelling: BTreeMap<Option<Key>, Vec<Rows>> = BTreeMap::new();
+            for it in side {
+                let named = by_spelling.entry(runs.is_of_rules_3().then_some(it.spelling)).or_default();
+                named.extend((!it.rows.is_all()).then(|| it.rows.clone()));
+            }
+            let any = |all: Vec<Rows>| all.into_iter().reduce(Rows::or).unwrap_or_default();
+            any(by_spelling.into_values().map(any).collect())
         };
         let declared = outputs.iter().filter_map(|output| output.write).max();
         let mut names = mentions.iter().flat_map(|it| it.symlinks.iter().chain([&it.dataset]));
-        let by_sql =
-            run.facts.script.as_ref().and_then(|script| names.find_map(|it| script.effect(&it.name)));
+        let by_sql = script.and_then(|script| names.find_map(|it| script.effect(&it.name)));
         let mut effect = match by_sql {
             Some(effect) if effect.write.is_some() || declared.is_none() => effect.clone(),
             Some(_) | None => Effect {
@@ -110,34 +113,46 @@ pub(crate) fn accesses<'a>(
     order: &Order<'_>,
     flaws: &mut Flaws,
 ) -> BTreeMap<&'a Dataset, Vec<Access<'a>>> {
-    let links = links(runs);
+    let links = if runs.is_of_rules_3() { runs.groups() } else { links(runs) };
+    // A path that ends like a partition is a whole table if any run links it to one.
+    let linked = runs
+        .sound()
+        .flat_map(|run| &run.facts.mentions)
+        .filter(|it| runs.is_of_rules_3() && !it.symlinks.is_empty());
+    let linked: BTreeMap<Key, &Dataset> = linked.map(|it| (it.spelling, &it.dataset)).collect();
+    let scripts = statements::scripts(runs);
     let mut all: BTreeMap<&Dataset, Vec<Access<'_>>> = BTreeMap::new();
     let mut spellings: BTreeMap<&Dataset, BTreeSet<Key>> = BTreeMap::new();
     for run in runs.sound() {
         let mut own: BTreeMap<&Dataset, Vec<&Mention>> = BTreeMap::new();
         for mention in &run.facts.mentions {
-            let dataset = links.get(&mention.dataset).copied().unwrap_or(&mention.dataset);
+            let dataset = linked.get(&mention.spelling).copied().unwrap_or(&mention.dataset);
+            let dataset = links.get(dataset).copied().unwrap_or(dataset);
             own.entry(dataset).or_default().push(mention);
             spellings.entry(dataset).or_default().insert(mention.spelling);
         }
+        let script = run.facts.script.as_ref().or_else(|| scripts.get(&run.name.key));
         for (dataset, mentions) in own {
-            all.entry(dataset).or_default().extend(Access::of(run, &mentions));
+            all.entry(dataset).or_default().extend(Access::of(runs, run, script, &mentions));
         }
     }
-    note_names(&spellings, flaws);
+    note_names(&spellings, runs.is_of_rules_3(), flaws);
     for accesses in all.values_mut() {
         // A task and the Spark job in it name the same output, and the job knows better.
         let writers = accesses.iter().filter(|access| access.how().is_some());
         let wrappers: BTreeSet<Key> = writers.flat_map(|access| order.ancestors(access.run)).collect();
         accesses.retain(|it| it.how() != Some(Write::Unknown) || !wrappers.contains(&it.run.name.key));
         accesses.sort_by_key(|access| access.from);
+        if runs.is_of_rules_3() {
+            statements::remove_inner(accesses);
+        }
         find_openings(accesses, order);
         accesses.sort_by_key(Access::earliest);
     }
     all
 }
 
-/// The data set that each symlink stands for. Of two that name each other, the lesser one stays.
+/// Under rules 2, the data set that each symlink stands for. Of two that name each other, the lesser one stays.
 fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
     let mentions = runs.sound().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =
@@ -149,9 +164,12 @@ fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
         .collect()
 }
 
-fn note_names(spellings: &BTreeMap<&Dataset, BTreeSet<Key>>, flaws: &mut Flaws) {
-    let folded: BTreeMap<_, _> =
-        spellings.keys().map(|it| ((&it.namespace, it.name.to_lowercase()), *it)).collect();
+fn note_names(spellings: &BTreeMap<&Dataset, BTreeSet<Key>>, is_of_rules_3: bool, flaws: &mut Flaws) {
+    let key = |dataset: &Dataset, name: &str| {
+        let place = if is_of_rules_3 { names::server(&dataset.namespace) } else { &dataset.namespace };
+        (place.to_owned(), name.to_lowercase())
+    };
+    let folded: BTreeMap<_, _> = spellings.keys().map(|it| (key(it, &it.name), *it)).collect();
     for (dataset, spellings) in spellings {
         if spellings.len() > 1 {
             flaws.note(Flaw::TwoSpellings, dataset);
@@ -159,7 +177,8 @@ fn note_names(spellings: &BTreeMap<&Dataset, BTreeSet<Key>>, flaws: &mut Flaws) 
         // The name itself, without its database, and without its schema.
         let shorter =
             std::iter::successors(Some(dataset.name.as_str()), |name| Some(name.split_once('.')?.1)).take(3);
-        let mut similar = shorter.filter_map(|name| folded.get(&(&dataset.namespace, name.to_lowercase())));
+        let directories = names::directories(dataset).filter(|_| is_of_rules_3);
+        let mut similar = shorter.chain(directories).filter_map(|name| folded.get(&key(dataset, name)));
         if let Some(other) = similar.find(|other| *other != dataset) {
             flaws.note(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
         }

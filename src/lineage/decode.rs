@@ -5,14 +5,17 @@
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
 use crate::{
+    Version,
     event::{
         Claim, Content, Dataset, Event, Facts, MAX_LISTED, Mention, NANOS_PER_MILLI, Operation, Phase, Pool,
         RunName, Task, weight,
     },
     json::Json,
+    names::{self, Name},
     rows::{Key, Rows},
     run::MAX_DELAY,
     sql::{Script, Write},
+    subset,
 };
 
 /// The most events of a body: more than fit into the largest one.
@@ -23,16 +26,6 @@ const MAX_DECODED_BYTES: usize = 32 * 1024 * 1024;
 
 /// The most bytes of a name: what object stores allow for a key.
 const MAX_NAME_BYTES: usize = 1_024;
-
-/// Schemes as they are written, as OpenLineage names them, and with the port that goes without saying.
-const SCHEMES: [(&str, &str, &str); 6] = [
-    ("postgres", "postgres", ":5432"),
-    ("postgresql", "postgres", ":5432"),
-    ("mysql", "mysql", ":3306"),
-    ("s3a", "s3", ""),
-    ("s3n", "s3", ""),
-    ("gcs", "gs", ""),
-];
 
 /// Why a body is refused whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +66,14 @@ pub enum BadEvent {
 /// # Errors
 /// [`BadBody`] when nothing of it can be read.
 pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBody> {
+    decode_by(body, Version::default())
+}
+
+/// Decodes a body like [`decode`], by the rules of a cluster.
+///
+/// # Errors
+/// Those of [`decode`].
+pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBody> {
     let text = std::str::from_utf8(body).map_err(|_| BadBody::NotText)?.trim_start_matches('\u{feff}');
     let json = Json::parse(text).map_err(|error| BadBody::NotJson(error.line(), error.column()))?;
     let events = if json.is_list() { json.items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
@@ -81,10 +82,10 @@ pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBo
         room = room.checked_sub(event.as_ref().map_or(0, weight)).ok_or(BadBody::TooMany)?;
         Ok(event)
     };
-    events.into_iter().map(event).map(within_room).collect()
+    events.into_iter().map(|json| event(json, version)).map(within_room).collect()
 }
 
-fn event(json: Json<'_>) -> Result<Option<Event>, BadEvent> {
+fn event(json: Json<'_>, version: Version) -> Result<Option<Event>, BadEvent> {
     const FIELDS: [&str; 10] = [
         "event",
         "received",
@@ -112,7 +113,7 @@ fn event(json: Json<'_>) -> Result<Option<Event>, BadEvent> {
     let step = |operation| Ok(Content::Step(operation, name(resource, "a resource")?));
     let phase = |phase| {
         let mut facts = place_in_graph(run_facets)?;
-        (facts.mentions, facts.script) = accesses(phase, run_facets, job_facets, inputs, outputs)?;
+        (facts.mentions, facts.script) = accesses(phase, [run_facets, job_facets, inputs, outputs], version)?;
         Ok(Content::Run(phase, Box::new(facts)))
     };
     let content = match kind.as_str() {
@@ -224,17 +225,18 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
 
 fn accesses(
     phase: Phase,
-    run_facets: Json<'_>,
-    job_facets: Json<'_>,
-    inputs: Json<'_>,
-    outputs: Json<'_>,
+    [run_facets, job_facets, inputs, outputs]: [Json<'_>; 4],
+    version: Version,
 ) -> Result<(Vec<Mention>, Option<Script>), BadEvent> {
     let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
     let write =
         if job_type.field("processingType").word() == "STREAMING" { Write::Append } else { Write::Unknown };
-    let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, Some(write)));
+    // dbt names an audit table as the output of every test. Only the test's SQL can show that it is written.
+    let is_test = version >= Version::Three && job_type.field("jobType").word() == "TEST";
+    let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
     let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
-    let mentions = all.filter(|(json, _)| json.is_object()).map(|(json, write)| mention(json, write, phase));
+    let mentions =
+        all.filter(|(json, _)| json.is_object()).map(|(json, write)| mention(json, write, phase, version));
     let mentions = mentions.collect::<Result<Vec<_>, _>>()?;
     let [query, dialect] = sql.fields(["query", "dialect"]);
     let script = query.text().map(|mut query| {
@@ -251,64 +253,54 @@ fn accesses(
     Ok((mentions, script))
 }
 
-fn mention(json: Json<'_>, write: Option<Write>, phase: Phase) -> Result<Mention, BadEvent> {
+fn mention(json: Json<'_>, write: Option<Write>, phase: Phase, rules: Version) -> Result<Mention, BadEvent> {
     let (own, condition) =
         if write.is_some() { ("outputFacets", "outputCondition") } else { ("inputFacets", "inputCondition") };
     let [namespace, table, facets, own] = json.fields(["namespace", "name", "facets", own]);
     let [version, symlinks, lifecycle] = facets.fields(["version", "symlinks", "lifecycleStateChange"]);
     let symlinks = list(symlinks.field("identifiers"), "symlinks")?.into_iter();
-    let (dataset, spelling) = canonical([namespace, table])?;
+    let symlinks: Vec<_> = symlinks.filter_map(|link| symlink(link, rules)).collect();
+    let (own_name, spelling) = canonical([namespace, table], rules)?;
+    let (dataset, rows) = if symlinks.is_empty() || !names::is_path(&own_name.dataset) {
+        (own_name.dataset, own_name.rows)
+    } else {
+        (own_name.linked(), Rows::default())
+    };
+    let subset = own.field("subset").field(condition);
+    let rows = match rules {
+        Version::Two => subset::partitions(subset),
+        Version::Three => rows.and(subset::rows(subset, &dataset)),
+    };
     // A stream would add a version with every event.
     let version = name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != Phase::Running);
     Ok(Mention {
         dataset,
         spelling,
-        symlinks: symlinks
-            .filter_map(|link| Some(canonical(link.fields(["namespace", "name"])).ok()?.0))
-            .collect(),
+        symlinks,
         write: write.map(|write| match lifecycle.field("lifecycleStateChange").word().as_str() {
             "OVERWRITE" | "CREATE" => Write::Replace,
             "TRUNCATE" | "DROP" => Write::Delete,
             _ => write,
         }),
         version: version.map(|version| (phase, version)),
-        rows: partitions(own.field("subset").field(condition).field("partitions")),
+        rows,
     })
 }
 
-fn partitions(json: Json<'_>) -> Rows {
-    let rows = |partition: Json<'_>| {
-        let mut rows = Rows::default();
-        partition.field("dimensions").each(&mut |column, value| {
-            if let Some(value) = value.text() {
-                rows = std::mem::take(&mut rows).and(Rows::equal(Key::caseless(column), &value));
-            }
-        });
-        rows
-    };
-    json.items(MAX_LISTED).unwrap_or_default().into_iter().map(rows).reduce(Rows::or).unwrap_or_default()
+fn symlink(json: Json<'_>, version: Version) -> Option<Dataset> {
+    let [namespace, name, kind] = json.fields(["namespace", "name", "type"]);
+    let dataset = canonical([namespace, name], version).ok()?.0.linked();
+    // Without a metastore, Spark names a table within the directory of its warehouse. That name is no path.
+    if names::is_path(&dataset) && kind.word() != "LOCATION" && !name.text()?.contains('/') {
+        return Some(canonical([namespace, name], Version::Two).ok()?.0.dataset);
+    }
+    Some(dataset)
 }
 
-/// One name for the spellings that certainly mean one data set, and the key of this spelling.
-fn canonical([namespace, table]: [Json<'_>; 2]) -> Result<(Dataset, Key), BadEvent> {
+/// Returns the name of a data set, and the key of this spelling.
+fn canonical([namespace, table]: [Json<'_>; 2], version: Version) -> Result<(Name, Key), BadEvent> {
     let (namespace, table) = (name(namespace, "a data set's namespace")?, name(table, "a data set's name")?);
-    let spelling = Key::exact(&format!("{namespace} {table}"));
-    let Some((scheme, rest)) = namespace.split_once("://") else {
-        return Ok((Dataset { namespace, name: plain(&table) }, spelling));
-    };
-    let scheme = scheme.to_ascii_lowercase();
-    let (_, scheme, port) =
-        SCHEMES.into_iter().find(|(written, ..)| *written == scheme).unwrap_or(("", &scheme, ""));
-    // A login with a password goes. Azure names a container in the same place, without a colon.
-    let rest = rest.rsplit_once('@').filter(|(login, _)| login.contains(':')).map_or(rest, |(_, rest)| rest);
-    let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let port = if host.contains(':') { "" } else { port };
-    let namespace = format!("{scheme}://{}{port}{}", host.to_ascii_lowercase(), path.trim_end_matches('/'));
-    Ok((Dataset { namespace, name: plain(&table) }, spelling))
-}
-
-fn plain(name: &str) -> String {
-    name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name).replace(['"', '`'], "")
+    Ok((names::canonical(&namespace, &table, version), Key::exact(&format!("{namespace} {table}"))))
 }
 
 fn pools(json: Json<'_>) -> Result<Vec<Pool>, BadEvent> {

@@ -6,7 +6,8 @@
 //! | part | is |
 //! |---|---|
 //! | `json`, `decode`, `event` | from a body to the few facts that matter |
-//! | `sql`, `rows` | what statements do to which rows of which tables |
+//! | `names`, `links` | one name for each data set |
+//! | `sql`, `statements`, `subset`, `rows` | what statements do to which rows of which tables |
 //! | `run`, `order` | when each run ran, and which runs the task graph orders |
 //! | `access`, `races` | which accesses harm each other, and the runs that made them at the same time |
 //! | `circles` | tasks and slots that wait for each other |
@@ -21,23 +22,39 @@ mod event;
 mod flaws;
 mod hazard;
 mod json;
+mod links;
 mod live;
 mod locks;
+mod names;
 mod offline;
 mod order;
 mod races;
 mod rows;
 mod run;
 mod sql;
+mod statements;
+mod subset;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use decode::{BadBody, BadEvent, decode};
+pub use decode::{BadBody, BadEvent, decode, decode_by};
 pub use event::{Dataset, Event};
 pub use flaws::{Flaw, Flawed, Flaws};
 pub use hazard::{Confidence, Hazard, HazardKind, Moment, Party};
+pub use links::Links;
 pub use live::{Gauge, Inbox, LAG, Measured, Tracker, Untimely};
+pub use names::respell;
 pub use offline::{Examined, examine};
+
+/// The cluster's rules that decide the names and values of series. All replicas must use the same.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Version {
+    /// Rules 2.
+    Two,
+    /// Rules 3. Recordings are examined by these.
+    #[default]
+    Three,
+}

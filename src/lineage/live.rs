@@ -6,6 +6,7 @@
 //! - **LIVE-4** After events were missed, gauges are partial until the runs that were open then have ended or reported again. What was
 //!   missed may be such an end, so after [`MAX_DOUBT`] these runs are dropped.
 //! - **LIVE-5** An event whose clock is off is refused, and its run left out: the run's end may be what was refused.
+//! - **LIVE-6** Under rules 3, an old event is only late if its run or that run's parent is open or has just ended, and had started by then.
 //!
 //! Invariant: trackers that get the same events within [`LAG`], in any order, give the same gauges.
 
@@ -17,14 +18,16 @@ use std::{
 use strum::VariantArray as _;
 
 use crate::{
-    circles,
+    Version, circles,
     event::{Content, Dataset, Event, NANOS_PER_MILLI, Operation, Phase, weight},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
+    links::Links,
     locks,
     races::{self, Race, Search, Side},
     rows::Key,
-    run::{GRACE, MAX_DELAY, Runs},
+    run::{Ending, GRACE, MAX_DELAY, Run, Runs},
+    statements,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -70,9 +73,31 @@ pub enum Untimely {
 pub struct Inbox {
     events: BTreeSet<Event>,
     bytes: usize,
+    /// The starts of the runs that may have late events. Without it, no event is late.
+    #[borsh(skip)]
+    current: Option<BTreeMap<Key, UnixMillis>>,
 }
 
 impl Inbox {
+    /// Learns from the tracker which runs may have late events (LIVE-6).
+    pub fn follow(&mut self, tracker: &Tracker) {
+        self.current = tracker.runs.is_of_rules_3().then(|| {
+            let waiting = self
+                .events
+                .iter()
+                .filter(|event| !event.is_clock_off)
+                .map(|event| (event.run.key, event.at()));
+            // The earliest time of a run comes last, and stays.
+            waiting.rev().chain(tracker.current_runs()).collect()
+        });
+    }
+
+    fn is_only_late(&self, event: &Event) -> bool {
+        let (Some(current), Content::Run(_, facts)) = (&self.current, &event.content) else { return false };
+        let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
+        starts.any(|start| *start <= event.at().plus(GRACE))
+    }
+
     /// Whether it can take these events.
     #[must_use]
     pub fn has_room(&self, events: &[Event]) -> bool {
@@ -85,7 +110,8 @@ impl Inbox {
     /// [`Untimely`] when its clock is off.
     pub fn add(&mut self, mut event: Event, now: UnixMillis) -> Result<(), Untimely> {
         let (age, lead) = (now.since(event.at()), event.at().since(now));
-        let late = (age > MAX_DELAY).then_some(Untimely::Late(age.as_millis() / 1_000));
+        let late = (age > MAX_DELAY && !self.is_only_late(&event))
+            .then_some(Untimely::Late(age.as_millis() / 1_000));
         let untimely = late.or((lead > GRACE).then_some(Untimely::Future(lead.as_millis() / 1_000)));
         // LIVE-5
         if let Some(untimely) = untimely {
@@ -93,6 +119,9 @@ impl Inbox {
             let (nanos, content) =
                 (now.as_millis().saturating_mul(NANOS_PER_MILLI), Content::Run(Phase::Other, Box::default()));
             event = Event { nanos, content, is_clock_off: true, ..event };
+        } else if let Some(current) = &mut self.current {
+            let start = current.entry(event.run.key).or_insert(event.at());
+            *start = event.at().min(*start);
         }
         let bytes = weight(&event);
         if self.events.insert(event) {
@@ -166,6 +195,9 @@ impl Subject {
     }
 }
 
+/// The runs whose past overlaps may have become known in this window, each with the time from which.
+type News = BTreeMap<Key, UnixMillis>;
+
 /// Values in the order of their subject's metrics.
 type Values = BTreeMap<(Subject, Dataset), [usize; 4]>;
 
@@ -215,6 +247,37 @@ impl Tracker {
         self.has_events
     }
 
+    /// Sets the rules by which it counts from now on.
+    pub fn use_rules(&mut self, version: Version) {
+        // The open runs keep their old names, under which new runs may not meet them.
+        if self.runs.1.version < version && self.has_events {
+            self.miss(self.now);
+        }
+        self.runs.1.version = version;
+    }
+
+    /// Returns the symlinks that it knows, or `None` under rules 2. They are not part of its encoding, which rules 2 fix.
+    #[must_use]
+    pub fn links(&self) -> Option<&Links> {
+        self.runs.is_of_rules_3().then_some(&self.runs.1.links)
+    }
+
+    /// Restores the saved [`Self::links`], and with them the rules by which it counted.
+    pub fn restore_links(&mut self, links: Option<Links>) {
+        self.runs.1.version = if links.is_some() { Version::Three } else { Version::Two };
+        self.runs.1.links = links.unwrap_or_default();
+    }
+
+    /// Returns the starts of the runs that are open or, under rules 3, have just ended.
+    fn current_runs(&self) -> impl Iterator<Item = (Key, UnixMillis)> {
+        let has_just_ended = |run: &Run| {
+            run.defect().is_none() && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
+        };
+        let is_current =
+            move |run: &&Run| run.is_open(self.now) || self.runs.is_of_rules_3() && has_just_ended(run);
+        self.runs.0.values().filter(is_current).filter_map(|run| Some((run.name.key, run.seen()?.0)))
+    }
+
     /// Notes that events from up to this time may have been missed.
     pub fn miss(&mut self, at: UnixMillis) {
         self.missed_at = self.missed_at.max(Some(at));
@@ -225,12 +288,24 @@ impl Tracker {
         let since = self.now;
         self.now = now.max(since);
         self.has_events |= !events.is_empty();
-        let (mut news, mut first_step, mut values) = (BTreeSet::new(), None, Values::new());
+        let (mut news, mut first_step, mut values) = (News::new(), None, Values::new());
         for event in events {
             let (key, at) = (event.run.key, event.at());
             match &event.content {
-                Content::Run(..) if at <= self.forgotten_until && !self.runs.0.contains_key(&key) => {}
-                Content::Run(..) => news.extend(self.runs.add(event).then_some(key)),
+                Content::Run(_, facts) if at <= self.forgotten_until && !self.runs.0.contains_key(&key) => {
+                    // A run within an open one is forgotten only for lack of space, so this may be no duplicate.
+                    let parent = facts.parent.and_then(|parent| self.runs.0.get(&parent));
+                    if self.runs.is_of_rules_3() && parent.is_some_and(|parent| parent.is_open(self.now)) {
+                        self.miss(since);
+                    }
+                }
+                Content::Run(..) => {
+                    let end = self.runs.0.get(&key).and_then(Run::end);
+                    if let Some((silent_since, Ending::Abandoned)) = end.filter(|(end, _)| *end < at) {
+                        news.entry(key).or_insert(silent_since);
+                    }
+                    news.extend(self.runs.add(event).then_some((key, UnixMillis::ZERO)));
+                }
                 Content::Step(operation, name) => {
                     if *operation != Operation::Release {
                         let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
@@ -298,13 +373,7 @@ impl Tracker {
     }
 
     /// LIVE-2
-    fn count_races(
-        &self,
-        since: UnixMillis,
-        news: &BTreeSet<Key>,
-        values: &mut Values,
-        measured: &mut Measured,
-    ) {
+    fn count_races(&self, since: UnixMillis, news: &News, values: &mut Values, measured: &mut Measured) {
         let Measured { flaws, witnesses, .. } = measured;
         races::find(
             &self.runs,
@@ -314,7 +383,11 @@ impl Tracker {
                 let (mut writers, mut stale, mut readers, mut unpooled) =
                     <(Sides, Sides, Sides, Sides)>::default();
                 for race in races {
-                    let is_new = race.sides.iter().any(|side| news.contains(&side.access.run.name.key));
+                    let is_new = race
+                        .sides
+                        .iter()
+                        .filter_map(|side| news.get(&side.access.run.name.key))
+                        .any(|from| race.sides.iter().all(|side| side.access.to >= *from));
                     if !is_new && race.sides.iter().any(|side| side.access.to <= since) {
                         continue;
                     }
@@ -337,6 +410,11 @@ impl Tracker {
                 values.insert((Subject::Table, dataset.clone()), counts);
             },
         );
+        for (name, first) in self.runs.groups() {
+            if let Some(counts) = values.get(&(Subject::Table, first.clone())).copied() {
+                values.insert((Subject::Table, name.clone()), counts);
+            }
+        }
     }
 
     fn count_circles(&mut self, since: UnixMillis, values: &mut Values, measured: &mut Measured) {
@@ -401,14 +479,15 @@ impl Tracker {
         self.steps = steps.take_while(|step| now.since(step.at()) < MAX_DELAY && room.takes(step)).collect();
 
         // A run may name its outputs only at its end, so what ran beside it stays until then.
-        let starts =
-            self.runs.0.values().filter(|run| run.is_open(now)).filter_map(|run| Some(run.seen()?.0));
-        let needed_from = starts.fold(now.minus(MAX_DELAY), UnixMillis::min);
-        let ages = self
-            .runs
-            .0
-            .iter()
-            .map(|(key, run)| (run.end().map_or(run.heard_at, |end| end.0.max(run.heard_at)), *key));
+        let needed_from =
+            self.current_runs().map(|(_, start)| start).fold(now.minus(MAX_DELAY), UnixMillis::min);
+        let mut room = Room::default();
+        self.runs.1.links.keep(|pair, at| now.since(at) < MAX_SILENCE && room.takes(pair));
+        let last = |run: &Run| run.end().map_or(run.heard_at, |end| end.0.max(run.heard_at));
+        // A statement is needed for as long as the run that it belongs to.
+        let ages = self.runs.0.iter().map(|(key, run)| {
+            (statements::owner(&self.runs, run).map_or(last(run), |owner| last(owner).max(last(run))), *key)
+        });
         let (mut open, mut ended, mut kept, mut dropped) = (Room::default(), Room::default(), 0, 0);
         for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
             let (run, is_recent) = (&self.runs.0[&key], now.since(at) < MAX_SILENCE);

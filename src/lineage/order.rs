@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How many parents are followed: workflow, task, application, job, and as many again.
-const MAX_ANCESTORS: usize = 8;
+pub(crate) const MAX_ANCESTORS: usize = 8;
 
 /// How many edges all searches follow together: so many, and so many more for each run.
 const EDGES: usize = 1_000_000;

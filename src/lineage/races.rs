@@ -1,7 +1,7 @@
 //! Pairs of accesses that race.
 //!
 //! - **RACE-1** Two accesses race only if they overlap in time, one writes, and the task graph does not order them.
-//! - **RACE-2** Not if their rows are disjoint, if both only append, or if both hold a lock.
+//! - **RACE-2** Not if their rows are disjoint, if both only append, if both hold a lock, or if the data set is a stream.
 //! - **RACE-3** A writer that read the table first loses the other's change: a lost update.
 //! - **RACE-4** Other writers do harm where one replaces rows, where both append what they found missing, or where nobody knows how one
 //!   writes. Changes in place are ordered by the database, and only possible races.
@@ -21,6 +21,7 @@ use crate::{
         Confidence::{self, Observed, Possible, Proven},
         Hazard, HazardKind,
     },
+    names,
     order::Order,
     run::{Ending, Runs},
     sql::{Effect, Write},
@@ -75,8 +76,18 @@ pub(crate) fn find(
     mut visit: impl FnMut(&Dataset, &[Race<'_>]),
 ) {
     let order = Order::new(runs);
-    for (dataset, accesses) in &accesses(runs, &order, flaws) {
+    for (dataset, accesses) in &mut accesses(runs, &order, flaws) {
+        // RACE-7: what an abandoned run overlaps later is only possible, so only such a search needs it.
+        let is_abandoned =
+            |access: &&mut Access<'_>| matches!(access.run.end(), Some((_, Ending::Abandoned)));
+        if search.least == Possible {
+            accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = NEVER);
+        }
         if accesses.iter().any(|access| access.how().is_some()) {
+            if runs.is_of_rules_3() && names::is_stream(dataset) {
+                visit(dataset, &[]); // RACE-2
+                continue;
+            }
             let (races, is_cut) = sweep(accesses, &order, search);
             if is_cut || order.is_exhausted() {
                 flaws.note(Flaw::TooManyAtOnce, dataset);
@@ -184,6 +195,7 @@ impl<'a> Race<'a> {
         let began = sides[0].from().max(sides[1].from());
         let is_doubtful = |side: &Side<'_>| match side.access.run.end() {
             None => !search.is_live && side.access.run.seen().is_some_and(|(_, last)| last < began),
+            Some((at, Ending::Abandoned)) if at <= began => true,
             Some((_, Ending::Failed)) if !side.effect().is_stepwise || side.effect().is_atomic => true,
             Some((at, _)) => side.access.run.start().is_none() && at == side.access.from,
         };
@@ -244,10 +256,11 @@ fn tell(access: &Access<'_>, hazard: &mut Hazard) {
             Ending::Failed => "fails",
             Ending::Retried => "has reported no end, and its retry starts",
             Ending::Orphaned => "has reported no end, and its workflow ends",
+            Ending::Abandoned => "has reported no end, and a run that it is part of has ended",
         };
         hazard.add(at, &run.name, format!("{what}{}", version("with", access.written_version)));
     }
-    if access.to == NEVER {
+    if run.end().is_none() {
         hazard.note(&run.name, "has reported no end");
     }
     match (&run.facts.script, access.how()) {

@@ -6,9 +6,13 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    event::{Content, Event, Facts, Phase, RunName},
+    Version,
+    event::{Content, Dataset, Event, Facts, Phase, RunName},
     flaws::{Flaw, Flaws},
+    links::Links,
+    order::MAX_ANCESTORS,
     rows::Key,
+    statements,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -27,6 +31,8 @@ pub(crate) enum Ending {
     Retried,
     /// It reported no end, and its workflow ended.
     Orphaned,
+    /// It has been silent since a run that it is part of failed, or its parent ended. It may still run.
+    Abandoned,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -69,8 +75,9 @@ impl Run {
     }
 
     pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
-        let may_report =
-            |(at, ending): (UnixMillis, Ending)| ending == Ending::Orphaned && now < at.plus(GRACE);
+        let may_report = |(at, ending): (UnixMillis, Ending)| {
+            ending == Ending::Abandoned || ending == Ending::Orphaned && now < at.plus(GRACE)
+        };
         self.seen().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
     }
 
@@ -99,13 +106,33 @@ impl Run {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Runs(pub(crate) BTreeMap<Key, Run>);
+pub(crate) struct Runs(pub(crate) BTreeMap<Key, Run>, #[borsh(skip)] pub(crate) Context);
+
+/// What runs are judged by, beside their own events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Context {
+    pub(crate) version: Version,
+    pub(crate) links: Links,
+}
 
 impl Runs {
+    pub(crate) fn is_of_rules_3(&self) -> bool {
+        self.1.version >= Version::Three
+    }
+
+    /// Maps each linked name to the one that stands for its data set. It is empty under rules 2.
+    pub(crate) fn groups(&self) -> BTreeMap<&Dataset, &Dataset> {
+        let runs = self.0.values().filter(|_| self.is_of_rules_3());
+        self.1.links.groups(runs.map(|run| &run.facts.mentions[..]))
+    }
+
     /// Takes up an event of a run. Returns whether it may show an overlap in the past that was unknown.
     pub(crate) fn add(&mut self, event: Event) -> bool {
         let at = event.at();
         let Content::Run(phase, facts) = event.content else { return false };
+        if self.is_of_rules_3() {
+            self.1.links.add(&facts.mentions, at);
+        }
         let run = self.0.entry(event.run.key).or_insert_with(|| Run {
             name: event.run.clone(),
             facts: Facts::default(),
@@ -154,13 +181,22 @@ impl Runs {
                 self.parent(run).filter(|parent| parent.facts.task.is_none() && parent.defect().is_none());
             let ended = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
             let is_early = workflow.and_then(Run::start).is_some_and(|start| first.plus(GRACE) < start);
-            let is_outside = is_early || ended.is_some_and(|at| last > at.plus(MAX_DELAY));
+            // A detached job outlives its parent, but a task does not outlive its workflow.
+            let may_outlive = self.is_of_rules_3() && run.facts.task.is_none();
+            let is_outside = is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELAY));
+            let ancestors =
+                std::iter::successors(self.parent(run), |run| self.parent(run)).take(MAX_ANCESTORS);
+            let failures = ancestors
+                .filter_map(Run::end)
+                .filter(|(_, ending)| matches!(ending, Ending::Failed | Ending::Retried));
+            let failed = failures.map(|(at, _)| at).min().filter(|_| may_outlive);
+            let unreported = if may_outlive { Ending::Abandoned } else { Ending::Orphaned };
             let next =
                 attempts.get(&run.instance()?).and_then(|all| all.range(last.plus(Millis::new(1))..).next());
             let retried = next.filter(|(_, attempt)| attempt.is_none() || **attempt != run.attempt());
             let ends = [
                 retried.map(|(at, _)| (*at, Ending::Retried)),
-                ended.map(|at| (at.max(last), Ending::Orphaned)),
+                ended.into_iter().chain(failed).min().map(|at| (at.max(last), unreported)),
             ];
             let noted = run.presumed.filter(|(at, _)| *at >= last);
             Some((ends.into_iter().flatten().chain(noted).min().filter(|_| run.ends.is_none()), is_outside))
@@ -189,7 +225,9 @@ impl Runs {
             let is_over = now.is_none_or(|now| !run.is_open(now));
             let no_start = (run.starts.is_none() && run.seen().is_some()).then_some(Flaw::NoStart);
             let no_end = (run.ends.is_none() && run.seen().is_some() && is_over).then_some(Flaw::NoEnd);
-            let lacks_outputs = is_over && mentions.iter().all(|mention| mention.write.is_none());
+            let lacks_outputs = is_over
+                && statements::owner(self, run).is_none()
+                && mentions.iter().all(|mention| mention.write.is_none());
             let of_sql = script.as_ref().and_then(|script| match script.is_whole {
                 false => Some(Flaw::UnreadableSql),
                 true => (script.writes() && lacks_outputs).then_some(Flaw::NoOutputs),

@@ -2,8 +2,10 @@
 
 mod bad_input;
 mod circles;
+mod engines;
 mod live;
 mod locks;
+mod names;
 mod races;
 
 use serde_json::Value;

@@ -453,6 +453,12 @@ impl Monitor {
         }
     }
 
+    /// Returns the selection that an open window's report will carry.
+    #[must_use]
+    pub fn selection(&self, window: WindowIndex) -> Option<&SeriesSelection> {
+        self.selecting.of(window).map(|selection| &**selection)
+    }
+
     /// Records the sources whose relays have not confirmed a window, and keeps export intervals in `origins` across restarts. Call it
     /// just before that window is closed.
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {

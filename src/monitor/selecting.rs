@@ -75,9 +75,13 @@ impl Selecting {
         }
     }
 
+    pub(crate) fn of(&self, window: WindowIndex) -> Option<&Arc<SeriesSelection>> {
+        self.of_windows.get(&window).or(self.in_force.as_ref())
+    }
+
     /// Closes a window and those before it; its selection.
     pub(crate) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
-        let selection = self.of_windows.get(&window).or(self.in_force.as_ref()).cloned();
+        let selection = self.of(window).cloned();
         self.of_windows.retain(|open, _| *open > window);
         selection
     }

@@ -115,6 +115,35 @@ impl Script {
         Some(Self { is_whole: true, tables: reader.tables.into_iter().map(Table::finish).collect() })
     }
 
+    /// Returns what these scripts do, one after the other. No transaction spans two of them.
+    pub(crate) fn join<'a>(scripts: impl Iterator<Item = &'a Self>) -> Self {
+        let mut tables: Vec<Table> = Vec::new();
+        for script in scripts {
+            if !script.is_whole || tables.len() > MAX_TABLES {
+                return Self::default();
+            }
+            for (name, effect) in &script.tables {
+                let Some(table) = tables.iter_mut().find(|table| is_same(&table.name, name)) else {
+                    tables.push(Table {
+                        name: name.clone(),
+                        effect: effect.clone(),
+                        read: effect.read.clone(),
+                        transaction: None,
+                    });
+                    continue;
+                };
+                table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(Rows::or);
+                if let Some((how, rows)) = effect.write.clone() {
+                    table.effect.read.clone_from(&table.read);
+                    (table.effect.is_atomic, table.effect.is_stepwise) =
+                        (false, table.effect.is_stepwise || effect.is_stepwise);
+                    table.effect.then(how, rows);
+                }
+            }
+        }
+        Self { is_whole: true, tables: tables.into_iter().map(Table::finish).collect() }
+    }
+
     /// What it does to the table with this full name, which SQL may shorten from the left.
     pub(crate) fn effect(&self, name: &str) -> Option<&Effect> {
         let name: Vec<Key> = tokens::parts(name).collect();

@@ -9,7 +9,7 @@ use crate::{BadBody, BadEvent, Confidence, Flaw, decode};
 fn flawed_runs_are_named_and_race_with_nobody() {
     let a = |second| start(second, "a", REBUILD);
     let workflow = |from| [event(from, "START", "w"), event(from + 20, "FAIL", "w")];
-    let beside = [a(3_990).within("w"), end(4_020, "a")];
+    let beside = [a(3_990).task("w", "a", "[]"), end(4_020, "a")];
     let retry = start(20, "again", REBUILD).with("job.name", "a").within("w");
     let rows = [
         (vec![a(4_005).with("eventType", "COMPLETE")], Flaw::NoStart),

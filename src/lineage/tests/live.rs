@@ -16,13 +16,13 @@ use crate::{
 };
 
 /// The sum of a metric's series, of which there must be one.
-fn sum(measured: &Measured, name: &str) -> usize {
+pub(super) fn sum(measured: &Measured, name: &str) -> usize {
     let gauges = measured.gauges.iter().filter(|gauge| gauge.name.strip_prefix("lineage.") == Some(name));
     gauges.map(|gauge| gauge.value).reduce(|all, one| all + one).expect("the metric has a series")
 }
 
 /// A metric in the first windows of ten seconds.
-fn windows<const N: usize>(events: &[Value], name: &str) -> [usize; N] {
+pub(super) fn windows<const N: usize>(events: &[Value], name: &str) -> [usize; N] {
     let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
     for event in decoded(events) {
         inbox.add(event.clone(), event.at()).expect("it is on time");
@@ -76,7 +76,8 @@ fn a_race_that_only_an_end_reveals_counts_then() {
 
 #[test]
 fn a_killed_task_is_closed_30_seconds_after_its_workflow_and_races_with_nothing_meanwhile() {
-    let events = [start(1, "a", TAKE).within("w"), event(5, "FAIL", "w"), start(12, "b", TAKE), end(15, "b")];
+    let events =
+        [start(1, "a", TAKE).task("w", "a", "[]"), event(5, "FAIL", "w"), start(12, "b", TAKE), end(15, "b")];
     assert_eq!(windows(&events, "open_runs"), [1, 1, 1, 0]);
     assert_eq!(windows(&events, "writers_at_once"), [0; 4]);
 }

@@ -117,7 +117,7 @@ impl Form {
             Self::Otlp(format) => otlp::decode_within(body, format, content_encoding, most),
             Self::RemoteWrite => remote_write::decode(body, content_encoding, most, context),
             Self::Samples => plain_json::decode(body, content_encoding, most),
-            Self::Lineage => lineage::decode(body, content_encoding, most),
+            Self::Lineage => lineage::decode(body, content_encoding, most, context.rules),
         }
     }
 }

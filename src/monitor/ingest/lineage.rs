@@ -11,8 +11,12 @@ use crate::{
     body::{DecodeError, Encoding, decompress},
     origins::SharedOrigins,
 };
-use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey};
-use quorate_lineage::{BadEvent, Flaws, Gauge, Inbox, LAG, Tracker, Untimely};
+use quorate_documents::{
+    observation::{AttributeValue, Attributes, SeriesKey},
+    policy::Selector,
+    rules::Rules,
+};
+use quorate_lineage::{BadEvent, Flaws, Gauge, Inbox, LAG, Tracker, Untimely, Version, respell};
 use quorate_monitor::{Batch, LINEAGE_SOURCE, Measure, MetricKind, Monitor, Reason, Sample, UnixNanos};
 use quorate_types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex};
 
@@ -25,11 +29,21 @@ pub(crate) fn source() -> SourceId {
     SourceId::new(LINEAGE_SOURCE).expect("it is a valid name")
 }
 
+const fn version(rules: Rules) -> Version {
+    if rules.joins_lineage_names_and_runs() { Version::Three } else { Version::Two }
+}
+
 /// The events of a body of at most so many bytes after decompression.
-pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -> Result<Batch, DecodeError> {
+pub(crate) fn decode(
+    body: &[u8],
+    content_encoding: Option<&str>,
+    most: usize,
+    rules: Rules,
+) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
     let malformed = |why| DecodeError::Malformed { expected: "an OpenLineage event or a list of them", why };
-    let events = quorate_lineage::decode(&plain).map_err(|error| malformed(error.to_string()))?;
+    let events =
+        quorate_lineage::decode_by(&plain, version(rules)).map_err(|error| malformed(error.to_string()))?;
     if let [Err(error)] = events[..] {
         return Err(malformed(error.to_string()));
     }
@@ -96,9 +110,12 @@ impl Lineage {
     #[must_use]
     pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
         let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
-        let state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
+        let mut state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
         let (saved, mut analysis, mut arrivals): (Saved, Analysis, Arrivals) =
-            borsh::from_slice(state).ok()?;
+            BorshDeserialize::deserialize(&mut state).ok()?;
+        analysis
+            .tracker
+            .restore_links((!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?);
         match saved {
             Saved::Running => analysis.tracker.miss(now),
             Saved::Stopped => arrivals.turned_away_at = Some(now),
@@ -116,10 +133,21 @@ impl Lineage {
             let (analysis, arrivals) = (lock(&self.analysis), lock(&self.arrivals));
             let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
             has_events.then(|| {
-                borsh::to_vec(&(saved, &*analysis, &*arrivals)).expect("writing to memory does not fail")
+                let (state, links) = ((saved, &*analysis, &*arrivals), analysis.tracker.links());
+                // Rules 2 keep no links, so an earlier release can read what is saved under them.
+                let bytes =
+                    links.map_or_else(|| borsh::to_vec(&state), |links| borsh::to_vec(&(state, links)));
+                bytes.expect("writing to memory does not fail")
             })?
         };
         Some([MAGIC, Digest::of(&state).as_bytes(), &state].concat())
+    }
+
+    /// Sets the rules of the monitor that it serves from now on.
+    pub(crate) fn use_rules(&self, rules: Rules) {
+        let tracker = &mut lock(&self.analysis).tracker;
+        tracker.use_rules(version(rules));
+        lock(&self.arrivals).inbox.follow(tracker);
     }
 
     /// Takes the events out of a batch, and counts those that it refuses in the batch. Returns how many count; `None` without room.
@@ -162,6 +190,17 @@ impl Lineage {
         let mut measured = analysis.tracker.advance(events, close.minus(LAG));
         if !analysis.tracker.has_events() {
             return false;
+        }
+        lock(&self.arrivals).inbox.follow(&analysis.tracker);
+        if let Some(selection) =
+            monitor.selection(window).filter(|_| version(monitor.rules()) >= Version::Three)
+        {
+            let of_lineage =
+                selection.selectors().iter().filter(|selector| selector.name.starts_with("lineage."));
+            respell(
+                &mut measured.gauges,
+                &of_lineage.map(|it| (text(it, "namespace"), text(it, "dataset"))).collect(),
+            );
         }
         let is_partial = measured.is_partial || is_behind;
         analysis.tell(measured.flaws, is_partial);
@@ -220,6 +259,10 @@ impl Analysis {
         }
         (self.flaws, self.was_partial) = (flaws, is_partial);
     }
+}
+
+fn text<'a>(selector: &'a Selector, attribute: &str) -> Option<&'a str> {
+    if let Some(AttributeValue::Text(text)) = selector.attributes.get(attribute) { Some(text) } else { None }
 }
 
 fn points(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {

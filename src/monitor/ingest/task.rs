@@ -242,6 +242,7 @@ pub fn spawn_resumed(
 ) -> (MonitorHandle, JoinHandle<()>) {
     let (mut handle, mut owner) = prepare(monitor, clock);
     (handle.origins, owner.origins) = (origins.clone(), origins);
+    lineage.use_rules(handle.rules);
     (handle.lineage, owner.lineage) = (lineage.clone(), lineage);
     (handle, tokio::spawn(owner.run()))
 }

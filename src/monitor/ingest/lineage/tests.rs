@@ -128,7 +128,8 @@ fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
             let heartbeat = Heartbeat { relay: "r".to_owned(), delivered, sources };
             origins.with(|origins| origins.record_heartbeat(&heartbeat, None, |_| true, at(second)));
         }
-        let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES).expect("it is an event");
+        let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES, Rules::NEWEST)
+            .expect("it is an event");
         assert_eq!(lineage.take(&mut batch, at(second)), Some(1));
         lineage.feed(&mut monitor, ending_at(second), &origins);
         writers(&monitor.close(ending_at(second)).expect("it is open"))
@@ -148,5 +149,23 @@ fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
         let after = Lineage::restore(&bytes, at(25)).expect("it is whole");
         assert_eq!(close(&after, 40, start(28, "b", REBUILD), relay_since), expected, "{why}");
         assert_eq!(close(&after, 50, end(35, "a"), relay_since), Some(2), "{why}");
+    }
+}
+
+#[test]
+fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
+    for (rules, is_partial) in [(Rules::Two, true), (Rules::Three, false)] {
+        let (before, origins) = (Lineage::default(), SharedOrigins::default());
+        before.use_rules(rules);
+        let body = start(1, "a", REBUILD).to_string();
+        before
+            .take(&mut decode(body.as_bytes(), None, MAX_BODY_BYTES, rules).expect("it is an event"), at(2));
+        assert!(!before.feed(&mut monitor(rules), ending_at(20), &origins));
+        let after = Lineage::restore(&before.save(Saved::Stopped).expect("there are events"), at(25))
+            .expect("it is whole");
+        // As if a relay had confirmed the time in between.
+        super::lock(&after.arrivals).turned_away_at = None;
+        after.use_rules(Rules::Three);
+        assert_eq!(after.feed(&mut monitor(Rules::Three), ending_at(30), &origins), is_partial);
     }
 }

@@ -1,0 +1,64 @@
+//! The names that `symlinks` facets join, such as a table and its directory. They outlast the runs that showed them.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use crate::{
+    event::{Dataset, Mention},
+    live::MAX_KEPT,
+};
+use quorate_types::UnixMillis;
+
+/// Each data set and symlink, with the last time at which an event showed them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Links(BTreeMap<(Dataset, Dataset), UnixMillis>);
+
+fn pairs(mentions: &[Mention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
+    mentions.iter().flat_map(|mention| mention.symlinks.iter().map(move |link| (&mention.dataset, link)))
+}
+
+impl Links {
+    pub(crate) fn add(&mut self, mentions: &[Mention], at: UnixMillis) {
+        for (dataset, link) in pairs(mentions) {
+            let pair = (dataset.clone(), link.clone());
+            if let Some(last) = self.0.get_mut(&pair) {
+                *last = at.max(*last);
+            } else if self.0.len() < 2 * MAX_KEPT {
+                self.0.insert(pair, at);
+            }
+        }
+    }
+
+    /// Keeps the newest links, until `keeps` refuses one.
+    pub(crate) fn keep(&mut self, mut keeps: impl FnMut(&(Dataset, Dataset), UnixMillis) -> bool) {
+        let mut all = Vec::from_iter(std::mem::take(&mut self.0));
+        all.sort_by_key(|(_, at)| Reverse(*at));
+        self.0 = all.into_iter().take_while(|(pair, at)| keeps(pair, *at)).collect();
+    }
+
+    /// Maps each linked name to the one that stands for all names of its data set. The links of `mentions` count too.
+    pub(crate) fn groups<'a>(
+        &'a self,
+        mentions: impl Iterator<Item = &'a [Mention]>,
+    ) -> BTreeMap<&'a Dataset, &'a Dataset> {
+        let all: BTreeSet<_> =
+            self.0.keys().map(|(one, other)| (one, other)).chain(mentions.flat_map(pairs)).collect();
+        let mut neighbours: BTreeMap<&Dataset, BTreeSet<&Dataset>> = BTreeMap::new();
+        for &(one, other) in &all {
+            neighbours.entry(one).or_default().insert(other);
+            neighbours.entry(other).or_default().insert(one);
+        }
+        let mut groups = BTreeMap::new();
+        for (first, _) in all {
+            let mut next = vec![first];
+            while let Some(name) = next.pop() {
+                groups.entry(name).or_insert(first);
+                next.extend(neighbours.remove(name).unwrap_or_default());
+            }
+        }
+        groups
+    }
+}

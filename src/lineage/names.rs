@@ -1,0 +1,229 @@
+//! Gives the spellings of a data set one name, by OpenLineage's naming conventions.
+//!
+//! Invariant: the name depends on the spelling alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{Gauge, Version, event::Dataset, rows::Rows, subset};
+
+/// A data set, and the part of it that a spelling names.
+pub(crate) struct Name {
+    pub(crate) dataset: Dataset,
+    pub(crate) rows: Rows,
+    /// The end of a path that named these rows.
+    partition: String,
+}
+
+impl Name {
+    /// Returns the data set with its partition left in the path. A path that a symlink joins to a table is that whole table.
+    pub(crate) fn linked(self) -> Dataset {
+        Dataset { name: self.dataset.name + &self.partition, ..self.dataset }
+    }
+}
+
+/// How a store names its data sets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Style {
+    /// Tables whose names may or may not depend on case.
+    Table,
+    /// Tables whose names are in upper case unless they are quoted.
+    UpperTable,
+    /// Tables whose names never depend on case.
+    LowerTable,
+    /// Keys in a bucket, without a leading slash.
+    Object,
+    /// Paths in a file system.
+    Path,
+    /// Topics and queues, which can only be appended to.
+    Stream,
+    Other,
+}
+
+/// Returns a scheme's usual name, its default port and its style.
+fn store(scheme: &str) -> (&str, &'static str, Style) {
+    use Style::{LowerTable, Object, Other, Path, Stream, Table, UpperTable};
+    match scheme {
+        "postgres" | "postgresql" => ("postgres", ":5432", Table),
+        "mysql" => (scheme, ":3306", Table),
+        "mssql" | "sqlserver" => ("mssql", ":1433", Table),
+        "cassandra" => (scheme, ":9042", Table),
+        "crate" => (scheme, ":4200", Table),
+        "milvus" => (scheme, ":19530", Table),
+        "oceanbase" => (scheme, ":2881", Table),
+        "bigquery" | "fabric-warehouse" | "spanner" => (scheme, "", Table),
+        "oracle" => (scheme, ":1521", UpperTable),
+        "db2" => (scheme, ":50000", UpperTable),
+        "snowflake" => (scheme, "", UpperTable),
+        "redshift" => (scheme, ":5439", LowerTable),
+        "hive" => (scheme, ":9083", LowerTable),
+        "teradata" => (scheme, ":1025", LowerTable),
+        "presto" | "trino" => (scheme, ":8080", LowerTable),
+        "awsathena" | "glue" | "unitycatalog" => (scheme, "", LowerTable),
+        "s3" | "s3a" | "s3n" => ("s3", "", Object),
+        "gs" | "gcs" => ("gs", "", Object),
+        "abfs" | "abfss" | "wasb" | "wasbs" => ("abfss", "", Object),
+        "box" | "filenet" | "mssharepoint" => (scheme, "", Object),
+        "hdfs" => (scheme, ":8020", Path),
+        "dbfs" | "file" => (scheme, "", Path),
+        "kafka" => (scheme, ":9092", Stream),
+        "amqp" | "eventhub" | "kinesis" | "nats" | "pubsub" | "pulsar" | "sqs" => (scheme, "", Stream),
+        _ => (scheme, "", Other),
+    }
+}
+
+/// Returns the scheme of a namespace, or the service of an ARN.
+fn scheme_of(namespace: &str) -> &str {
+    let mut parts = namespace.split(':');
+    parts.next().filter(|first| *first != "arn").or_else(|| parts.nth(1)).unwrap_or_default()
+}
+
+pub(crate) fn is_stream(dataset: &Dataset) -> bool {
+    store(scheme_of(&dataset.namespace)).2 == Style::Stream
+}
+
+pub(crate) fn is_path(dataset: &Dataset) -> bool {
+    matches!(store(scheme_of(&dataset.namespace)).2, Style::Object | Style::Path)
+}
+
+/// Returns the directories that a data set lies in, if it is a path.
+pub(crate) fn directories(dataset: &Dataset) -> impl Iterator<Item = &str> {
+    let is_path = is_path(dataset);
+    dataset.name.rmatch_indices('/').filter(move |_| is_path).map(|(end, _)| &dataset.name[..end])
+}
+
+/// Returns a namespace without its port. One server may answer at several.
+pub(crate) fn server(namespace: &str) -> &str {
+    let is_port = |text: &str| namespace.contains("://") && text.parse::<u16>().is_ok();
+    namespace.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(namespace, |(server, _)| server)
+}
+
+pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
+    let name = name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name);
+    let address = namespace.split_once("://").map(|(scheme, rest)| {
+        // A login with a password goes. Azure names a container in the same place, without a colon.
+        let rest =
+            rest.rsplit_once('@').filter(|(login, _)| login.contains(':')).map_or(rest, |(_, rest)| rest);
+        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        (scheme.to_ascii_lowercase(), host.to_ascii_lowercase(), path.trim_end_matches('/'))
+    });
+    let whole = |namespace, name| Name {
+        dataset: Dataset { namespace, name },
+        rows: Rows::default(),
+        partition: String::new(),
+    };
+    let Some((written, host, mut path)) = address else {
+        return match version {
+            Version::Two => whole(namespace.to_owned(), name.replace(QUOTES, "")),
+            Version::Three => styled(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name),
+        };
+    };
+    let with_port = |host: &str, port| format!("{host}{}", if host.contains(':') { "" } else { port });
+    let (scheme, port, _) = store(&written);
+    if version == Version::Two {
+        let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
+        let (scheme, port) = if is_known { (scheme, port) } else { (&*written, "") };
+        return whole(format!("{scheme}://{}{path}", with_port(&host, port)), name.replace(QUOTES, ""));
+    }
+    let mut name = name.to_owned();
+    if ["s3", "gs", "abfss", "hdfs", "file"].contains(&scheme) {
+        // The path may start in the namespace, and the name may repeat the namespace.
+        name = match name.split_once("://") {
+            Some((_, uri)) => uri[uri.find('/').unwrap_or(uri.len())..].to_owned(),
+            None => format!("{path}/{name}"),
+        };
+        path = "";
+    }
+    if scheme == "file" && ["", "localhost"].contains(&host.as_str()) {
+        return styled(scheme.to_owned(), &name);
+    }
+    styled(format!("{scheme}://{}{path}", with_port(&usual_host(scheme, &host, port), port)), &name)
+}
+
+const QUOTES: [char; 2] = ['"', '`'];
+
+fn usual_host(scheme: &str, host: &str, default_port: &str) -> String {
+    let host = if default_port.is_empty() { host.trim_end_matches(":443") } else { host };
+    match scheme {
+        "snowflake" => host.trim_end_matches(".snowflakecomputing.com").replace('_', "-"),
+        "abfss" => host.replace(".blob.core.", ".dfs.core."),
+        "mssql" => host.replace(',', ":"),
+        "fabric-warehouse" => {
+            let host = host.replace(',', ":");
+            let is_zone =
+                |(place, label): &(usize, &str)| *place == 1 && label.len() == 3 && label.starts_with('z');
+            let labels = host.trim_end_matches(":1433").split('.').enumerate().filter(|it| !is_zone(it));
+            Vec::from_iter(labels.map(|(_, label)| label)).join(".")
+        }
+        _ => host.to_owned(),
+    }
+}
+
+/// Returns how many parts of a path come before its partitions and their file. In `data/env=prod/orders`, all of them name the table.
+fn table_length(parts: &[&str]) -> usize {
+    let is_file = |part: &&str| !part.contains('=') && (part.contains('.') || part.starts_with("part-"));
+    let directories = &parts[..parts.len() - usize::from(parts.last().is_some_and(is_file))];
+    let last = directories.iter().rposition(|part| !part.contains('='));
+    last.map(|last| last + 1).filter(|end| *end < directories.len()).unwrap_or(parts.len())
+}
+
+fn styled(namespace: String, name: &str) -> Name {
+    let unquoted = |name: &str| name.replace(['"', '`', '[', ']'], "");
+    let (scheme, _, style) = store(scheme_of(&namespace));
+    let (mut rows, mut partition) = (Rows::default(), String::new());
+    let name = match style {
+        Style::Table if scheme == "bigquery" => {
+            let name = unquoted(name).replace(':', ".");
+            let (table, decorator) = name.split_once('$').unwrap_or((&name, ""));
+            rows = subset::of_path(decorator);
+            table.to_owned()
+        }
+        Style::Table => unquoted(name),
+        Style::LowerTable => unquoted(name).to_lowercase(),
+        // Every second piece lies between quotes.
+        Style::UpperTable => {
+            let piece = |(place, text): (usize, &str)| {
+                if place % 2 == 0 { text.to_uppercase() } else { text.to_owned() }
+            };
+            name.split('"').enumerate().map(piece).collect()
+        }
+        Style::Object | Style::Path => {
+            let parts = Vec::from_iter(name.split('/').filter(|part| !part.is_empty()));
+            let end = table_length(&parts);
+            partition = parts[end..].iter().flat_map(|part| ["/", part]).collect();
+            rows = subset::of_path(&partition);
+            let is_absolute = style == Style::Path && (scheme != "file" || name.starts_with('/'));
+            format!("{}{}", if is_absolute || parts.is_empty() { "/" } else { "" }, parts[..end].join("/"))
+        }
+        Style::Stream | Style::Other => name.replace(QUOTES, ""),
+    };
+    Name { dataset: Dataset { namespace, name }, rows, partition }
+}
+
+/// Repeats each data set's gauges under the other spellings that policies use for it. A policy may name a namespace, a name, or both.
+pub fn respell(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Option<&str>, Option<&str>)>) {
+    fn named(gauge: &Gauge) -> Option<(&str, &str)> {
+        let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
+        Some((namespace, name))
+    }
+    let mut spellings: BTreeMap<(&str, Option<String>), Vec<_>> = BTreeMap::new();
+    for own in gauges.iter().filter_map(named).map(|(namespace, _)| namespace).collect::<BTreeSet<_>>() {
+        for (namespace, name) in wanted {
+            let meant = canonical(namespace.unwrap_or(own), name.unwrap_or_default(), Version::Three).dataset;
+            if meant.namespace == own {
+                spellings.entry((own, name.map(|_| meant.name))).or_default().push((*namespace, *name));
+            }
+        }
+    }
+    let mut more = Vec::new();
+    for (gauge, own) in gauges.iter().filter_map(|gauge| Some((gauge, named(gauge)?))) {
+        let keys = [(own.0, Some(own.1.to_owned())), (own.0, None)];
+        let spelled = keys.iter().filter_map(|key| spellings.get(key)).flatten();
+        let spelled: BTreeSet<_> =
+            spelled.map(|(namespace, name)| (namespace.unwrap_or(own.0), name.unwrap_or(own.1))).collect();
+        more.extend(spelled.into_iter().filter(|it| *it != own).map(|(namespace, name)| Gauge {
+            attributes: vec![("dataset", name.to_owned()), ("namespace", namespace.to_owned())],
+            ..*gauge
+        }));
+    }
+    gauges.append(&mut more);
+}

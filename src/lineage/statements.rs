@@ -1,0 +1,62 @@
+//! Joins the runs that engines report for the parts of one job's work.
+//!
+//! dbt's structured logs put each SQL statement into a child run, and the data sets into its parent. Spark reports some statements as two
+//! sibling runs, one within the other.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    access::Access,
+    rows::Key,
+    run::{Run, Runs},
+    sql::Script,
+};
+
+/// Parts of the names of Spark commands that run another query inside.
+const OUTER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_command"];
+
+/// Returns the run whose data sets a run's SQL works on, if that is its parent.
+pub(crate) fn owner<'a>(runs: &'a Runs, run: &Run) -> Option<&'a Run> {
+    let is_statement = runs.is_of_rules_3() && run.facts.script.is_some() && run.facts.mentions.is_empty();
+    runs.parent(run)
+        .filter(|parent| is_statement && parent.facts.script.is_none() && !parent.facts.mentions.is_empty())
+}
+
+/// Returns the SQL of each run that has it in its children.
+pub(crate) fn scripts(runs: &Runs) -> BTreeMap<Key, Script> {
+    let mut children: BTreeMap<Key, Vec<&Run>> = BTreeMap::new();
+    for run in runs.0.values() {
+        if let Some(parent) = owner(runs, run) {
+            children.entry(parent.name.key).or_default().push(run);
+        }
+    }
+    let joined = |(parent, mut children): (Key, Vec<&Run>)| {
+        children.sort_by_key(|child| child.seen());
+        (parent, Script::join(children.iter().filter_map(|child| child.facts.script.as_ref())))
+    };
+    children.into_iter().map(joined).collect()
+}
+
+/// Removes the accesses that lie within the write of a Spark command of the same application. They must be sorted by their start.
+pub(crate) fn remove_inner(accesses: &mut Vec<Access<'_>>) {
+    let is_outer =
+        |run: &Run| run.facts.task.is_none() && OUTER_COMMANDS.iter().any(|it| run.name.job.contains(it));
+    let mut outer: BTreeMap<Key, Vec<_>> = BTreeMap::new();
+    for access in accesses.iter().filter(|access| is_outer(access.run) && access.how().is_some()) {
+        if let Some(application) = access.run.facts.parent {
+            outer.entry(application).or_default().push((access.from, access.to, access.run));
+        }
+    }
+    accesses.retain(|inner| {
+        let all = inner
+            .run
+            .facts
+            .parent
+            .and_then(|application| outer.get(&application))
+            .map_or(&[][..], Vec::as_slice);
+        let newest = all[..all.partition_point(|(from, ..)| *from <= inner.from)].last();
+        let is_within =
+            newest.is_some_and(|(_, to, run)| inner.to <= *to && run.facts.script == inner.run.facts.script);
+        !is_within || is_outer(inner.run)
+    });
+}

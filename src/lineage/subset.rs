@@ -1,0 +1,92 @@
+//! Reads the `subset` facet and paths as rows. Invariant: what is not understood leaves all rows.
+
+use std::ops::Bound::{Excluded, Included};
+
+use crate::{
+    event::{Dataset, MAX_LISTED},
+    json::Json,
+    rows::{Key, Rows},
+};
+
+/// How deep `binary` conditions are followed. Each level reads the text below it again.
+const MAX_DEPTH: usize = 16;
+
+/// Returns the rows of a condition of any kind: `partition`, `location`, `compare` or `binary`.
+pub(crate) fn rows(condition: Json<'_>, dataset: &Dataset) -> Rows {
+    within(condition, dataset, MAX_DEPTH)
+}
+
+fn within(condition: Json<'_>, dataset: &Dataset, depth: usize) -> Rows {
+    let Some(depth) = depth.checked_sub(1) else { return Rows::default() };
+    let [locations, left, right, operator, comparison] =
+        condition.fields(["locations", "left", "right", "operator", "comparison"]);
+    let side = |json| within(json, dataset, depth);
+    match operator.word().as_str() {
+        "AND" => side(left).and(side(right)),
+        "OR" => side(left).or(side(right)),
+        _ if locations.is_list() => any(locations, |json| location(&json.text()?, dataset)),
+        _ if left.is_object() => compared(left, &comparison.word(), right).unwrap_or_default(),
+        _ => partitions(condition),
+    }
+}
+
+fn any<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<Rows>) -> Rows {
+    let items = list.items(MAX_LISTED).unwrap_or_default();
+    items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(Rows::or).unwrap_or_default()
+}
+
+pub(crate) fn partitions(condition: Json<'_>) -> Rows {
+    any(condition.field("partitions"), |partition| {
+        let mut rows = Rows::default();
+        partition.field("dimensions").each(&mut |column, value| {
+            if let Some(value) = value.text() {
+                rows = std::mem::take(&mut rows).and(Rows::equal(Key::caseless(column), &value));
+            }
+        });
+        Some(rows)
+    })
+}
+
+fn compared(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<Rows> {
+    let pair =
+        |field: Json<'_>, literal: Json<'_>| field.field("field").text().zip(literal.field("value").text());
+    let plain = pair(left, right);
+    let is_mirrored = plain.is_none();
+    let (column, value) = plain.or_else(|| pair(right, left))?;
+    let column = Key::caseless(&column);
+    let (is_greater, bound) = match comparison {
+        "EQUAL" => return Some(Rows::equal(column, &value)),
+        "GREATER_THAN" => (true, Excluded(&*value)),
+        "GREATER_EQUAL_THAN" => (true, Included(&*value)),
+        "LESS_THAN" => (false, Excluded(&*value)),
+        "LESS_EQUAL_THAN" => (false, Included(&*value)),
+        _ => return None,
+    };
+    Some(if is_greater == is_mirrored { Rows::below(column, bound) } else { Rows::above(column, bound) })
+}
+
+/// A location outside the data set's directory cannot be compared with one inside.
+fn location(uri: &str, dataset: &Dataset) -> Option<Rows> {
+    let path = uri.split_once("://").map_or(Some(uri), |(_, rest)| Some(rest.split_once('/')?.1))?;
+    let below = path
+        .trim_start_matches("file:")
+        .trim_start_matches('/')
+        .strip_prefix(dataset.name.trim_start_matches('/'))?;
+    Some(of_path(below.strip_prefix('/')?))
+}
+
+/// Returns the rows under a path within a data set. `day=1` is a column, and any other part counts by its position.
+pub(crate) fn of_path(path: &str) -> Rows {
+    // A pattern or an escape stands for other texts than it shows.
+    let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
+    let column = |(position, part): (usize, &str)| match part.split_once('=') {
+        Some((column, value)) => Rows::equal(Key::caseless(column), value),
+        None => Rows::equal(Key::exact(&format!("/{position}")), part),
+    };
+    path.split('/')
+        .filter(|part| !part.is_empty())
+        .take_while(is_literal)
+        .enumerate()
+        .map(column)
+        .fold(Rows::default(), Rows::and)
+}

@@ -1,0 +1,152 @@
+//! The spellings of one data set, and the parts of it that events name.
+
+use serde_json::{Value, json};
+
+use super::{Edit as _, at, decoded, end, event, examined, found};
+use crate::{Flaw, Gauge, Measured, Tracker, Version, names::canonical, respell};
+
+const WRITERS: &str = "observed two_writers";
+
+/// `NAMESPACE NAME`
+fn dataset(spelling: &str) -> Value {
+    let (namespace, name) = spelling.split_once(' ').expect("it has both");
+    json!({"namespace": namespace, "name": name})
+}
+
+fn linked(path: &str, table: &str) -> Value {
+    dataset(path).with("facets.symlinks.identifiers", json!([dataset(table)]))
+}
+
+fn writers([one, other]: [Value; 2]) -> [Value; 4] {
+    let writes = |second, run, output| event(second, "START", run).with("outputs", json!([output]));
+    [writes(1, "a", one), writes(2, "b", other), end(5, "a"), end(6, "b")]
+}
+
+#[test]
+fn spellings_of_one_data_set_race() {
+    for pair in [
+        ["mssql://db [wh].[dbo].[t]", "sqlserver://DB,1433 wh.dbo.t"],
+        ["oracle://db wh.s.t", "oracle://db:1521 WH.S.T"],
+        ["redshift://wh.eu wh.s.T", "redshift://wh.eu:5439 wh.s.t"],
+        ["snowflake://Org_Acct.snowflakecomputing.com wh.s.t", "snowflake://org-acct \"WH\".\"S\".T"],
+        [
+            "fabric-warehouse://A.z8b.datawarehouse.fabric.microsoft.com,1433 w.s.t",
+            "fabric-warehouse://a.datawarehouse.fabric.microsoft.com w.s.t",
+        ],
+        ["bigquery p:d.t$20260301", "bigquery `p.d.t`"],
+        ["arn:aws:glue:eu:1 table/Wh/T", "arn:aws:glue:eu:1 table/wh/t"],
+        ["s3a://lake /wh//t/", "s3://lake/wh t"],
+        ["s3://lake s3://lake/wh/t", "s3://lake wh/t/day=1/part-0"],
+        ["wasbs://c@a.blob.core.windows.net t", "abfss://c@a.dfs.core.windows.net /t"],
+        ["hdfs://nn wh/t", "hdfs://nn:8020 /wh/t"],
+        ["file:// /wh/t", "file /wh/t"],
+    ] {
+        assert_eq!(found(&writers(pair.map(dataset))), WRITERS, "{pair:?}");
+    }
+    let table = "hive://meta wh.t";
+    assert_eq!(found(&writers([linked("s3://lake t-1", table), linked("s3://lake t-2", table)])), WRITERS);
+}
+
+#[test]
+fn names_that_may_be_one_data_set_are_pointed_out() {
+    for (pair, similar) in [
+        (["snowflake://a wh.s.t", "snowflake://a wh.s.\"t\""], 1),
+        (["postgres://db wh.s.t", "postgres://db:6432 wh.s.t"], 1),
+        (["s3://lake wh/t", "s3://lake wh/t/2026/03"], 1),
+        (["s3://lake wh/t", "s3://lake wh/t2"], 0),
+        (["s3://lake wh/t/day=1", "s3://lake wh/t/day=2"], 0),
+        (["kafka://broker t", "kafka://broker t"], 0),
+    ] {
+        let examined = examined(&writers(pair.map(dataset)));
+        assert_eq!(
+            (examined.hazards.len(), examined.flaws.count(Flaw::SimilarNames)),
+            (0, similar),
+            "{pair:?}"
+        );
+    }
+}
+
+#[test]
+fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
+    for ends in [["env=prod/orders", "env=prod/users"], ["env=prod", "env=dev"]] {
+        let tables = ends.map(|end| linked(&format!("s3://lake data/{end}"), &format!("hive://meta {end}")));
+        let mut events = writers(ends.map(|end| dataset(&format!("hive://meta {end}")))).to_vec();
+        events.push(event(9, "COMPLETE", "reader").with("inputs", json!(tables)));
+        assert_eq!(found(&events), "", "{ends:?}");
+    }
+    let path = "s3://lake data/env=prod";
+    assert_eq!(found(&writers([linked(path, "hive://meta t"), dataset(path)])), WRITERS);
+    assert_eq!(
+        found(&writers([1, 2].map(|day| linked(&format!("bigquery p.d.t${day}"), "hive://meta t")))),
+        ""
+    );
+    let table = || linked("s3://lake warehouse/t", "s3://lake/warehouse wh.t");
+    let appends =
+        writers([table(), table()]).map(|it| it.with("job.facets.sql.query", "INSERT INTO wh.t VALUES (1)"));
+    assert_eq!(found(&appends), "");
+    let mut events = writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
+    events[2]["outputs"] = json!([dataset("s3://lake t")]);
+    assert_eq!(found(&events), WRITERS);
+}
+
+#[test]
+fn rules_2_keep_their_names() {
+    for (spelling, expected) in [
+        (["PostgreSQL://me:secret@DB", "\"wh\".t/"], "wh.t (postgres://db:5432)"),
+        (["s3a://lake/wh/", "/t/day=1"], "/t/day=1 (s3://lake/wh)"),
+        (["sqlserver://db", "[t]"], "[t] (sqlserver://db)"),
+        (["bigquery", "`p:d.t`"], "p:d.t (bigquery)"),
+    ] {
+        assert_eq!(canonical(spelling[0], spelling[1], Version::Two).dataset.to_string(), expected);
+    }
+}
+
+#[test]
+fn all_four_kinds_of_subset_tell_rows_apart() {
+    let day = |comparison: &str, day: u8| json!({"comparison": comparison, "left": {"field": "day"}, "right": {"value": day}});
+    let both = |operator: &str, left, right| json!({"operator": operator, "left": left, "right": right});
+    let location = |path: &str| json!({"locations": [format!("s3://lake/{path}")]});
+    let mirrored = json!({"comparison": "LESS_THAN", "right": {"field": "day"}, "left": {"value": 2}});
+    for (pair, expected) in [
+        ([day("EQUAL", 1), json!({"partitions": [{"dimensions": {"day": 2}}]})], ""),
+        ([day("EQUAL", 1), location("t/day=2")], ""),
+        ([day("EQUAL", 2), location("t/day=2/hour=3")], WRITERS),
+        ([location("t/2026/03"), location("t/2026/04")], ""),
+        ([location("t/2026"), location("t/2026/04")], WRITERS),
+        ([location("t/*/03"), location("t/2026/04")], WRITERS),
+        ([location("elsewhere/1"), location("t/2")], WRITERS),
+        ([day("LESS_EQUAL_THAN", 2), mirrored.clone()], ""),
+        ([day("EQUAL", 3), mirrored], WRITERS),
+        ([day("EQUAL", 5), both("AND", day("GREATER_THAN", 1), day("LESS_THAN", 5))], ""),
+        ([day("EQUAL", 5), both("OR", day("EQUAL", 1), day("GREATER_EQUAL_THAN", 5))], WRITERS),
+        ([day("EQUAL", 5), day("UNKNOWN", 1)], WRITERS),
+    ] {
+        let outputs =
+            pair.clone().map(|it| dataset("s3://lake t").with("outputFacets.subset.outputCondition", it));
+        assert_eq!(found(&writers(outputs)), expected, "{pair:?}");
+    }
+}
+
+fn racing(measured: &Measured) -> Vec<String> {
+    let races = measured.gauges.iter().filter(|it| it.name == "lineage.writers_at_once" && it.value == 2);
+    races.map(|Gauge { attributes, .. }| format!("{} {}", attributes[1].1, attributes[0].1)).collect()
+}
+
+#[test]
+fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
+    let (mut tracker, table) = (Tracker::default(), "hive://meta:9083 wh.t");
+    let read = event(1, "COMPLETE", "spark").with("inputs", json!([linked("s3://lake wh/t", table)]));
+    tracker.advance(decoded(&[read]), at(10));
+    tracker.advance(Vec::new(), at(3_000));
+    let writes = |run| event(3_001, "START", run).with("outputs", json!([dataset(table)]));
+    let mut measured = tracker.advance(decoded(&[writes("a"), writes("b")]), at(3_010));
+    assert_eq!(racing(&measured), [table, "s3://lake wh/t"]);
+    let wanted = [
+        (None, Some("WH.T")),
+        (None, Some("wh.t")),
+        (Some("s3a://lake"), None),
+        (Some("hive://other"), Some("wh.t")),
+    ];
+    respell(&mut measured.gauges, &wanted.into());
+    assert_eq!(racing(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
+}
