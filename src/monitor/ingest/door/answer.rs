@@ -66,13 +66,28 @@ pub fn success(form: Form, told: &Told) -> Response {
             )
                 .into_response(),
         },
-        (Form::Lineage, _) => samples_success(StatusCode::OK, told.ingested()),
+        (Form::Lineage, _) => lineage_success(told.ingested()),
         (Form::Samples, Told::Counted(ingested)) => samples_success(StatusCode::OK, ingested),
         (Form::Samples, Told::Queued(ingested)) => samples_success(StatusCode::ACCEPTED, ingested),
     }
 }
 
+/// Adds the fields that OpenLineage's batch endpoint requires.
+fn lineage_success(ingested: &Ingested) -> Response {
+    let (mut body, successful, failed) =
+        (counted(ingested), ingested.accepted, ingested.rejected.values().sum::<u64>());
+    body["status"] = if failed == 0 { "success" } else { "partial_success" }.into();
+    body["summary"] = serde_json::json!({
+        "received": successful + failed, "successful": successful, "failed": failed, "retriable": 0, "non_retriable": failed,
+    });
+    answer(StatusCode::OK, Form::Lineage.content_type(), body.to_string().into_bytes())
+}
+
 fn samples_success(status: StatusCode, ingested: &Ingested) -> Response {
+    answer(status, Form::Samples.content_type(), counted(ingested).to_string().into_bytes())
+}
+
+fn counted(ingested: &Ingested) -> serde_json::Value {
     let rejected: serde_json::Map<_, _> =
         ingested.rejected.iter().map(|(reason, points)| (reason.to_string(), (*points).into())).collect();
     let mut body = serde_json::json!({"accepted": ingested.accepted, "rejected": rejected});
@@ -82,8 +97,7 @@ fn samples_success(status: StatusCode, ingested: &Ingested) -> Response {
     if let Some(warning) = warning(ingested) {
         body["warning"] = warning.into();
     }
-    let body = body.to_string();
-    answer(status, Form::Samples.content_type(), body.into_bytes())
+    body
 }
 
 /// What a client should know though its points count.

@@ -60,9 +60,10 @@ fn writers(closed: &Closed) -> Option<i64> {
 async fn events_count_ten_seconds_after_their_time_and_give_the_same_bytes_in_any_order() {
     let events = [start(1, "a", REBUILD), start(11, "b", REBUILD), end(14, "a"), end(15, "b")];
     let (one, other) = (spawn(Rules::NEWEST), spawn(Rules::NEWEST));
+    let summary = json!({"received": 4, "successful": 4, "failed": 0, "retriable": 0, "non_retriable": 0});
     assert_eq!(
         post(&one, &json!(events), None).await,
-        (StatusCode::OK, json!({"accepted": 4, "rejected": {}}))
+        (StatusCode::OK, json!({"accepted": 4, "rejected": {}, "status": "success", "summary": summary}))
     );
     let arrivals: [(u64, &[usize], _); 4] =
         [(10, &[3], None), (20, &[2, 0, 3], Some(0)), (30, &[1, 0], Some(2)), (40, &[1], Some(0))];
@@ -81,6 +82,7 @@ async fn the_door_says_what_it_refuses() {
     let (monitor, good) = (spawn(Rules::NEWEST), start(1, "a", REBUILD));
     let (_, told) = post(&monitor, &json!([good, 7, end(3_615, "b")]), None).await;
     assert_eq!((&told["accepted"], &told["rejected"]), (&json!(1), &json!({"no_time": 1, "future": 1})));
+    assert_eq!((&told["status"], &told["summary"]["failed"]), (&json!("partial_success"), &json!(2)));
     monitor.close(ending_at(10)).await.expect("it is open");
     assert_eq!(monitor.counters().sources().by_source[&source()].refused_points(), 2);
 

@@ -138,8 +138,14 @@ fn lineage(operation: Operation<'_>) {
     let foreign = (422, "The token does not speak for the source `lineage`, or the cluster has rules 1");
     let full = (429, "Too much waits; there is no `Retry-After`, which would hold up the client's task");
     let error = json!({"application/json": {"schema": {"$ref": "#/components/schemas/Error"}}});
+    let (mut taken, count) = (counted(), json!({"type": "integer", "minimum": 0}));
+    let fields = &mut taken["application/json"]["schema"]["properties"];
+    fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
+    fields["summary"] = json!({"type": "object", "properties": {
+        "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
+    }});
     refuse(
-        operation.takes(&body).answers(200, "Taken", counted()),
+        operation.takes(&body).answers(200, "Taken", taken),
         &[malformed, slow, large, foreign, full],
         error,
     );
