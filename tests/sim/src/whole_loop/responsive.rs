@@ -81,16 +81,29 @@ impl Deadline {
         if scenario.faults.iter().any(obstructs) || !situation.is_served || situation.awaits_resume() {
             self.obstructed = now;
         }
+        // A new selector may name slower workers, so its sum is a lower bound at first.
+        let needs_whole_sum = !matches!(
+            watch.kind,
+            PolicyKind::Absent | PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency
+        );
         if situation.is_in_force {
             self.check_unprepared(situation, statuses)?;
         } else {
-            // A new selector may name slower workers, so its sum is a lower bound at first.
-            let needs_whole_sum = !matches!(
-                watch.kind,
-                PolicyKind::Absent | PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency
-            );
             self.in_force_since =
                 now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
+        }
+        // A restart of the cluster during that wait starts it again. The wait begins up to two windows after the change, and its end
+        // takes up to two more to be saved.
+        for outage in
+            scenario.faults.iter().filter(|it| it.kind == FaultKind::ClusterDown && !it.is_suspension())
+        {
+            let added = watch.wanted.start;
+            if needs_whole_sum
+                && added > 0
+                && (added..=now.min(added + 13 * WINDOW)).contains(&outage.during.start)
+            {
+                self.in_force_since = self.in_force_since.max(outage.during.end + 9 * WINDOW);
+            }
         }
         let mut named = statuses.iter().flat_map(|status| &status.obstacles);
         if named.any(|obstacle| situation.concerns(obstacle)) || situation.is_unknowable() {

@@ -136,15 +136,16 @@ impl World<'_, '_> {
         self.check_status_and_deadlines()
     }
 
-    /// Checks that a standby root takes effect only after a replica was down.
+    /// Checks that a standby root takes effect only after a replica was down or had a wrong clock.
     fn check_standby_root(&mut self) -> Result<(), String> {
         let has_switched = self.cluster.replicas.iter().any(|replica| replica.roots.newest().root().standby);
         if !has_switched || self.counts.contains_key(&Count::StandbySwitch) {
             return Ok(());
         }
         self.count(Count::StandbySwitch);
-        let mut outages = self.scenario.faults.iter().filter(|fault| fault.kind == FaultKind::ReplicaDown);
-        let has_cause = outages.any(|fault| fault.during.start <= self.now);
+        let threats = [FaultKind::ReplicaDown, FaultKind::ReplicaClock];
+        let has_cause =
+            self.scenario.faults.iter().any(|it| threats.contains(&it.kind) && it.during.start <= self.now);
         if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
     }
 
