@@ -13,7 +13,7 @@
 //! | `circles` | tasks and slots that wait for each other |
 //! | `locks` | happens-before over a program's own locks and accesses |
 //! | `hazard`, `flaws` | what is found, and what is wrong with the events |
-//! | `offline`, `live` | a whole recording at once; a stream, window by window, in bounded memory |
+//! | `offline`; `inbox`, `live` | a whole recording at once; a stream, window by window, in bounded memory |
 
 mod access;
 mod circles;
@@ -21,6 +21,7 @@ mod decode;
 mod event;
 mod flaws;
 mod hazard;
+mod inbox;
 mod json;
 mod links;
 mod live;
@@ -44,8 +45,9 @@ pub use decode::{BadBody, BadEvent, decode, decode_by};
 pub use event::{Dataset, Event};
 pub use flaws::{Flaw, Flawed, Flaws};
 pub use hazard::{Confidence, Hazard, HazardKind, Moment, Party};
+pub use inbox::{Inbox, Untimely};
 pub use links::Links;
-pub use live::{Gauge, Inbox, LAG, Measured, Tracker, Untimely};
+pub use live::{Gauge, LAG, Measured, Tracker};
 pub use names::respell;
 pub use offline::{Examined, examine};
 
