@@ -92,18 +92,16 @@ impl Deadline {
             self.in_force_since =
                 now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
         }
-        // A restart of the cluster during that wait starts it again. The wait begins up to two windows after the change, and its end
-        // takes up to two more to be saved.
-        for outage in
-            scenario.faults.iter().filter(|it| it.kind == FaultKind::ClusterDown && !it.is_suspension())
-        {
-            let added = watch.wanted.start;
-            if needs_whole_sum
-                && added > 0
-                && (added..=now.min(added + 13 * WINDOW)).contains(&outage.during.start)
-            {
-                self.in_force_since = self.in_force_since.max(outage.during.end + 9 * WINDOW);
-            }
+        // Restarting a quorum during that wait starts it again. The end of the wait takes up to four more windows to be saved.
+        let restarts_quorum = |it: &Fault| {
+            it.kind == FaultKind::ClusterDown
+                && !it.is_suspension()
+                && it.amount > scenario.tolerated() as u64
+                || it.kind == FaultKind::ReplicaDown && scenario.tolerated() == 0
+        };
+        let is_waiting = needs_whole_sum && watch.wanted.start > 0 && now <= self.in_force_since + 4 * WINDOW;
+        if is_waiting && scenario.active(now).any(restarts_quorum) {
+            self.in_force_since = now + 1 + 9 * WINDOW;
         }
         let mut named = statuses.iter().flat_map(|status| &status.obstacles);
         if named.any(|obstacle| situation.concerns(obstacle)) || situation.is_unknowable() {

@@ -184,7 +184,7 @@ impl Scenario {
         self.faults.push(fault);
     }
 
-    /// Returns whether the owners sign a standby root at the start. A replica's outage can raise the threat level enough for it.
+    /// Returns whether the owners sign a standby root at the start. They do in runs with a replica outage.
     pub(super) fn has_standby_root(&self) -> bool {
         let has = |kind| self.faults.iter().any(|fault| fault.kind == kind);
         self.clocks.len() > 1

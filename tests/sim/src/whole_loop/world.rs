@@ -8,7 +8,7 @@ use super::{
     cluster::Cluster,
     contained::Containment,
     engine::{Controls, DAGS, Engine, SLOTS},
-    fault::FaultKind,
+    fault::{Fault, FaultKind},
     honest,
     network::Network,
     operator::Operator,
@@ -143,9 +143,12 @@ impl World<'_, '_> {
             return Ok(());
         }
         self.count(Count::StandbySwitch);
-        let threats = [FaultKind::ReplicaDown, FaultKind::ReplicaClock];
-        let has_cause =
-            self.scenario.faults.iter().any(|it| threats.contains(&it.kind) && it.during.start <= self.now);
+        // A replica with a wrong clock withholds its reports, which is the pattern `lagging`.
+        let is_threat = |it: &Fault| {
+            [FaultKind::ReplicaDown, FaultKind::ReplicaClock].contains(&it.kind)
+                || it.kind == FaultKind::ClusterDown && it.amount <= self.scenario.tolerated() as u64
+        };
+        let has_cause = self.scenario.faults.iter().any(|it| is_threat(it) && it.during.start <= self.now);
         if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
     }
 
