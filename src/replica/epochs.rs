@@ -100,7 +100,7 @@ impl Epochs {
         self.folder.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
 
-    /// Goes into the newest epoch: opens its journal, and goes on to the next when that tells of an end. Returns `None` if that epoch has
+    /// Enters the newest epoch: opens its journal, and continues with the next if that records an end. Returns `None` if that epoch has
     /// no journal, unless it is `first_start`.
     ///
     /// # Errors

@@ -109,7 +109,7 @@ fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes
     let change = Change::to(&cluster, 2);
     change.at(&cluster, 1, &guide("5. Proposal", &[])[0]);
     let (home, peer) = (cluster.layout.replica(4), address(port).to_string());
-    fs::create_dir_all(&home).expect("the folder is ours");
+    fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(address(port + 1));
     cluster.running.push(None);
     for command in guide("6. A new replica", &[("acme", "p0"), ("10.0.0.5:7100", &peer)]) {
@@ -125,7 +125,7 @@ fn four_parties_found_a_cluster_without_another_ones_secret_and_change_who_takes
     cluster.kill(3);
     let change = Change::to(&cluster, 3);
     let (home, peer) = (cluster.layout.replica(5), address(port + 2).to_string());
-    fs::create_dir_all(&home).expect("the folder is ours");
+    fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(address(port + 3));
     cluster.running.push(None);
     let commands = guide("9. A lost machine", &[("10.0.0.9:7100", &peer)]);
@@ -164,7 +164,7 @@ fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
         });
     }
     let (home, peer) = (cluster.layout.replica(6), SocketAddr::from(([127, 0, 0, 1], port)).to_string());
-    fs::create_dir_all(&home).expect("the folder is ours");
+    fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(SocketAddr::from(([127, 0, 0, 1], port + 1)));
     cluster.running.push(None);
     let commands = guide("9. A lost machine", &[("10.0.0.9:7100", &peer), ("r3", "r2")]);
@@ -186,7 +186,8 @@ fn go_on_after_a_lost_quorum(cluster: &mut Cluster, port: u16) {
 /// Starts four replicas without databases, under load.
 fn running() -> (Cluster, Engine) {
     let mut cluster = Cluster::found(&[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+        .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
     let engine = Engine::start(cluster.http.clone());
     engine.wait_for_slots(BACKLOG);
@@ -232,7 +233,8 @@ fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
     let switches = env::var("QUORATE_SWITCHES").map_or(3, |count| count.parse().expect("it is a number"));
     // The first switch brings newer rules, too.
     let mut cluster = Cluster::found_by(Rules::One, &[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+        .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
     let engine = Engine::start(cluster.http.clone());
     engine.wait_for_slots(BACKLOG);
@@ -265,7 +267,8 @@ fn replicas_that_are_killed_while_an_epoch_ends_go_on_in_the_next() {
 #[test]
 fn a_cluster_moves_to_rules_3_only_on_request_and_past_old_agents_only_by_force() {
     let mut cluster = Cluster::found_by(Rules::Two, &[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+        .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
     let engine = Engine::start(cluster.http.clone());
     engine.wait_for_slots(BACKLOG);
@@ -291,7 +294,8 @@ fn a_cluster_moves_to_rules_3_only_on_request_and_past_old_agents_only_by_force(
 async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwards() {
     let database = fresh_database().await;
     let mut cluster = Cluster::found(&[Some(database.clone()), None, None, None]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+        .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
     let follows = |above: Height| {
         let store = cluster.status(0)?.store;
@@ -330,7 +334,8 @@ async fn a_database_that_takes_nothing_while_an_epoch_ends_lacks_nothing_afterwa
 async fn a_database_keeps_what_it_has_and_goes_on_after_a_lost_quorum() {
     let database = fresh_database().await;
     let mut cluster = Cluster::found(&[Some(database.clone()), None, None, None]);
-    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json")).expect("the folder is ours");
+    fs::copy(cluster.layout.root(), cluster.folder.path().join("root.json"))
+        .expect("the directory is writable");
     (0..REPLICAS).for_each(|place| cluster.start(place));
     let engine = Engine::start(cluster.http.clone());
     engine.wait_for_slots(BACKLOG);

@@ -68,7 +68,7 @@ pub enum OpenError {
     /// Durable records are lost: this replica's key must not sign again.
     #[error(
         "{file} is damaged at byte {offset}: {damage}. Votes may be missing, so this replica must not sign \
-         with its key again: keep the folder as it is, and restore it only from a copy made after this replica \
+         with its key again: keep the directory as it is, and restore it only from a copy made after this replica \
          stopped. Without one it needs a new key (docs/recovery.md)"
     )]
     Damaged {
@@ -81,8 +81,8 @@ pub enum OpenError {
     },
     /// The folder was used, and no record is in it: this replica's key must not sign again.
     #[error(
-        "the folder was used and holds no record any more. Votes may be missing, so this replica must not sign with \
-         its key again: restore the folder only from a copy made after this replica stopped. Without one it needs a new \
+        "the directory was used and holds no record any more. Votes may be missing, so this replica must not sign with \
+         its key again: restore the directory only from a copy made after this replica stopped. Without one it needs a new \
          key (docs/recovery.md)"
     )]
     Lost,

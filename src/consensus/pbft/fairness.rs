@@ -79,7 +79,7 @@ impl Fairness {
         self.watches.values().filter_map(|watch| watch.forwarded?.due_since).min()
     }
 
-    /// Owes nothing for the blocks up to `height`. The watches go on, or a primary could end them by making this replica lag.
+    /// Owes nothing for the blocks up to `height`. The watches continue, or a primary could end them by making this replica lag.
     pub(super) fn skip_to(&mut self, height: Height) {
         self.watches.values_mut().for_each(|watch| watch.height = height);
     }

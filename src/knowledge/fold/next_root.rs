@@ -50,7 +50,7 @@ pub fn check_succession(
     let stay = next.iter().filter(|(_, key)| committee.place_of(key).is_some()).count();
     // Otherwise a cluster of one could not grow.
     let grows_by_one = stay == committee.size().replicas() && size.replicas() == stay + 1;
-    // Where the quorum is lost, whoever has the state must be enough.
+    // After a lost quorum, one remaining replica with the state must be enough.
     let is_lost = root.recovery.is_some() && stay > 0;
     if stay < size.quorum() && !grows_by_one && !is_lost {
         return Err(RootRefusal::TooFewStay { stay, needed: size.quorum() });

@@ -16,7 +16,7 @@ use quorate_types::{Digest, Epoch};
 
 /// Starts a replica that must refuse to run, and returns its log.
 fn refused(cluster: &mut Cluster, place: usize) -> String {
-    fs::write(cluster.log(place, "log"), "").expect("the folder is ours");
+    fs::write(cluster.log(place, "log"), "").expect("the directory is writable");
     cluster.start_without_waiting(place);
     let ended = poll(|| cluster.ended(place)).expect("it ends by itself");
     let log = fs::read_to_string(cluster.log(place, "log")).expect("it was written");
@@ -38,10 +38,10 @@ fn a_restore_by_the_guide_votes_again_and_a_missing_journal_is_refused() {
     cluster.checkpoints(3, 1);
     cluster.kill(3);
     let (home, backup) = (cluster.layout.replica(3), cluster.folder.path().join("backup"));
-    fs::rename(&home, &backup).expect("the folder is ours");
+    fs::rename(&home, &backup).expect("the directory is writable");
     let restore = |without: &[&str]| {
         let _ = fs::remove_dir_all(&home);
-        fs::create_dir(&home).expect("the folder is ours");
+        fs::create_dir(&home).expect("the directory is writable");
         for name in names_in_the_guide().iter().filter(|name| !without.contains(&name.as_str())) {
             if backup.join(name).exists() {
                 let copied = Command::new("cp").arg("-a").args([&backup.join(name), &home]).status();

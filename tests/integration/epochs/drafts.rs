@@ -8,7 +8,7 @@ const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/air
 
 /// Founds a cluster whose replicas have DNS names.
 fn founded(http: &str) -> tempfile::TempDir {
-    let home = tempfile::tempdir().expect("a folder for the test");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let replicas = (0..4).map(|place| format!(" --replica r{place}.example.invalid:7100={http}:8100"));
     at(home.path(), &[], &format!("init --dir c --policy {POLICY}{}", String::from_iter(replicas)));
     home
@@ -30,8 +30,8 @@ fn edit(file: &Path, change: impl FnOnce(String) -> String) {
 fn a_replicas_directory_works_alone_also_with_files_saved_on_windows() {
     let home = founded("localhost");
     let moved = home.path().join("moved");
-    fs::rename(home.path().join("c/replicas/r1"), &moved).expect("the folder is ours");
-    fs::remove_dir_all(home.path().join("c")).expect("the folder is ours");
+    fs::rename(home.path().join("c/replicas/r1"), &moved).expect("the directory is writable");
+    fs::remove_dir_all(home.path().join("c")).expect("the directory is writable");
     edit(&moved.join("replica.key"), |key| key.replace('\n', "\r\n"));
     edit(&moved.join("root.json"), |root| format!("\u{feff}{root}\r\n"));
     let config = fs::read_to_string(moved.join("replica.toml")).expect("it is there");
@@ -52,7 +52,7 @@ fn a_root_that_cannot_work_is_not_signed() {
     assert!(fails(home, 2, &twice).contains("same address"));
     assert!(fails(home, 2, &twice.replace("A:1", "10.0.0.256:1")).contains("is not HOST:PORT"));
 
-    fs::copy(home.join("c/root.json"), home.join("alone.json")).expect("the folder is ours");
+    fs::copy(home.join("c/root.json"), home.join("alone.json")).expect("the directory is writable");
     assert!(fails(home, 78, "cluster propose other.toml --after alone.json").contains("write HOST:PORT"));
 
     at(home, &[], propose);

@@ -24,7 +24,7 @@ fn save_documents(cluster: &Cluster, epoch: u64, before: Option<&Value>) -> Valu
     let home = cluster.folder.path();
     let plan =
         cluster.eventually("a new plan", || cluster.newest_plan(0).filter(|plan| Some(plan) != before));
-    fs::write(home.join(format!("plan-{epoch}.json")), plan.to_string()).expect("the folder is ours");
+    fs::write(home.join(format!("plan-{epoch}.json")), plan.to_string()).expect("the directory is writable");
     asking(&cluster.http, home, &[], &format!("replica show r2 --out case-{epoch}.json --root root.json"));
     let member = Membership::read(&journal::config(&cluster.layout.replica_config(0))).expect("it runs");
     let report = |missed| {
@@ -36,7 +36,8 @@ fn save_documents(cluster: &Cluster, epoch: u64, before: Option<&Value>) -> Valu
     let evidence = Evidence::contradiction(member.me, report(Missed::Nothing), report(Missed::Anything));
     let evidence =
         VerifiedEvidence::verify(evidence, member.root.committee()).expect("it contradicts itself");
-    fs::write(home.join(format!("evidence-{epoch}.json")), evidence.to_json()).expect("the folder is ours");
+    fs::write(home.join(format!("evidence-{epoch}.json")), evidence.to_json())
+        .expect("the directory is writable");
     plan
 }
 
@@ -119,7 +120,7 @@ fn every_command_works(cluster: &Cluster) {
     let home = cluster.folder.path();
     let run = |command: &str| asking(&cluster.http, home, &[], command);
     let key = format!("--operator-key {}", cluster.layout.operator_key(0).display());
-    fs::write(home.join("policy.toml"), run("policy show")).expect("the folder is ours");
+    fs::write(home.join("policy.toml"), run("policy show")).expect("the directory is writable");
     for root in ["root.json", "root-2.json", "root-3.json"] {
         assert!(run(&format!("plans --root {root}")).contains("signed by r"));
         assert!(run(&format!("cluster show --root {root}")).contains("epoch 3"));
