@@ -266,7 +266,7 @@ impl Rounds {
                     .sampled
                     .iter()
                     .filter(|key| is_within(*since, interval.max(wait)) && added.names(key));
-                awaited.extend(named.map(|key| unseen_like((*key).clone(), SIBLINGS)));
+                awaited.extend(named.map(|key| lower_bound((*key).clone())));
             }
         }
         awaited
@@ -296,6 +296,11 @@ fn slow_intervals(
 pub(crate) fn condensed(awaited: &Kinds) -> Kinds {
     let metrics: BTreeSet<_> = awaited.keys().map(|(key, _)| (&key.source, key.name.as_str())).collect();
     metrics.into_iter().map(|(source, name)| unseen(source, name)).collect()
+}
+
+/// Returns the entry that makes a series' value a lower bound.
+pub(crate) fn lower_bound(key: SeriesKey) -> ((SeriesKey, MetricKind), SeriesSummary) {
+    unseen_like(key, SIBLINGS)
 }
 
 fn unseen(source: &SourceId, name: &str) -> ((SeriesKey, MetricKind), SeriesSummary) {

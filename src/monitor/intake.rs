@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     alive::Alive,
-    awaited::{Rounds, condensed},
+    awaited::{Rounds, condensed, lower_bound},
     catalog::Catalog,
     coverage::{Coverage, Scope},
     loss::Loss,
@@ -215,6 +215,8 @@ pub struct Monitor {
     quotas: Quotas,
     coverage: Coverage,
     rounds: Rounds,
+    /// The series whose values are only lower bounds in the next window that closes.
+    lower_bounds: Vec<SeriesKey>,
     catalog: Catalog,
 }
 
@@ -238,6 +240,7 @@ impl Monitor {
             quotas: Quotas::new(),
             coverage: Coverage::new(parameters.rules, parameters.window, started_at),
             rounds: Rounds::new(started_at),
+            lower_bounds: Vec::new(),
             catalog: Catalog::new(),
         }
     }
@@ -499,6 +502,7 @@ impl Monitor {
         let mut kinds = self.close_shares(window)?;
         let selection = self.selecting.close(window);
         let (mut heartbeats, mut awaited) = (Kinds::new(), Kinds::new());
+        let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
             // What only another window wants has only some of its samples here, and others at each replica.
             kinds.retain(|(key, _), _| selection.has(key));
@@ -516,6 +520,7 @@ impl Monitor {
                 let is_metric = *summary == SeriesSummary::Awaited(Awaited::Unseen);
                 if is_metric { selection.names_metric(&key.source, &key.name) } else { selection.names(key) }
             });
+            awaited.extend(lower_bounds.into_iter().filter(|key| selection.names(key)).map(lower_bound));
         }
         if self.selecting.take_leftovers() {
             for share in self.own.values_mut().chain([&mut self.others]) {
@@ -528,6 +533,11 @@ impl Monitor {
         self.update_tally(window, &unseen);
         let selection = selection.map(|selection| selection.digest());
         Ok(Closed { window, summary, unseen: Unseen { selection, ..unseen }, left_out })
+    }
+
+    /// Marks the value of a series as a lower bound in the next window that closes. Only rules 3 can report that.
+    pub fn note_lower_bound(&mut self, series: SeriesKey) {
+        self.lower_bounds.push(series);
     }
 
     /// Builds a report's body. Returns it with the number of series that were left out.
