@@ -33,6 +33,8 @@ pub(crate) struct Access<'a> {
     pub(crate) opening: Option<Opening<'a>>,
     /// It deletes, and is the opening of another access, which stands for both.
     pub(crate) is_refilled: bool,
+    /// The run has not yet reported the statement that shows how it writes.
+    pub(crate) awaits_sql: bool,
 }
 
 pub(crate) struct Opening<'a> {
@@ -72,7 +74,9 @@ impl<'a> Access<'a> {
         let read = inputs.iter().filter_map(|input| input.version.as_ref()).min();
         let written =
             outputs.iter().filter_map(|it| it.version.as_ref()).find(|(at, _)| *at == Phase::Complete);
+        let is_unknown = matches!(effect.write, Some((Write::Unknown, _)));
         Some(Self {
+            awaits_sql: is_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
             from: run.seen()?.0,
             to: run.end().map_or(NEVER, |(at, _)| at),

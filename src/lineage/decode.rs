@@ -7,10 +7,11 @@ use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use crate::{
     Version,
     event::{
-        Claim, Content, Dataset, Event, Facts, MAX_LISTED, Mention, NANOS_PER_MILLI, Operation, Phase, Pool,
-        RunName, Task, weight,
+        Claim, Content, Dataset, Event, Exclusion, Facts, MAX_LISTED, Mention, NANOS_PER_MILLI, Operation,
+        Phase, Pool, RunName, Task, weight,
     },
     json::Json,
+    lost::lost_facts,
     names::{self, Name},
     rows::{Key, Rows},
     run::MAX_DELAY,
@@ -26,6 +27,9 @@ const MAX_DECODED_BYTES: usize = 32 * 1024 * 1024;
 
 /// The most bytes of a name: what object stores allow for a key.
 const MAX_NAME_BYTES: usize = 1_024;
+
+/// The most bytes of SQL that are parsed for one request. This takes 0.3 to 2 s of CPU time.
+const MAX_REQUEST_SQL_BYTES: usize = 1024 * 1024;
 
 /// Why a body is refused whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,87 +64,239 @@ pub enum BadEvent {
     List(&'static str),
 }
 
+/// Why a replica rejects an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RejectionCause {
+    /// The event is invalid.
+    #[error(transparent)]
+    Invalid(#[from] BadEvent),
+    /// Earlier events of the request used up the limit on SQL.
+    #[error("the request has more than 1 MiB of SQL; send fewer events at once")]
+    TooMuchSql,
+}
+
+/// An event that does not count.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rejection {
+    /// The reason.
+    pub cause: RejectionCause,
+    /// Under rules 3, the event that makes its data sets unknown. It is `None` if it names neither a run nor a data set.
+    pub placeholder: Option<Box<Event>>,
+}
+
 /// The events of a body, which is one event or a list of them; `None` for one that describes a job or a data set and no run.
 /// A recording may wrap each event as `{"received": SECONDS, "event": ...}`.
 ///
 /// # Errors
 /// [`BadBody`] when nothing of it can be read.
 pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBody> {
-    decode_by(body, Version::default())
+    let mut decoder = Decoder { version: Version::default(), sql_left: usize::MAX };
+    each_event(body, |fields| decoder.event(fields), |event| event.as_ref().map_or(0, weight))
 }
 
-/// Decodes a body like [`decode`], by the rules of a cluster.
+/// Decodes the body of a request like [`decode`], by the rules of a cluster and with a limit on its SQL.
 ///
 /// # Errors
 /// Those of [`decode`].
-pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBody> {
+pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Event>, Rejection>>, BadBody> {
+    let mut decoder = Decoder { version, sql_left: MAX_REQUEST_SQL_BYTES };
+    let decode = |fields: Fields<'_>| {
+        let rejection = |cause| Rejection { cause, placeholder: placeholder(fields, version).map(Box::new) };
+        let (was_exhausted, event) = (decoder.sql_left == 0, decoder.event(fields));
+        let has_sql =
+            |event: &Event| matches!(&event.content, Content::Run(_, facts) if facts.script.is_some());
+        match event {
+            // Unread SQL counts as a harmful write, which would invent races. Rules 2 have no alternative.
+            Ok(Some(event)) if was_exhausted && has_sql(&event) && version >= Version::Three => {
+                Err(rejection(RejectionCause::TooMuchSql))
+            }
+            event => event.map_err(|error| rejection(error.into())),
+        }
+    };
+    each_event(body, decode, |event| match event {
+        Ok(event) => weight(event),
+        Err(rejection) => rejection.placeholder.as_ref().map_or(0, weight),
+    })
+}
+
+fn each_event<T>(
+    body: &[u8],
+    mut decode: impl FnMut(Fields<'_>) -> T,
+    bytes: impl Fn(&T) -> usize,
+) -> Result<Vec<T>, BadBody> {
     let text = std::str::from_utf8(body).map_err(|_| BadBody::NotText)?.trim_start_matches('\u{feff}');
     let json = Json::parse(text).map_err(|error| BadBody::NotJson(error.line(), error.column()))?;
     let events = if json.is_list() { json.items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
-    let mut room = MAX_DECODED_BYTES.max(body.len());
-    let within_room = |event: Result<Option<Event>, BadEvent>| {
-        room = room.checked_sub(event.as_ref().map_or(0, weight)).ok_or(BadBody::TooMany)?;
+    let mut bytes_left = MAX_DECODED_BYTES.max(body.len());
+    let within_limit = |event: T| {
+        bytes_left = bytes_left.checked_sub(bytes(&event)).ok_or(BadBody::TooMany)?;
         Ok(event)
     };
-    events.into_iter().map(|json| event(json, version)).map(within_room).collect()
+    events.into_iter().map(|json| decode(Fields::of(json))).map(within_limit).collect()
 }
 
-fn event(json: Json<'_>, version: Version) -> Result<Option<Event>, BadEvent> {
-    const FIELDS: [&str; 10] = [
-        "event",
-        "received",
-        "eventTime",
-        "eventType",
-        "run",
-        "job",
-        "inputs",
-        "outputs",
-        "resource",
-        "sequence",
-    ];
-    let outer @ [wrapped, received, ..] = json.fields(FIELDS);
-    let [_, _, time, kind, run, job, inputs, outputs, resource, sequence] =
-        if wrapped.is_object() { wrapped.fields(FIELDS) } else { outer };
-    let nanos = time.text().and_then(|time| nanos(&time)).ok_or(BadEvent::Time)?;
-    let kind = kind.word();
-    if !run.is_object() && kind.is_empty() {
-        return Ok(None);
+/// The top-level members of an event.
+#[derive(Clone, Copy)]
+struct Fields<'a> {
+    received: Json<'a>,
+    time: Json<'a>,
+    kind: Json<'a>,
+    run: Json<'a>,
+    job: Json<'a>,
+    inputs: Json<'a>,
+    outputs: Json<'a>,
+    resource: Json<'a>,
+    sequence: Json<'a>,
+}
+
+impl<'a> Fields<'a> {
+    fn of(json: Json<'a>) -> Self {
+        const NAMES: [&str; 10] = [
+            "event",
+            "received",
+            "eventTime",
+            "eventType",
+            "run",
+            "job",
+            "inputs",
+            "outputs",
+            "resource",
+            "sequence",
+        ];
+        let outer @ [wrapped, received, ..] = json.fields(NAMES);
+        let [_, _, time, kind, run, job, inputs, outputs, resource, sequence] =
+            if wrapped.is_object() { wrapped.fields(NAMES) } else { outer };
+        Self { received, time, kind, run, job, inputs, outputs, resource, sequence }
     }
-    let [id, run_facets] = run.fields(["runId", "facets"]);
-    let [namespace, job, job_facets] = job.fields(["namespace", "name", "facets"]);
-    let id = name(id, "a run.runId")?;
-    let (namespace, job) = (name(namespace, "a job.namespace")?, name(job, "a job.name")?);
-    let step = |operation| Ok(Content::Step(operation, name(resource, "a resource")?));
-    let phase = |phase| {
-        let mut facts = place_in_graph(run_facets)?;
-        (facts.mentions, facts.script) = accesses(phase, [run_facets, job_facets, inputs, outputs], version)?;
-        Ok(Content::Run(phase, Box::new(facts)))
+}
+
+/// Reads the run and the data sets of a rejected event, as far as they are valid.
+fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
+    let kind = fields.kind.word();
+    if version < Version::Three || !fields.run.is_object() && kind.is_empty() {
+        return None;
+    }
+    let [id, facets] = fields.run.fields(["runId", "facets"]);
+    let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| name(json, "").ok());
+    let mut mentions = Vec::new();
+    for (side, write) in [(fields.inputs, None), (fields.outputs, Some(Write::Unknown))] {
+        let Some(items) = side.items(2 * MAX_LISTED) else { return Some(Event::gap()) };
+        mentions
+            .extend(items.into_iter().filter_map(|json| mention(json, write, Phase::Running, version).ok()));
+    }
+    let pools = facets.field("quorate_pools").field("pools").items(MAX_LISTED).unwrap_or_default();
+    let subjects = pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]);
+    let subjects = Vec::from_iter(
+        subjects.filter_map(|json| Some(Mention::of_subject(namespace.as_ref()?, &name(json, "").ok()?))),
+    );
+    let Some(id) = name(id, "").ok().filter(|_| subjects.is_empty()) else {
+        mentions.extend(subjects);
+        return (!mentions.is_empty()).then(|| Event::naming(mentions));
     };
-    let content = match kind.as_str() {
-        "START" => phase(Phase::Start),
-        "RUNNING" => phase(Phase::Running),
-        "COMPLETE" => phase(Phase::Complete),
-        "FAIL" | "ABORT" => phase(Phase::Fail),
-        "OTHER" | "" => match run_facets.field("quorate_pools") {
-            facet if facet.is_object() => pools(facet.field("pools")).map(Content::Pools),
-            _ => phase(Phase::Other),
-        },
-        "ACQUIRE" => step(Operation::Acquire),
-        "RELEASE" => step(Operation::Release),
-        "READ" => step(Operation::Read),
-        "WRITE" => step(Operation::Write),
-        _ => Err(BadEvent::Type),
-    }?;
-    let is_far = |seconds: u64| {
-        seconds.saturating_mul(1_000).abs_diff(nanos / NANOS_PER_MILLI) > MAX_DELAY.as_millis()
-    };
-    Ok(Some(Event {
-        nanos,
-        sequence: sequence.whole().unwrap_or(0),
-        run: RunName { key: Key::exact(&id), id, namespace, job },
-        content,
-        is_clock_off: received.whole().is_some_and(is_far),
-    }))
+    let unknown = RunName::unknown();
+    let (namespace, job) = (namespace.unwrap_or(unknown.namespace), job.unwrap_or(unknown.job));
+    let phase =
+        if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { Phase::Fail } else { Phase::Other };
+    let script = fields.job.field("facets").field("sql").is_object().then(Script::empty);
+    let facts = Facts { mentions, script, ..place_in_graph(facets).unwrap_or_default() };
+    let run = RunName { key: Key::exact(&id), id, namespace, job };
+    Some(Event::placeholder(run, lost_facts(phase, facts)))
+}
+
+struct Decoder {
+    version: Version,
+    /// How many more bytes of SQL may be parsed. The statement that reaches the limit is still parsed whole.
+    sql_left: usize,
+}
+
+impl Decoder {
+    fn event(&mut self, fields: Fields<'_>) -> Result<Option<Event>, BadEvent> {
+        let Fields { received, time, kind, run, job, inputs, outputs, resource, sequence } = fields;
+        let nanos = time.text().and_then(|time| nanos(&time)).ok_or(BadEvent::Time)?;
+        let kind = kind.word();
+        if !run.is_object() && kind.is_empty() {
+            return Ok(None);
+        }
+        let [id, run_facets] = run.fields(["runId", "facets"]);
+        let [namespace, job, job_facets] = job.fields(["namespace", "name", "facets"]);
+        let id = name(id, "a run.runId")?;
+        let (namespace, job) = (name(namespace, "a job.namespace")?, name(job, "a job.name")?);
+        let step = |operation| Ok(Content::Step(operation, name(resource, "a resource")?));
+        let mut phase = |phase| {
+            let mut facts = place_in_graph(run_facets)?;
+            (facts.mentions, facts.script) =
+                self.accesses(phase, [run_facets, job_facets, inputs, outputs])?;
+            Ok(Content::Run(phase, Box::new(facts)))
+        };
+        let content = match kind.as_str() {
+            "START" => phase(Phase::Start),
+            "RUNNING" => phase(Phase::Running),
+            "COMPLETE" => phase(Phase::Complete),
+            "FAIL" | "ABORT" => phase(Phase::Fail),
+            "OTHER" | "" => match run_facets.field("quorate_pools") {
+                facet if facet.is_object() => pools(facet.field("pools")).map(Content::Pools),
+                _ => phase(Phase::Other),
+            },
+            "ACQUIRE" => step(Operation::Acquire),
+            "RELEASE" => step(Operation::Release),
+            "READ" => step(Operation::Read),
+            "WRITE" => step(Operation::Write),
+            _ => Err(BadEvent::Type),
+        }?;
+        let at = nanos / NANOS_PER_MILLI;
+        let exclusion = match received.whole().map_or(at, |seconds| seconds.saturating_mul(1_000)) {
+            received if received.abs_diff(at) <= MAX_DELAY.as_millis() => Exclusion::None,
+            received if received > at && self.version >= Version::Three => Exclusion::Late,
+            _ => Exclusion::ClockOff,
+        };
+        Ok(Some(Event {
+            nanos,
+            sequence: sequence.whole().unwrap_or(0),
+            run: RunName { key: Key::exact(&id), id, namespace, job },
+            content,
+            exclusion,
+        }))
+    }
+
+    fn accesses(
+        &mut self,
+        phase: Phase,
+        [run_facets, job_facets, inputs, outputs]: [Json<'_>; 4],
+    ) -> Result<(Vec<Mention>, Option<Script>), BadEvent> {
+        let version = self.version;
+        let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
+        let write = if job_type.field("processingType").word() == "STREAMING" {
+            Write::Append
+        } else {
+            Write::Unknown
+        };
+        // dbt names an audit table as the output of every test. Only the test's SQL can show that it is written.
+        let is_test = version >= Version::Three && job_type.field("jobType").word() == "TEST";
+        let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
+        let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
+        let mentions = all
+            .filter(|(json, _)| json.is_object())
+            .map(|(json, write)| mention(json, write, phase, version));
+        let mentions = mentions.collect::<Result<Vec<_>, _>>()?;
+        let [query, dialect] = sql.fields(["query", "dialect"]);
+        let script = query.text().map(|mut query| {
+            let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
+            // Other databases commit some statements whatever the connection says.
+            if scheme == Some("postgres")
+                && run_facets.field("airflow").field("task").field("autocommit").is_false()
+            {
+                query.insert_str(0, "BEGIN;");
+            }
+            let names: Vec<&str> = mentions.iter().map(|mention| mention.dataset.name.as_str()).collect();
+            Script::read(
+                &query,
+                dialect.text().as_deref().or(scheme).unwrap_or_default(),
+                &names,
+                &mut self.sql_left,
+            )
+        });
+        Ok((mentions, script))
+    }
 }
 
 /// A time without an offset is UTC.
@@ -221,36 +377,6 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
     let text = json.text().unwrap_or_else(|| items().join(","));
     let ids = text.split(|c: char| !c.is_alphanumeric() && !"_.-".contains(c));
     ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len())).take(MAX_LISTED).map(str::to_owned).collect()
-}
-
-fn accesses(
-    phase: Phase,
-    [run_facets, job_facets, inputs, outputs]: [Json<'_>; 4],
-    version: Version,
-) -> Result<(Vec<Mention>, Option<Script>), BadEvent> {
-    let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
-    let write =
-        if job_type.field("processingType").word() == "STREAMING" { Write::Append } else { Write::Unknown };
-    // dbt names an audit table as the output of every test. Only the test's SQL can show that it is written.
-    let is_test = version >= Version::Three && job_type.field("jobType").word() == "TEST";
-    let outputs = list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
-    let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
-    let mentions =
-        all.filter(|(json, _)| json.is_object()).map(|(json, write)| mention(json, write, phase, version));
-    let mentions = mentions.collect::<Result<Vec<_>, _>>()?;
-    let [query, dialect] = sql.fields(["query", "dialect"]);
-    let script = query.text().map(|mut query| {
-        let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
-        // Other databases commit some statements whatever the connection says.
-        if scheme == Some("postgres")
-            && run_facets.field("airflow").field("task").field("autocommit").is_false()
-        {
-            query.insert_str(0, "BEGIN;");
-        }
-        let names: Vec<&str> = mentions.iter().map(|mention| mention.dataset.name.as_str()).collect();
-        Script::read(&query, dialect.text().as_deref().or(scheme).unwrap_or_default(), &names)
-    });
-    Ok((mentions, script))
 }
 
 fn mention(json: Json<'_>, write: Option<Write>, phase: Phase, rules: Version) -> Result<Mention, BadEvent> {

@@ -24,8 +24,19 @@ pub struct Event {
     pub(crate) sequence: u64,
     pub(crate) run: RunName,
     pub(crate) content: Content,
-    /// Its time is far from that at which it arrived.
-    pub(crate) is_clock_off: bool,
+    pub(crate) exclusion: Exclusion,
+}
+
+/// The reason for which an event's run is left out. The first two are encoded like the boolean that rules 2 save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub(crate) enum Exclusion {
+    None,
+    /// The event's time is far from the time at which it arrived.
+    ClockOff,
+    /// The event arrived long after its time, which an open run may explain (LIVE-6).
+    Late,
+    /// The event was rejected, and this is its placeholder.
+    Rejected,
 }
 
 impl Event {
@@ -62,6 +73,8 @@ pub(crate) enum Content {
     Step(Operation, String),
     /// What an engine's API says of its pools.
     Pools(Vec<Pool>),
+    /// The placeholder of lost events whose data sets cannot be read.
+    Gap,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]

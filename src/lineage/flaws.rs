@@ -11,7 +11,7 @@ use strum::{EnumMessage, IntoStaticStr, VariantArray};
 #[strum(serialize_all = "snake_case")]
 #[serde(rename_all = "snake_case")]
 pub enum Flaw {
-    /// not an event, skipped
+    /// not a valid event, so it is skipped
     BadEvent,
     /// an event came again, and counts once
     Repeated,

@@ -1,19 +1,25 @@
-//! Holds events until they count (rules LIVE-1, LIVE-5 and LIVE-6).
+//! Holds events until they count (rules LIVE-1, LIVE-5, LIVE-6 and LIVE-8).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Event, NANOS_PER_MILLI, Phase, weight},
-    live::Tracker,
+    event::{Content, Event, Exclusion, NANOS_PER_MILLI, Phase, weight},
+    live::{LAG, MAX_SILENCE, Tracker},
     rows::Key,
     run::{GRACE, MAX_DELAY},
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, UnixMillis};
 
 /// The most events that wait, and their bytes: a minute of 2,000 a second.
 const MAX_WAITING: usize = 120_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
+
+/// The most events that are remembered to recognize duplicates. They add 2.4 MB to the saved state.
+const MAX_SEEN: usize = 100_000;
+
+/// How long a late START waits for its end at most. It is well within the time for which ended runs are kept.
+const MAX_HOLD: Millis = Millis::from_secs(300);
 
 /// Why an event's time cannot be believed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,34 +32,47 @@ pub enum Untimely {
     Future(u64),
 }
 
+/// The times and digests of the newest events that were accepted under rules 3.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub struct SeenEvents(BTreeSet<(UnixMillis, Key)>);
+
+/// The start of each run.
+type Starts = BTreeMap<Key, UnixMillis>;
+
 /// Events that do not count yet.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Inbox {
     events: BTreeSet<Event>,
     bytes: usize,
-    /// The starts of the runs that may have late events. Without it, no event is late.
+    /// The runs that may have late events, or `None` under rules 2.
     #[borsh(skip)]
-    current: Option<BTreeMap<Key, UnixMillis>>,
+    current: Option<Starts>,
+    /// When the first and the last late event of each parent's children arrived.
+    #[borsh(skip)]
+    bursts: BTreeMap<Key, (UnixMillis, UnixMillis)>,
+    #[borsh(skip)]
+    seen: SeenEvents,
 }
 
 impl Inbox {
-    /// Learns from the tracker which runs may have late events (LIVE-6).
+    /// Copies the tracker's rules, and the runs that may have late events (LIVE-6).
     pub fn follow(&mut self, tracker: &Tracker) {
         self.current = tracker.is_of_rules_3().then(|| {
-            let waiting = self
-                .events
-                .iter()
-                .filter(|event| !event.is_clock_off)
-                .map(|event| (event.run.key, event.at()));
-            // The earliest time of a run comes last, and stays.
-            waiting.rev().chain(tracker.current_runs()).collect()
+            let mut current = starts(self.events.iter());
+            current.extend(tracker.current_runs());
+            current
         });
     }
 
-    fn is_only_late(&self, event: &Event) -> bool {
-        let (Some(current), Content::Run(_, facts)) = (&self.current, &event.content) else { return false };
-        let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
-        starts.any(|start| *start <= event.at().plus(GRACE))
+    /// Returns the events that it recognizes as duplicates. They are not part of its encoding, which rules 2 fix.
+    #[must_use]
+    pub const fn seen(&self) -> &SeenEvents {
+        &self.seen
+    }
+
+    /// Restores the saved [`Self::seen`].
+    pub fn restore_seen(&mut self, seen: SeenEvents) {
+        self.seen = seen;
     }
 
     /// Whether it can take these events.
@@ -62,24 +81,49 @@ impl Inbox {
         self.events.len() + events.len() <= MAX_WAITING && self.bytes + weight(&events) <= MAX_WAITING_BYTES
     }
 
+    /// Returns why [`Self::add`] would reject an event that arrives now.
+    #[must_use]
+    pub fn check_time(&self, event: &Event, now: UnixMillis) -> Option<Untimely> {
+        let (age, lead) = (now.since(event.at()), event.at().since(now));
+        if lead > GRACE {
+            return Some(Untimely::Future(lead.as_millis() / 1_000));
+        }
+        let is_explained = |current| {
+            event.is_placeholder()
+                || is_only_late(current, event)
+                || self.seen.0.contains(&(event.at(), Key::of(event)))
+        };
+        (age > MAX_DELAY && !self.current.as_ref().is_some_and(is_explained))
+            .then_some(Untimely::Late(age.as_millis() / 1_000))
+    }
+
     /// Takes an event that arrives now.
     ///
     /// # Errors
     /// [`Untimely`] when its clock is off.
     pub fn add(&mut self, mut event: Event, now: UnixMillis) -> Result<(), Untimely> {
-        let (age, lead) = (now.since(event.at()), event.at().since(now));
-        let late = (age > MAX_DELAY && !self.is_only_late(&event))
-            .then_some(Untimely::Late(age.as_millis() / 1_000));
-        let untimely = late.or((lead > GRACE).then_some(Untimely::Future(lead.as_millis() / 1_000)));
-        // LIVE-5
-        if let Some(untimely) = untimely {
-            let Content::Run(..) = event.content else { return Err(untimely) };
-            let (nanos, content) =
-                (now.as_millis().saturating_mul(NANOS_PER_MILLI), Content::Run(Phase::Other, Box::default()));
-            event = Event { nanos, content, is_clock_off: true, ..event };
-        } else if let Some(current) = &mut self.current {
-            let start = current.entry(event.run.key).or_insert(event.at());
-            *start = event.at().min(*start);
+        let untimely = self.check_time(&event, now);
+        match (untimely, &mut self.current) {
+            // LIVE-5
+            (Some(untimely), None) => {
+                let Content::Run(..) = event.content else { return Err(untimely) };
+                let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
+                let content = Content::Run(Phase::Other, Box::default());
+                event = Event { nanos, content, exclusion: Exclusion::ClockOff, ..event };
+            }
+            (Some(_), Some(_)) => event = event.without_time().dated(now),
+            (None, Some(_)) if event.is_placeholder() => event = event.dated(now),
+            (None, Some(current)) => {
+                if !self.seen.0.insert((event.at(), Key::of(&event))) {
+                    return Ok(());
+                }
+                let start = current.entry(event.run.key).or_insert(event.at());
+                *start = event.at().min(*start);
+                if let Some(parent) = parent_of_job(&event).filter(|_| now.since(event.at()) > LAG) {
+                    self.bursts.entry(parent).or_insert((now, now)).1 = now;
+                }
+            }
+            (None, None) => {}
         }
         let bytes = weight(&event);
         if self.events.insert(event) {
@@ -90,8 +134,21 @@ impl Inbox {
 
     /// Takes out the events from before this time, the oldest first (LIVE-1).
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<Event> {
-        let due: Vec<Event> = self.events.extract_if(.., |event| event.at() < time).collect();
+        self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_HOLD);
+        let is_end = |event: &&Event| matches!(event.content, Content::Run(Phase::Complete | Phase::Fail, _));
+        let ended: BTreeSet<Key> = self.events.iter().filter(is_end).map(|event| event.run.key).collect();
+        // LIVE-8
+        let awaits_end = |event: &Event| {
+            parent_of_job(event).is_some_and(|parent| self.bursts.contains_key(&parent))
+                && !ended.contains(&event.run.key)
+        };
+        let due: Vec<Event> =
+            self.events.extract_if(.., |event| event.at() < time && !awaits_end(event)).collect();
         self.bytes = self.bytes.saturating_sub(due.iter().map(weight).sum());
+        let seen = &mut self.seen.0;
+        while seen.len() > MAX_SEEN || seen.first().is_some_and(|(at, _)| time.since(*at) > MAX_SILENCE) {
+            seen.pop_first();
+        }
         due
     }
 
@@ -99,5 +156,35 @@ impl Inbox {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
+    }
+}
+
+/// Returns the parent of an event's run, unless that run is an Airflow task. Tasks report their events as they happen.
+fn parent_of_job(event: &Event) -> Option<Key> {
+    let Content::Run(_, facts) = &event.content else { return None };
+    facts.parent.filter(|_| facts.task.is_none())
+}
+
+/// Returns the earliest believable time of each run. The events must be sorted.
+fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a Event>) -> Starts {
+    let timely = events.filter(|event| event.exclusion == Exclusion::None);
+    // Of equal keys the last one stays.
+    timely.rev().map(|event| (event.run.key, event.at())).collect()
+}
+
+/// LIVE-6
+fn is_only_late(current: &Starts, event: &Event) -> bool {
+    let Content::Run(_, facts) = &event.content else { return false };
+    let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
+    starts.any(|start| *start <= event.at().plus(GRACE))
+}
+
+/// Applies LIVE-6 to the sorted events of a recording that has their times of arrival.
+pub(crate) fn excuse_late(events: &mut [Event]) {
+    let timely = starts(events.iter());
+    for event in events {
+        if event.exclusion == Exclusion::Late && is_only_late(&timely, event) {
+            event.exclusion = Exclusion::None;
+        }
     }
 }

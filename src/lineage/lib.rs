@@ -12,6 +12,7 @@
 //! | `access`, `races` | which accesses harm each other, and the runs that made them at the same time |
 //! | `circles` | tasks and slots that wait for each other |
 //! | `locks` | happens-before over a program's own locks and accesses |
+//! | `lost` | what a rejected event leaves unknown |
 //! | `hazard`, `flaws` | what is found, and what is wrong with the events |
 //! | `offline`; `inbox`, `live` | a whole recording at once; a stream, window by window, in bounded memory |
 
@@ -26,6 +27,7 @@ mod json;
 mod links;
 mod live;
 mod locks;
+mod lost;
 mod names;
 mod offline;
 mod order;
@@ -41,13 +43,13 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use decode::{BadBody, BadEvent, decode, decode_by};
+pub use decode::{BadBody, BadEvent, Rejection, RejectionCause, decode, decode_by};
 pub use event::{Dataset, Event};
 pub use flaws::{Flaw, Flawed, Flaws};
 pub use hazard::{Confidence, Hazard, HazardKind, Moment, Party};
-pub use inbox::{Inbox, Untimely};
-pub use links::Links;
-pub use live::{Gauge, LAG, Measured, Tracker};
+pub use inbox::{Inbox, SeenEvents, Untimely};
+pub use live::{Gauge, History, LAG, Measured, Tracker, UNKNOWN_METRIC};
+pub use lost::LossSummary;
 pub use names::respell;
 pub use offline::{Examined, examine};
 

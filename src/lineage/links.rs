@@ -14,7 +14,7 @@ use quorate_types::UnixMillis;
 
 /// Each data set and symlink, with the last time at which an event showed them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Links(BTreeMap<(Dataset, Dataset), UnixMillis>);
+pub(crate) struct Links(BTreeMap<(Dataset, Dataset), UnixMillis>);
 
 fn pairs(mentions: &[Mention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
     mentions.iter().flat_map(|mention| mention.symlinks.iter().map(move |link| (&mention.dataset, link)))

@@ -7,6 +7,11 @@
 //!   missed may be such an end, so after [`MAX_DOUBT`] these runs are dropped.
 //! - **LIVE-5** An event whose clock is off is refused, and its run left out: the run's end may be what was refused.
 //! - **LIVE-6** Under rules 3, an old event is only late if its run or that run's parent is open or has just ended, and had started by then.
+//! - **LIVE-7** Under rules 3, a data set is unknown in a window in which a race on it may have been missed. That is when one of its runs
+//!   is left out and reports or has not ended, reports without a START, overlaps runs that are forgotten, or is dropped while open, and
+//!   when too many run at once to compare them all.
+//! - **LIVE-8** Under rules 3, a late event of a job without an end waits while more late events of its parent arrive. dbt sends all STARTs
+//!   before the first end, and the models would seem to run at once.
 //!
 //! Invariant: trackers that get the same events within [`LAG`], in any order, give the same gauges.
 
@@ -19,14 +24,14 @@ use strum::VariantArray as _;
 
 use crate::{
     Version, circles,
-    event::{Content, Dataset, Event, Operation, weight},
+    event::{Content, Dataset, Event, Exclusion, Facts, Mention, Operation, Phase, weight},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     links::Links,
     locks,
     races::{self, Race, Search, Side},
     rows::Key,
-    run::{Ending, MAX_DELAY, Run, Runs},
+    run::{MAX_DELAY, Run, Runs},
     statements,
 };
 use quorate_types::{Millis, UnixMillis};
@@ -42,13 +47,19 @@ const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
 pub(crate) const MAX_DATASETS: usize = 1_000;
 
 /// How long a silent run stays open, and an unused data set keeps its series: longer than between two daily runs.
-const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
+pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
 
 /// How long gauges are partial at most after events were missed.
 const MAX_DOUBT: Millis = Millis::from_secs(3_600);
 
 /// How long an engine's answer about its pools stands.
 const POOLS_STAND: Millis = Millis::from_secs(60);
+
+/// The most races that are remembered as counted.
+const MAX_COUNTED: usize = 100_000;
+
+/// The gauge that is 1 while the other gauges with its attributes are only lower bounds (LIVE-7).
+pub const UNKNOWN_METRIC: &str = "lineage.unknown";
 
 /// The most witnesses of a window.
 const MAX_WITNESSES: usize = 8;
@@ -104,11 +115,33 @@ impl Subject {
     }
 }
 
-/// The runs whose past overlaps may have become known in this window, each with the time from which.
-type News = BTreeMap<Key, UnixMillis>;
-
 /// Values in the order of their subject's metrics.
 type Values = BTreeMap<(Subject, Dataset), [usize; 4]>;
+
+/// What one call of [`Tracker::advance`] collects.
+#[derive(Default)]
+struct Window {
+    since: UnixMillis,
+    /// The runs whose events may have shown overlaps in the past.
+    news: BTreeSet<Key>,
+    first_step: Option<UnixMillis>,
+    values: Values,
+    unknown: BTreeSet<Dataset>,
+}
+
+impl Window {
+    fn mark_unknown(&mut self, mentions: &[Mention]) {
+        self.unknown.extend(mentions.iter().map(|mention| mention.dataset.clone()));
+    }
+}
+
+/// What a tracker remembers under rules 3, beside its runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct History {
+    pub(crate) links: Links,
+    /// The races among the runs in memory, as of the last window.
+    counted: BTreeSet<Key>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct Known {
@@ -165,16 +198,16 @@ impl Tracker {
         self.runs.1.version = version;
     }
 
-    /// Returns the symlinks that it knows, or `None` under rules 2. They are not part of its encoding, which rules 2 fix.
+    /// Returns its history, or `None` under rules 2. That is not part of its encoding, which rules 2 fix.
     #[must_use]
-    pub fn links(&self) -> Option<&Links> {
-        self.runs.is_of_rules_3().then_some(&self.runs.1.links)
+    pub fn history(&self) -> Option<&History> {
+        self.runs.is_of_rules_3().then_some(&self.runs.1.history)
     }
 
-    /// Restores the saved [`Self::links`], and with them the rules by which it counted.
-    pub fn restore_links(&mut self, links: Option<Links>) {
-        self.runs.1.version = if links.is_some() { Version::Three } else { Version::Two };
-        self.runs.1.links = links.unwrap_or_default();
+    /// Restores the saved [`Self::history`], and with it the rules by which it counted.
+    pub fn restore_history(&mut self, history: Option<History>) {
+        self.runs.1.version = if history.is_some() { Version::Three } else { Version::Two };
+        self.runs.1.history = history.unwrap_or_default();
     }
 
     pub(crate) fn is_of_rules_3(&self) -> bool {
@@ -201,56 +234,32 @@ impl Tracker {
         let since = self.now;
         self.now = now.max(since);
         self.has_events |= !events.is_empty();
-        let (mut news, mut first_step, mut values) = (News::new(), None, Values::new());
+        let mut window = Window { since, ..Window::default() };
         for event in events {
-            let (key, at) = (event.run.key, event.at());
-            match &event.content {
-                Content::Run(_, facts) if at <= self.forgotten_until && !self.runs.0.contains_key(&key) => {
-                    // A run within an open one is forgotten only for lack of space, so this may be no duplicate.
-                    let parent = facts.parent.and_then(|parent| self.runs.0.get(&parent));
-                    if self.runs.is_of_rules_3() && parent.is_some_and(|parent| parent.is_open(self.now)) {
-                        self.miss(since);
-                    }
-                }
-                Content::Run(..) => {
-                    let end = self.runs.0.get(&key).and_then(Run::end);
-                    if let Some((silent_since, Ending::Abandoned)) = end.filter(|(end, _)| *end < at) {
-                        news.entry(key).or_insert(silent_since);
-                    }
-                    news.extend(self.runs.add(event).then_some((key, UnixMillis::ZERO)));
-                }
-                Content::Step(operation, name) => {
-                    if *operation != Operation::Release {
-                        let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
-                        values.entry((Subject::Resource, resource)).or_default();
-                    }
-                    first_step = first_step.or(self.steps.insert(event).then_some(at));
-                }
-                Content::Pools(_) => {
-                    if self.pools.get(&event.run.namespace).is_none_or(|known| *known < event) {
-                        self.pools.insert(event.run.namespace.clone(), event);
-                    }
-                }
-            }
+            self.add(event, &mut window);
         }
         self.runs.settle();
+        if self.is_of_rules_3() {
+            self.find_unknown(&mut window);
+        }
         let mut measured = Measured { is_partial: self.is_partial(since), ..Measured::default() };
         if !self.has_events {
             return measured;
         }
         self.runs.note_flaws(Some(self.now), &mut measured.flaws);
-        self.count_races(since, &news, &mut values, &mut measured);
-        self.count_circles(since, &mut values, &mut measured);
+        self.count_races(&mut window, &mut measured);
+        self.count_circles(since, &mut window.values, &mut measured);
         let of_steps =
-            first_step.map(|since| locks::find(&self.steps, &self.runs, since, &mut measured.flaws));
+            window.first_step.map(|since| locks::find(&self.steps, &self.runs, since, &mut measured.flaws));
         for hazard in of_steps.into_iter().flatten().filter(|hazard| hazard.confidence > Confidence::Possible)
         {
-            values.entry((Subject::Resource, hazard.dataset.clone())).or_default()[0] += 1;
+            window.values.entry((Subject::Resource, hazard.dataset.clone())).or_default()[0] += 1;
             measured.witnesses.push(hazard);
         }
         measured.witnesses.truncate(MAX_WITNESSES);
-        let left_out = self.report(&values, &mut measured.gauges);
-        let (open, dropped) = self.forget();
+        let (open, dropped) = self.forget(&mut window);
+        self.share_among_names(&mut window);
+        let left_out = self.report(&window, &mut measured.gauges);
         let totals = [
             ("lineage.datasets_left_out", left_out),
             ("lineage.open_runs", open),
@@ -267,6 +276,70 @@ impl Tracker {
             });
         }
         measured
+    }
+
+    fn add(&mut self, mut event: Event, window: &mut Window) {
+        let (key, at) = (event.run.key, event.at());
+        match &event.content {
+            Content::Run(phase, _) => {
+                let known = self.runs.0.get(&key);
+                if known.is_none() && at <= self.forgotten_until {
+                    if !self.is_of_rules_3() {
+                        return;
+                    }
+                    // The inbox has removed duplicates, so this run may have overlapped the forgotten ones.
+                    event.exclusion = event.exclusion.max(Exclusion::Late);
+                }
+                let is_heartbeat = *phase == Phase::Running && known.is_some_and(|run| run.end().is_none());
+                if self.runs.add(event) || self.is_of_rules_3() && !is_heartbeat {
+                    window.news.insert(key);
+                }
+            }
+            Content::Step(operation, name) => {
+                if *operation != Operation::Release {
+                    let resource = Dataset { namespace: event.run.namespace.clone(), name: name.clone() };
+                    window.values.entry((Subject::Resource, resource)).or_default();
+                }
+                window.first_step = window.first_step.or(self.steps.insert(event).then_some(at));
+            }
+            Content::Pools(_) => {
+                if self.pools.get(&event.run.namespace).is_none_or(|known| *known < event) {
+                    self.pools.insert(event.run.namespace.clone(), event);
+                }
+            }
+            Content::Gap => self.miss(at.max(window.since)),
+        }
+    }
+
+    /// LIVE-7
+    fn find_unknown(&mut self, window: &mut Window) {
+        let owners =
+            window.news.iter().filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
+        window.news.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
+        let mut is_unattributed = false;
+        for (key, run) in &self.runs.0 {
+            let (has_news, workflow) = (window.news.contains(key), self.runs.parent(run));
+            let Facts { mentions, parent, script, task, .. } = &run.facts;
+            let is_doubtful = if run.defect().is_some() {
+                has_news || !run.has_reported_end() && self.now.since(run.heard_at) <= MAX_DOUBT
+            } else {
+                // Its change may have started in an upstream task, and only a valid workflow keeps what overlapped that.
+                let lacks_workflow = task.as_ref().is_some_and(|task| !task.upstream.is_empty())
+                    && workflow.is_some_and(|workflow| workflow.defect().is_some());
+                let lacks_past = run.start().is_none_or(|start| start < self.forgotten_until);
+                has_news && run.seen().is_some() && (lacks_past || lacks_workflow)
+            };
+            // A run without data sets may be a statement that works on its parent's.
+            match workflow {
+                _ if !is_doubtful => {}
+                _ if !mentions.is_empty() => window.mark_unknown(mentions),
+                Some(workflow) => window.mark_unknown(&workflow.facts.mentions),
+                None => is_unattributed |= has_news && script.is_some() && parent.is_some() && task.is_none(),
+            }
+        }
+        if is_unattributed {
+            self.miss(window.since);
+        }
     }
 
     /// LIVE-4
@@ -286,46 +359,72 @@ impl Tracker {
     }
 
     /// LIVE-2
-    fn count_races(&self, since: UnixMillis, news: &News, values: &mut Values, measured: &mut Measured) {
+    fn count_races(&mut self, window: &mut Window, measured: &mut Measured) {
         let Measured { flaws, witnesses, .. } = measured;
-        races::find(
-            &self.runs,
-            Search { least: Confidence::Observed, is_live: true },
-            flaws,
-            |dataset, races| {
-                let (mut writers, mut stale, mut readers, mut unpooled) =
-                    <(Sides, Sides, Sides, Sides)>::default();
-                for race in races {
-                    let is_new = race
-                        .sides
-                        .iter()
-                        .filter_map(|side| news.get(&side.access.run.name.key))
-                        .any(|from| race.sides.iter().all(|side| side.access.to >= *from));
-                    if !is_new && race.sides.iter().any(|side| side.access.to <= since) {
-                        continue;
-                    }
-                    if is_new && witnesses.len() < MAX_WITNESSES {
-                        witnesses.push(race.witness(dataset));
-                    }
-                    let is_write = race.kind != HazardKind::ReadWhileWritten;
-                    writers.add(race, |_| is_write);
-                    unpooled.add(race, |_| is_write && race.shared_pool().is_none());
-                    stale.add(race, |_| race.kind == HazardKind::LostUpdate);
-                    readers.add(race, |side| side.effect().write.is_none());
+        let (before, mut counted) = (&self.runs.1.history.counted, BTreeSet::new());
+        let mut is_new = |dataset: &Dataset, race: &Race<'_>| {
+            let [one, other] = race.sides.map(|side| side.access.run.name.key);
+            let has_news = window.news.contains(&one) || window.news.contains(&other);
+            if !self.runs.is_of_rules_3() {
+                return has_news;
+            }
+            let id = Key::of(&(dataset, one.min(other), one.max(other), race.kind as u8));
+            if counted.len() < MAX_COUNTED {
+                counted.insert(id);
+            }
+            // Any run can reveal a race between two others. But forgetting a run can invent one, and so can a full history.
+            let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
+            !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
+        };
+        let search = Search { least: Confidence::Observed, is_live: true };
+        races::find(&self.runs, search, flaws, |dataset, races, is_cut| {
+            let (mut writers, mut stale, mut readers, mut unpooled) =
+                <(Sides, Sides, Sides, Sides)>::default();
+            for race in races {
+                let is_new = is_new(dataset, race);
+                if !is_new && race.sides.iter().any(|side| side.access.to <= window.since) {
+                    continue;
                 }
-                // Of updates that overwrite each other, one survives.
-                let counts = [
-                    writers.most_at_once(),
-                    stale.0.len().saturating_sub(1),
-                    readers.0.len(),
-                    unpooled.0.len(),
-                ];
-                values.insert((Subject::Table, dataset.clone()), counts);
-            },
-        );
-        for (name, first) in self.runs.groups() {
-            if let Some(counts) = values.get(&(Subject::Table, first.clone())).copied() {
-                values.insert((Subject::Table, name.clone()), counts);
+                if is_new && witnesses.len() < MAX_WITNESSES {
+                    witnesses.push(race.witness(dataset));
+                }
+                let is_write = race.kind != HazardKind::ReadWhileWritten;
+                writers.add(race, |_| is_write);
+                unpooled.add(race, |_| is_write && race.shared_pool().is_none());
+                stale.add(race, |_| race.kind == HazardKind::LostUpdate);
+                readers.add(race, |side| side.effect().write.is_none());
+            }
+            // Of updates that overwrite each other, one survives.
+            let counts =
+                [writers.most_at_once(), stale.0.len().saturating_sub(1), readers.0.len(), unpooled.0.len()];
+            window.values.insert((Subject::Table, dataset.clone()), counts);
+            if is_cut {
+                window.unknown.insert(dataset.clone());
+            }
+        });
+        self.runs.1.history.counted = counted;
+    }
+
+    /// Gives each unknown data set series, and all names of a data set the same values.
+    fn share_among_names(&self, window: &mut Window) {
+        let groups = self.runs.groups();
+        let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
+        window.unknown.extend(Vec::from_iter(firsts.map(|first| (*first).clone())));
+        for name in &window.unknown {
+            let has_series = |subject| {
+                let key = (subject, name.clone());
+                self.known.contains_key(&key) || window.values.contains_key(&key)
+            };
+            if ![Subject::Resource, Subject::Pool].into_iter().any(has_series) {
+                window.values.entry((Subject::Table, name.clone())).or_default();
+            }
+        }
+        for (name, first) in groups {
+            if window.unknown.contains(first) {
+                window.unknown.insert(name.clone());
+            }
+            if let Some(counts) = window.values.get(&(Subject::Table, first.clone())).copied() {
+                window.values.insert((Subject::Table, name.clone()), counts);
             }
         }
     }
@@ -353,8 +452,8 @@ impl Tracker {
 
     /// Adds the gauges of all that is known, and returns how many names have none. Those with the latest hazards come first, then the
     /// oldest, so that series come and go as little as they can.
-    fn report(&mut self, values: &Values, gauges: &mut Vec<Gauge>) -> usize {
-        let now = self.now;
+    fn report(&mut self, window: &Window, gauges: &mut Vec<Gauge>) -> usize {
+        let (now, values) = (self.now, &window.values);
         for (name, counts) in values {
             let new = Known { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
             let known = self.known.entry(name.clone()).or_insert(new);
@@ -372,7 +471,9 @@ impl Tracker {
             *count += 1;
             if *count <= MAX_DATASETS {
                 let (attribute, names) = subject.series();
-                for (name, value) in names.iter().zip(values.get(key).copied().unwrap_or_default()) {
+                let counts = names.iter().copied().zip(values.get(key).copied().unwrap_or_default());
+                let unknown = (UNKNOWN_METRIC, window.unknown.contains(dataset).into());
+                for (name, value) in counts.chain(self.is_of_rules_3().then_some(unknown)) {
                     let attributes =
                         vec![(attribute, dataset.name.clone()), ("namespace", dataset.namespace.clone())];
                     gauges.push(Gauge { name, attributes, value });
@@ -385,7 +486,7 @@ impl Tracker {
     }
 
     /// LIVE-3. Returns how many runs stay open, and how many open ones are dropped.
-    fn forget(&mut self) -> (usize, usize) {
+    fn forget(&mut self, window: &mut Window) -> (usize, usize) {
         let now = self.now;
         let mut room = Room::default();
         let steps = std::mem::take(&mut self.steps).into_iter().rev();
@@ -395,17 +496,17 @@ impl Tracker {
         let needed_from =
             self.current_runs().map(|(_, start)| start).fold(now.minus(MAX_DELAY), UnixMillis::min);
         let mut room = Room::default();
-        self.runs.1.links.keep(|pair, at| now.since(at) < MAX_SILENCE && room.takes(pair));
-        let last = |run: &Run| run.end().map_or(run.heard_at, |end| end.0.max(run.heard_at));
+        self.runs.1.history.links.keep(|pair, at| now.since(at) < MAX_SILENCE && room.takes(pair));
         // A statement is needed for as long as the run that it belongs to.
         let ages = self.runs.0.iter().map(|(key, run)| {
             (statements::owner(&self.runs, run).map_or(last(run), |owner| last(owner).max(last(run))), *key)
         });
+        let is_needed = self.still_needed(needed_from);
         let (mut open, mut ended, mut kept, mut dropped) = (Room::default(), Room::default(), 0, 0);
         for (at, key) in ages.collect::<BTreeSet<_>>().into_iter().rev() {
             let (run, is_recent) = (&self.runs.0[&key], now.since(at) < MAX_SILENCE);
             if !run.is_open(now) {
-                if is_recent && at >= needed_from && ended.takes(run) {
+                if is_recent && (at >= needed_from || is_needed.contains(&key)) && ended.takes(run) {
                     continue;
                 }
                 self.forgotten_until = self.forgotten_until.max(at);
@@ -414,11 +515,34 @@ impl Tracker {
                 continue;
             } else {
                 dropped += 1;
+                if self.runs.is_of_rules_3() {
+                    window.mark_unknown(&run.facts.mentions);
+                }
             }
             self.runs.0.remove(&key);
         }
         (kept, dropped)
     }
+
+    /// Returns the runs that may still decide a race under rules 3, even if they ended before this time.
+    fn still_needed(&self, needed_from: UnixMillis) -> BTreeSet<Key> {
+        let runs = || self.runs.0.values().filter(|_| self.is_of_rules_3());
+        // A run's children and upstream tasks decide how it writes, so a workflow is forgotten whole.
+        let recent = runs().filter(|run| last(run) >= needed_from);
+        let workflows: BTreeSet<Key> = recent.map(|run| self.runs.root(run)).collect();
+        let is_needed = |run: &&Run| {
+            let may_report_end = !run.has_reported_end() && (run.seen().is_some() || run.defect().is_some());
+            // RACE-6 needs no overlap in time.
+            let has_version = run.facts.mentions.iter().any(|it| it.write.is_some() && it.version.is_some());
+            may_report_end || has_version || workflows.contains(&self.runs.root(run))
+        };
+        runs().filter(is_needed).map(|run| run.name.key).collect()
+    }
+}
+
+/// Returns the time of a run's last event or of its presumed end, whichever is later.
+fn last(run: &Run) -> UnixMillis {
+    run.end().map_or(run.heard_at, |(end, _)| end.max(run.heard_at))
 }
 
 /// Runs that take part in races, each with its span.

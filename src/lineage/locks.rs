@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Content, Dataset, Event, Operation},
+    event::{Content, Dataset, Event, Exclusion, Operation},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     rows::Key,
@@ -191,7 +191,9 @@ fn unclear<'a>(steps: &[Step<'a>], flaws: &mut Flaws) -> BTreeMap<Key, Option<&'
     };
     let instant = |step: &Step<'_>| (step.event.nanos, step.event.sequence, step.run);
     for (place, step) in steps.iter().enumerate() {
-        if step.event.is_clock_off || (place > 0 && instant(&steps[place - 1]) == instant(step)) {
+        if step.event.exclusion != Exclusion::None
+            || (place > 0 && instant(&steps[place - 1]) == instant(step))
+        {
             mark(step.event, None);
         }
         let holder = holders.get_mut(&step.resource).filter(|(_, depth)| *depth > 0);

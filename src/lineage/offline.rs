@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     circles,
-    event::{Content, Dataset, Event},
+    event::{Content, Dataset, Event, Exclusion},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard},
-    locks,
+    inbox, locks,
     races::{self, Search},
     run::Runs,
 };
@@ -28,30 +28,36 @@ pub struct Examined {
 
 /// The hazards of at least this confidence.
 #[must_use]
-pub fn examine(mut events: Vec<Event>, least: Confidence) -> Examined {
+pub fn examine(events: Vec<Event>, least: Confidence) -> Examined {
+    examine_by(events, Search { least, is_live: false })
+}
+
+pub(crate) fn examine_by(mut events: Vec<Event>, search: Search) -> Examined {
     let mut flaws = Flaws::default();
     events.sort_unstable();
     for pair in events.windows(2).filter(|pair| pair[0] == pair[1]) {
         flaws.note(Flaw::Repeated, &pair[0].run);
     }
     events.dedup();
+    inbox::excuse_late(&mut events);
     let (mut runs, mut steps, mut pools) = (Runs::default(), BTreeSet::new(), Vec::new());
     for event in events {
         match event.content {
             Content::Run(..) => _ = runs.add(event),
             Content::Step(..) => _ = steps.insert(event),
             Content::Pools(_) => pools.push(event),
+            Content::Gap => {}
         }
     }
     runs.settle();
     runs.note_flaws(None, &mut flaws);
     let (mut hazards, mut datasets) = (waiting_circles(&runs, &pools), 0);
-    races::find(&runs, Search { least, is_live: false }, &mut flaws, |dataset, races| {
+    races::find(&runs, search, &mut flaws, |dataset, races, _| {
         datasets += 1;
         hazards.extend(races.iter().map(|race| race.witness(dataset)));
     });
     hazards.extend(locks::find(&steps, &runs, UnixMillis::ZERO, &mut flaws));
-    hazards.retain(|hazard| hazard.confidence >= least);
+    hazards.retain(|hazard| hazard.confidence >= search.least);
     hazards.sort_by_key(|hazard| hazard.timeline.first().map(|moment| moment.at_ms));
     let all: BTreeSet<_> = runs.0.keys().chain(steps.iter().map(|step| &step.run.key)).collect();
     Examined { runs: all.len(), datasets, hazards, flaws }
@@ -62,7 +68,7 @@ fn waiting_circles(runs: &Runs, pools: &[Event]) -> Vec<Hazard> {
     let mut sensors = circles::sensors(runs);
     let mut hazards = Vec::new();
     let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
-    for asked in pools.iter().filter(|asked| !asked.is_clock_off) {
+    for asked in pools.iter().filter(|asked| asked.exclusion == Exclusion::None) {
         let found = circles::in_pools(asked, &sensors);
         let stuck = found.iter().map(|hazard| hazard.dataset.clone()).collect();
         let before = lasting.insert(&asked.run.namespace, stuck).unwrap_or_default();

@@ -7,7 +7,8 @@
 //!   writes. Changes in place are ordered by the database, and only possible races.
 //! - **RACE-5** A reader is harmed by a write that has steps outside a transaction, unless it reads a version.
 //! - **RACE-6** Two writers that began from one version and completed are a proven lost update, whatever their clocks say.
-//! - **RACE-7** A race is only possible where the overlap is a guess, or a run failed that writes in one step.
+//! - **RACE-7** A race is only possible where the overlap is a guess, a run failed that writes in one step, or a dbt model
+//!   has yet to report how it writes.
 //!
 //! Invariant: the work for each access is bounded, and what is left uncompared is counted.
 
@@ -68,12 +69,12 @@ pub(crate) struct Search {
     pub(crate) is_live: bool,
 }
 
-/// Visits every data set that is written, with its races.
+/// Visits every data set that is written, with its races and whether some pairs were not compared.
 pub(crate) fn find(
     runs: &Runs,
     search: Search,
     flaws: &mut Flaws,
-    mut visit: impl FnMut(&Dataset, &[Race<'_>]),
+    mut visit: impl FnMut(&Dataset, &[Race<'_>], bool),
 ) {
     let order = Order::new(runs);
     for (dataset, accesses) in &mut accesses(runs, &order, flaws) {
@@ -85,14 +86,15 @@ pub(crate) fn find(
         }
         if accesses.iter().any(|access| access.how().is_some()) {
             if runs.is_of_rules_3() && names::is_stream(dataset) {
-                visit(dataset, &[]); // RACE-2
+                visit(dataset, &[], false); // RACE-2
                 continue;
             }
             let (races, is_cut) = sweep(accesses, &order, search);
-            if is_cut || order.is_exhausted() {
+            let is_cut = is_cut || order.is_exhausted();
+            if is_cut {
                 flaws.note(Flaw::TooManyAtOnce, dataset);
             }
-            visit(dataset, &races);
+            visit(dataset, &races, is_cut);
         }
     }
 }
@@ -194,6 +196,7 @@ impl<'a> Race<'a> {
         // RACE-7
         let began = sides[0].from().max(sides[1].from());
         let is_doubtful = |side: &Side<'_>| match side.access.run.end() {
+            None if side.access.awaits_sql => true,
             None => !search.is_live && side.access.run.seen().is_some_and(|(_, last)| last < began),
             Some((at, Ending::Abandoned)) if at <= began => true,
             Some((_, Ending::Failed)) if !side.effect().is_stepwise || side.effect().is_atomic => true,

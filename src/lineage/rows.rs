@@ -20,7 +20,15 @@ pub(crate) struct Key(i128);
 
 impl Key {
     pub(crate) fn exact(name: &str) -> Self {
-        let digest = Digest::of(name.as_bytes());
+        Self::of_bytes(name.as_bytes())
+    }
+
+    pub(crate) fn of(value: &impl BorshSerialize) -> Self {
+        Self::of_bytes(&borsh::to_vec(value).expect("writing to memory does not fail"))
+    }
+
+    fn of_bytes(bytes: &[u8]) -> Self {
+        let digest = Digest::of(bytes);
         Self(i128::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes")))
     }
 

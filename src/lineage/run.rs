@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::{
     Version,
-    event::{Content, Dataset, Event, Facts, Phase, RunName},
+    event::{Content, Dataset, Event, Exclusion, Facts, Phase, RunName},
     flaws::{Flaw, Flaws},
-    links::Links,
+    live::History,
     order::MAX_ANCESTORS,
     rows::Key,
     statements,
@@ -49,7 +49,7 @@ pub(crate) struct Run {
     /// What other runs say of an end that it did not report.
     presumed: Option<(UnixMillis, Ending)>,
     has_two_jobs: bool,
-    is_clock_off: bool,
+    exclusion: Exclusion,
     is_outside_workflow: bool,
 }
 
@@ -74,6 +74,10 @@ impl Run {
         self.ends.map(|(_, last)| (last, ending)).or(self.presumed)
     }
 
+    pub(crate) const fn has_reported_end(&self) -> bool {
+        self.ends.is_some()
+    }
+
     pub(crate) fn is_open(&self, now: UnixMillis) -> bool {
         let may_report = |(at, ending): (UnixMillis, Ending)| {
             ending == Ending::Abandoned || ending == Ending::Orphaned && now < at.plus(GRACE)
@@ -84,14 +88,16 @@ impl Run {
     /// Why its times say nothing.
     pub(crate) fn defect(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
-        if self.has_two_jobs {
+        if self.exclusion == Exclusion::Rejected {
+            Some(Flaw::BadEvent)
+        } else if self.has_two_jobs {
             Some(Flaw::ReusedRunId)
         } else if both.is_some_and(|(starts, ends)| ends.1 < starts.0) {
             Some(Flaw::EndBeforeStart)
         } else if both.is_some_and(|(starts, ends)| starts.1 > ends.0.plus(GRACE)) {
             Some(Flaw::ReusedRunId)
         } else {
-            (self.is_clock_off || self.is_outside_workflow).then_some(Flaw::ClockOff)
+            (self.exclusion != Exclusion::None || self.is_outside_workflow).then_some(Flaw::ClockOff)
         }
     }
 
@@ -112,7 +118,7 @@ pub(crate) struct Runs(pub(crate) BTreeMap<Key, Run>, #[borsh(skip)] pub(crate) 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Context {
     pub(crate) version: Version,
-    pub(crate) links: Links,
+    pub(crate) history: History,
 }
 
 impl Runs {
@@ -123,7 +129,7 @@ impl Runs {
     /// Maps each linked name to the one that stands for its data set. It is empty under rules 2.
     pub(crate) fn groups(&self) -> BTreeMap<&Dataset, &Dataset> {
         let runs = self.0.values().filter(|_| self.is_of_rules_3());
-        self.1.links.groups(runs.map(|run| &run.facts.mentions[..]))
+        self.1.history.links.groups(runs.map(|run| &run.facts.mentions[..]))
     }
 
     /// Takes up an event of a run. Returns whether it may show an overlap in the past that was unknown.
@@ -131,7 +137,7 @@ impl Runs {
         let at = event.at();
         let Content::Run(phase, facts) = event.content else { return false };
         if self.is_of_rules_3() {
-            self.1.links.add(&facts.mentions, at);
+            self.1.history.links.add(&facts.mentions, at);
         }
         let run = self.0.entry(event.run.key).or_insert_with(|| Run {
             name: event.run.clone(),
@@ -143,17 +149,17 @@ impl Runs {
             has_failed: false,
             presumed: None,
             has_two_jobs: false,
-            is_clock_off: false,
+            exclusion: Exclusion::None,
             is_outside_workflow: false,
         });
         let news =
             |run: &Run| (run.start(), run.facts.mentions.len(), run.presumed.filter(|_| run.ends.is_none()));
         let before = news(run);
         run.has_two_jobs |= run.name != event.run;
-        if event.run < run.name {
+        if event.run < run.name && event.exclusion != Exclusion::Rejected {
             run.name = event.run;
         }
-        run.is_clock_off |= event.is_clock_off;
+        run.exclusion = run.exclusion.max(event.exclusion);
         run.has_failed |= phase == Phase::Fail;
         run.heard_at = run.heard_at.max(at);
         run.facts.merge(*facts);
@@ -211,6 +217,12 @@ impl Runs {
 
     pub(crate) fn parent(&self, run: &Run) -> Option<&Run> {
         self.0.get(&run.facts.parent?)
+    }
+
+    /// Returns the outermost run that a run is part of, or the run itself.
+    pub(crate) fn root(&self, run: &Run) -> Key {
+        let ancestors = std::iter::successors(run.facts.parent, |key| self.0.get(key)?.facts.parent);
+        ancestors.take(MAX_ANCESTORS).last().unwrap_or(run.name.key)
     }
 
     /// Those whose times can be believed.

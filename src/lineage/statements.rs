@@ -15,6 +15,19 @@ use crate::{
 /// Parts of the names of Spark commands that run another query inside.
 const OUTER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_command"];
 
+/// The starts of the names that dbt's structured logs give the jobs that write.
+const DBT_WRITERS: [&str; 3] = ["model.", "seed.", "snapshot."];
+
+/// Returns whether a run's children may still report the statement with which it writes.
+pub(crate) fn awaits_sql(runs: &Runs, run: &Run, has_statements: bool) -> bool {
+    let is_dbt = || DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start));
+    runs.is_of_rules_3()
+        && run.end().is_none()
+        && run.facts.script.is_none()
+        && run.facts.task.is_none()
+        && (has_statements || is_dbt())
+}
+
 /// Returns the run whose data sets a run's SQL works on, if that is its parent.
 pub(crate) fn owner<'a>(runs: &'a Runs, run: &Run) -> Option<&'a Run> {
     let is_statement = runs.is_of_rules_3() && run.facts.script.is_some() && run.facts.mentions.is_empty();

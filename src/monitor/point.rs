@@ -287,6 +287,9 @@ pub struct Batch {
     #[cfg(feature = "lineage")]
     #[doc(hidden)]
     pub events: Vec<quorate_lineage::Event>,
+    /// The reason to respond with 400, if the request is one invalid lineage event. Its placeholder still counts.
+    #[doc(hidden)]
+    pub invalid_event: Option<String>,
 }
 
 /// How much a batch held at some time.
@@ -504,7 +507,11 @@ impl Batch {
     /// How many data points and events it holds.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.iter().filter(|entry| !entry.continues).count() + self.event_count()
+        let points = self.entries.iter().filter(|entry| !entry.continues).count();
+        #[cfg(feature = "lineage")]
+        return points + self.events.iter().filter(|event| !event.is_placeholder()).count();
+        #[cfg(not(feature = "lineage"))]
+        points
     }
 
     /// Whether it holds none.

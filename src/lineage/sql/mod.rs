@@ -90,16 +90,25 @@ pub(crate) struct Script {
 }
 
 impl Script {
+    /// Returns a script that touches no table.
+    pub(crate) const fn empty() -> Self {
+        Self { is_whole: true, tables: Vec::new() }
+    }
+
     /// Reads SQL in the dialect of this name, if there is one, and else or failing that in the generic one. The run's data sets
-    /// tell whether `orders` and `staging.orders` are one table.
-    pub(crate) fn read(sql: &str, dialect: &str, datasets: &[&str]) -> Self {
-        if sql.len() > MAX_SQL_BYTES {
+    /// tell whether `orders` and `staging.orders` are one table. Each attempt is subtracted from `bytes_left`.
+    pub(crate) fn read(sql: &str, dialect: &str, datasets: &[&str], bytes_left: &mut usize) -> Self {
+        if sql.len() > MAX_SQL_BYTES || *bytes_left == 0 {
             return Self::default();
         }
         let datasets: BTreeSet<Vec<Key>> =
             datasets.iter().map(|name| tokens::parts(name).collect()).collect();
-        let own = dialect_from_str(dialect).and_then(|dialect| Self::read_as(sql, &*dialect, &datasets));
-        own.or_else(|| Self::read_as(sql, &GenericDialect, &datasets)).unwrap_or_default()
+        let mut read_as = |dialect: &dyn Dialect| {
+            *bytes_left = bytes_left.saturating_sub(sql.len());
+            Self::read_as(sql, dialect, &datasets)
+        };
+        let own = dialect_from_str(dialect).and_then(|dialect| read_as(&*dialect));
+        own.or_else(|| read_as(&GenericDialect)).unwrap_or_default()
     }
 
     fn read_as(sql: &str, dialect: &dyn Dialect, datasets: &BTreeSet<Vec<Key>>) -> Option<Self> {

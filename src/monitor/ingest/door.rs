@@ -35,6 +35,7 @@ use self::{
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES},
     form::{Form, Protocol},
+    lineage::{self, EventsOutcome},
     origins::{UnlessTaken, client_of},
     otlp::DROPPED_PATHS,
     places::Places,
@@ -126,10 +127,17 @@ fn routes_of(door: Door) -> Router {
         let take = async move |State(door): State<Door>, headers: HeaderMap, by: Extensions, body: Body| {
             let client = client_of(&headers, &by);
             let refused = UnlessTaken::new(|| door.note_refused(protocol, &client, by.get()));
-            let answer = door.take(protocol, &headers, &by, &client, body).await;
-            match answer {
-                IngestAnswer::Taken(..) | IngestAnswer::Overloaded(_) => refused.disarm(),
-                IngestAnswer::Refused { .. } => drop(refused),
+            let mut answer = door.take(protocol, &headers, &by, &client, body).await;
+            match &mut answer {
+                IngestAnswer::Taken(..) | IngestAnswer::Events(_) | IngestAnswer::Overloaded(_) => {
+                    refused.disarm();
+                }
+                IngestAnswer::Refused { why, .. } => {
+                    if door.loses_events(protocol, &client, by.get()) {
+                        lineage::explain_unreadable(why);
+                    }
+                    drop(refused);
+                }
             }
             door.note(&answer);
             answer.into_response()
@@ -243,6 +251,7 @@ impl SpeaksFor {
 
 enum IngestAnswer {
     Taken(Form, Told),
+    Events(EventsOutcome),
     Refused { form: Option<Form>, status: StatusCode, why: String },
     Overloaded(Form),
 }
@@ -324,16 +333,21 @@ impl Door {
                 why,
             };
         }
-        let Some(accepted) = self.monitor.lineage.take(&mut batch, self.monitor.now()) else {
+        let Some(mut outcome) =
+            self.monitor.lineage.take(&mut batch, self.monitor.now(), self.monitor.rules())
+        else {
             return self.turn_away(Form::Lineage, client, speaker);
         };
-        let ingested = Ingested { accepted, ..Ingested::as_decoded(&batch) };
-        if !ingested.rejected.is_empty() {
-            // Only refusals are left, for the monitor's counters. One bad event must not disable every race policy.
+        if client.is_relay() {
+            // A relay counts a refused request as lost, which would make all of lineage partial.
+            outcome.invalid = None;
+        }
+        if !outcome.ingested.rejected.is_empty() {
+            // Only refusals are left, for the monitor's counters. Their placeholders mark the data sets, and not the whole source.
             batch.ignore_losses();
             drop(self.monitor.queue(batch, speaker));
         }
-        IngestAnswer::Taken(Form::Lineage, Told::Counted(ingested))
+        IngestAnswer::Events(outcome)
     }
 
     /// Marks the sources that a body may hold which found no capacity. Other replicas may have received it.
@@ -351,16 +365,27 @@ impl Door {
         IngestAnswer::Overloaded(form)
     }
 
-    /// Marks the sources that a refused or abandoned body may hold. Lineage events hold no samples.
+    /// Marks the sources that a refused or abandoned body may hold.
     fn note_refused(&self, protocol: Protocol, client: &Client, speaker: Option<&SpeaksFor>) {
         if protocol != Protocol::Lineage {
             self.monitor.note_unread(client, speaker, Loss::RefusedBody, self.monitor.now());
+        } else if self.loses_events(protocol, client, speaker) {
+            self.monitor.lineage.note_unreadable(self.monitor.now());
         }
+    }
+
+    /// Returns whether refusing a request makes lineage partial. A relay reports its own losses in its heartbeats.
+    fn loses_events(&self, protocol: Protocol, client: &Client, speaker: Option<&SpeaksFor>) -> bool {
+        lineage::may_hold_events(protocol, speaker)
+            && !client.is_relay()
+            && self.monitor.rules().joins_lineage_names_and_runs()
     }
 
     fn note(&self, answer: &IngestAnswer) {
         let counter = match answer {
-            IngestAnswer::Taken(..) => &self.counters.taken,
+            // The monitor logs it with the other rejected events.
+            IngestAnswer::Events(EventsOutcome { invalid: Some(_), .. }) => &self.counters.refused,
+            IngestAnswer::Taken(..) | IngestAnswer::Events(_) => &self.counters.taken,
             IngestAnswer::Refused { status, why, .. } => {
                 if self.told_refused.is_due(self.monitor.now()) {
                     tracing::warn!(
@@ -386,6 +411,7 @@ impl IntoResponse for IngestAnswer {
     fn into_response(self) -> Response {
         match self {
             Self::Taken(form, told) => success(form, &told),
+            Self::Events(outcome) => answer::events(&outcome, None),
             Self::Refused { form, status, why } => refusal(form, status, &why),
             Self::Overloaded(form) => overloaded(form),
         }

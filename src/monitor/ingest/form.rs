@@ -102,7 +102,11 @@ impl Form {
         content_encoding: Option<&str>,
         most: usize,
     ) -> Result<Batch, DecodeError> {
-        self.decode_in(&Context::default(), body, content_encoding, most)
+        let batch = self.decode_in(&Context::default(), body, content_encoding, most)?;
+        match &batch.invalid_event {
+            Some(why) => Err(lineage::malformed(why)),
+            None => Ok(batch),
+        }
     }
 
     /// The same for a body of which something is known.

@@ -5,19 +5,29 @@
 //! that they depend on.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use crate::{
     body::{DecodeError, Encoding, decompress},
+    form::Protocol,
     origins::SharedOrigins,
+    places::SpeaksFor,
 };
 use quorate_documents::{
     observation::{AttributeValue, Attributes, SeriesKey},
     policy::Selector,
     rules::Rules,
 };
-use quorate_lineage::{BadEvent, Flaws, Gauge, Inbox, LAG, Tracker, Untimely, Version, respell};
-use quorate_monitor::{Batch, LINEAGE_SOURCE, Measure, MetricKind, Monitor, Reason, Sample, UnixNanos};
+use quorate_lineage::{
+    BadEvent, Event, Flaws, Gauge, Inbox, LAG, LossSummary, Rejection, RejectionCause, Tracker,
+    UNKNOWN_METRIC, Untimely, Version, respell,
+};
+use quorate_monitor::{
+    Batch, Ingested, LINEAGE_SOURCE, Measure, MetricKind, Monitor, Reason, Sample, UnixNanos,
+};
 use quorate_types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::monitor::lineage";
@@ -25,7 +35,10 @@ const LOG_TARGET: &str = "quorate::monitor::lineage";
 /// What a saved state begins with. A digest of the rest follows.
 const MAGIC: &[u8] = b"quorate lineage 1\n";
 
-pub(crate) fn source() -> SourceId {
+/// Returns the source of all hazard series.
+#[must_use]
+#[expect(clippy::missing_panics_doc, reason = "the name is a valid constant")]
+pub fn source() -> SourceId {
     SourceId::new(LINEAGE_SOURCE).expect("it is a valid name")
 }
 
@@ -41,28 +54,67 @@ pub(crate) fn decode(
     rules: Rules,
 ) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
-    let malformed = |why| DecodeError::Malformed { expected: "an OpenLineage event or a list of them", why };
-    let events =
-        quorate_lineage::decode_by(&plain, version(rules)).map_err(|error| malformed(error.to_string()))?;
-    if let [Err(error)] = events[..] {
-        return Err(malformed(error.to_string()));
-    }
+    let events = quorate_lineage::decode_by(&plain, version(rules)).map_err(|error| malformed(&error))?;
     let mut batch = Batch::default();
+    if let [Err(rejection)] = &events[..] {
+        batch.invalid_event = Some(rejection.cause.to_string());
+    }
     for (number, event) in (1..).zip(events) {
         match event {
             Ok(event) => batch.events.extend(event),
-            Err(error) => {
-                let reason = match error {
-                    BadEvent::Time => Reason::NoTime,
-                    BadEvent::Type => Reason::UnknownKind,
-                    BadEvent::Name(_) => Reason::BadName,
-                    BadEvent::List(_) => Reason::IdentityTooLarge,
+            Err(Rejection { cause, placeholder }) => {
+                let reason = match cause {
+                    RejectionCause::Invalid(BadEvent::Time) => Reason::NoTime,
+                    RejectionCause::Invalid(BadEvent::Type) => Reason::UnknownKind,
+                    RejectionCause::Invalid(BadEvent::Name(_)) => Reason::BadName,
+                    RejectionCause::Invalid(BadEvent::List(_)) => Reason::IdentityTooLarge,
+                    RejectionCause::TooMuchSql => Reason::TooManyPoints,
                 };
-                batch.refuse(Some(&source()), reason, 1, || format!("event {number}: {error}"));
+                batch.refuse(Some(&source()), reason, 1, || format!("event {number}: {cause}"));
+                batch.events.extend(placeholder.map(|event| *event));
             }
         }
     }
     Ok(batch)
+}
+
+/// Returns whether a request that could not be read may have held lineage events that its sender may post.
+#[must_use]
+pub fn may_hold_events(protocol: Protocol, speaker: Option<&SpeaksFor>) -> bool {
+    protocol == Protocol::Lineage && speaker.is_none_or(|SpeaksFor(own)| own.contains(&source()))
+}
+
+/// Adds the consequence to the reason for which such a request is refused.
+pub fn explain_unreadable(why: &mut String) {
+    let mut losses = LossSummary::default();
+    losses.add(&Event::gap());
+    *why = format!("{why}; {losses}");
+}
+
+pub(crate) fn malformed(why: &impl ToString) -> DecodeError {
+    DecodeError::Malformed { expected: "an OpenLineage event or a list of them", why: why.to_string() }
+}
+
+/// The result of a request with lineage events.
+#[derive(Clone, Debug)]
+pub struct EventsOutcome {
+    /// How many events count, and why the others do not.
+    pub ingested: Ingested,
+    /// The error for a request that is one invalid event.
+    pub invalid: Option<DecodeError>,
+    /// The data sets that its lost events leave unknown.
+    pub losses: LossSummary,
+}
+
+impl EventsOutcome {
+    /// Returns the result as far as decoding decides it.
+    #[must_use]
+    pub fn as_decoded(batch: &Batch) -> Self {
+        let mut losses = LossSummary::default();
+        batch.events.iter().filter(|event| event.is_placeholder()).for_each(|event| losses.add(event));
+        let invalid = batch.invalid_event.as_ref().map(malformed);
+        Self { ingested: Ingested::as_decoded(batch), invalid, losses }
+    }
 }
 
 /// A replica's lineage. Copies share it.
@@ -89,7 +141,11 @@ struct Analysis {
     flaws: Flaws,
     #[borsh(skip)]
     was_partial: bool,
+    #[borsh(skip)]
+    unknown: BTreeSet<GaugeAttributes>,
 }
+
+type GaugeAttributes = Vec<(&'static str, String)>;
 
 /// When a state is saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -113,9 +169,9 @@ impl Lineage {
         let mut state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
         let (saved, mut analysis, mut arrivals): (Saved, Analysis, Arrivals) =
             BorshDeserialize::deserialize(&mut state).ok()?;
-        analysis
-            .tracker
-            .restore_links((!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?);
+        let (history, seen) = (!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?.unzip();
+        analysis.tracker.restore_history(history);
+        arrivals.inbox.restore_seen(seen.unwrap_or_default());
         match saved {
             Saved::Running => analysis.tracker.miss(now),
             Saved::Stopped => arrivals.turned_away_at = Some(now),
@@ -133,10 +189,12 @@ impl Lineage {
             let (analysis, arrivals) = (lock(&self.analysis), lock(&self.arrivals));
             let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
             has_events.then(|| {
-                let (state, links) = ((saved, &*analysis, &*arrivals), analysis.tracker.links());
-                // Rules 2 keep no links, so an earlier release can read what is saved under them.
-                let bytes =
-                    links.map_or_else(|| borsh::to_vec(&state), |links| borsh::to_vec(&(state, links)));
+                let state = (saved, &*analysis, &*arrivals);
+                // Rules 2 keep no history, so an earlier release can read what is saved under them.
+                let bytes = match analysis.tracker.history() {
+                    Some(history) => borsh::to_vec(&(state, history, arrivals.inbox.seen())),
+                    None => borsh::to_vec(&state),
+                };
                 bytes.expect("writing to memory does not fail")
             })?
         };
@@ -150,22 +208,34 @@ impl Lineage {
         lock(&self.arrivals).inbox.follow(tracker);
     }
 
-    /// Takes the events out of a batch, and counts those that it refuses in the batch. Returns how many count; `None` without room.
-    pub(crate) fn take(&self, batch: &mut Batch, now: UnixMillis) -> Option<u64> {
+    /// Takes the events out of a batch, and counts those that it rejects in the batch. Returns `None` if the inbox is full.
+    pub(crate) fn take(&self, batch: &mut Batch, now: UnixMillis, rules: Rules) -> Option<EventsOutcome> {
+        let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::as_decoded(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
-        let mut accepted = inbox.has_room(&batch.events).then_some(0)?;
+        let mut accepted = inbox.has_room(&batch.events).then_some(ingested.accepted)?;
         for event in std::mem::take(&mut batch.events) {
-            match inbox.add(event, now) {
-                Ok(()) => accepted += 1,
-                Err(why @ Untimely::Late(_)) => {
-                    batch.refuse(Some(&source()), Reason::Late, 1, || why.to_string());
-                }
-                Err(why @ Untimely::Future(_)) => {
-                    batch.refuse(Some(&source()), Reason::Future, 1, || why.to_string());
-                }
+            if version(rules) >= Version::Three && inbox.check_time(&event, now).is_some() {
+                losses.add(&event);
             }
+            let Err(why) = inbox.add(event, now) else { continue };
+            let reason = match why {
+                Untimely::Late(_) => Reason::Late,
+                Untimely::Future(_) => Reason::Future,
+            };
+            batch.refuse(Some(&source()), reason, 1, || why.to_string());
+            accepted -= 1;
         }
-        Some(accepted)
+        Some(EventsOutcome {
+            ingested: Ingested { accepted, ..Ingested::as_decoded(batch) },
+            invalid,
+            losses,
+        })
+    }
+
+    /// Records the loss of a request that could not be read. Only rules 3 allow this.
+    pub(crate) fn note_unreadable(&self, now: UnixMillis) {
+        // A placeholder is never untimely, and there is at most one of these per second.
+        let _ = lock(&self.arrivals).inbox.add(Event::gap(), now);
     }
 
     pub(crate) fn turn_away(&self, now: UnixMillis) {
@@ -216,6 +286,7 @@ impl Lineage {
             attributes: Vec::new(),
             value: is_partial.into(),
         });
+        analysis.mark_unknown(&measured.gauges, monitor);
         monitor.keep_share(&source());
         monitor.ingest(&points(measured.gauges, start), close);
         is_partial
@@ -245,6 +316,24 @@ impl Analysis {
         until < close
     }
 
+    /// Marks the gauges of unknown data sets as lower bounds, and logs those that have become unknown.
+    fn mark_unknown(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
+        let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
+        let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();
+        for gauge in gauges.iter().filter(|it| it.name != UNKNOWN_METRIC && unknown.contains(&it.attributes))
+        {
+            monitor.note_lower_bound(series(gauge.name, gauge.attributes.clone()));
+        }
+        if let Some(first) = unknown.difference(&self.unknown).next() {
+            let example = Vec::from_iter(first.iter().map(|(key, value)| format!("{key}={value}"))).join(" ");
+            tracing::warn!(
+                target: LOG_TARGET,
+                example, unknown = unknown.len(), "races on some data sets may have been missed; their hazard series are lower bounds"
+            );
+        }
+        self.unknown = unknown;
+    }
+
     fn tell(&mut self, flaws: Flaws, is_partial: bool) {
         for flawed in flaws.iter().filter(|flawed| self.flaws.count(flawed.flaw) == 0) {
             tracing::warn!(target: LOG_TARGET, %flawed, "lineage events have a flaw");
@@ -265,19 +354,16 @@ fn text<'a>(selector: &'a Selector, attribute: &str) -> Option<&'a str> {
     if let Some(AttributeValue::Text(text)) = selector.attributes.get(attribute) { Some(text) } else { None }
 }
 
+fn series(name: &str, attributes: GaugeAttributes) -> SeriesKey {
+    let attributes =
+        attributes.into_iter().map(|(key, value)| (key.to_owned(), AttributeValue::Text(value))).collect();
+    SeriesKey { source: source(), name: name.to_owned(), attributes, resource: Attributes::default() }
+}
+
 fn points(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
     let mut batch = Batch::default();
     for Gauge { name, attributes, value } in gauges {
-        let attributes = attributes
-            .into_iter()
-            .map(|(key, value)| (key.to_owned(), AttributeValue::Text(value)))
-            .collect();
-        let series = SeriesKey {
-            source: source(),
-            name: name.to_owned(),
-            attributes,
-            resource: Attributes::default(),
-        };
+        let series = series(name, attributes);
         let measure = Measure::Level(Quantity::from_i64(value.try_into().unwrap_or(i64::MAX)));
         let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(at));
         batch.push(&series, Sample { kind: MetricKind::Gauge, start, time, measure });

@@ -11,7 +11,7 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{
 };
 use prost::Message as _;
 
-use crate::{body::DecodeError, form::Form, otlp::Format};
+use crate::{body::DecodeError, form::Form, lineage::EventsOutcome, otlp::Format};
 use quorate_monitor::Ingested;
 
 /// Seconds after which an overloaded door may be asked again by a client of OTLP; above every such client's own
@@ -66,16 +66,33 @@ pub fn success(form: Form, told: &Told) -> Response {
             )
                 .into_response(),
         },
-        (Form::Lineage, _) => lineage_success(told.ingested()),
+        (Form::Lineage, _) => lineage_success(told.ingested(), None),
         (Form::Samples, Told::Counted(ingested)) => samples_success(StatusCode::OK, ingested),
         (Form::Samples, Told::Queued(ingested)) => samples_success(StatusCode::ACCEPTED, ingested),
     }
 }
 
+/// Returns the response to lineage events. A relay adds what was lost of the client's earlier requests.
+#[must_use]
+pub fn events(outcome: &EventsOutcome, earlier_losses: Option<String>) -> Response {
+    let losses = (!outcome.losses.is_empty()).then(|| outcome.losses.to_string());
+    let warnings: Vec<String> = losses.into_iter().chain(earlier_losses).collect();
+    match &outcome.invalid {
+        Some(error) => {
+            let why = Vec::from_iter([error.to_string()].into_iter().chain(warnings)).join("; ");
+            refusal(Some(Form::Lineage), status_of(error), &why)
+        }
+        None => lineage_success(&outcome.ingested, (!warnings.is_empty()).then(|| warnings.join("; "))),
+    }
+}
+
 /// Adds the fields that OpenLineage's batch endpoint requires.
-fn lineage_success(ingested: &Ingested) -> Response {
+fn lineage_success(ingested: &Ingested, losses: Option<String>) -> Response {
     let (mut body, successful, failed) =
         (counted(ingested), ingested.accepted, ingested.rejected.values().sum::<u64>());
+    if let Some(losses) = losses {
+        body["lost"] = losses.into();
+    }
     body["status"] = if failed == 0 { "success" } else { "partial_success" }.into();
     body["summary"] = serde_json::json!({
         "received": successful + failed, "successful": successful, "failed": failed, "retriable": 0, "non_retriable": failed,

@@ -16,8 +16,14 @@ use crate::{
     relays::{CarriedSource, Delivered, Heartbeat},
     task::{self, MonitorHandle},
 };
-use quorate_documents::{genesis::Parameters, observation::SeriesSummary, rules::Rules};
-use quorate_lineage::testing::{REBUILD, at, end, event, start};
+use quorate_documents::{
+    genesis::Parameters,
+    observation::{AttributeValue, Attributes, SeriesSummary},
+    policy::Selector,
+    rules::Rules,
+};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_lineage::testing::{Edit as _, REBUILD, at, end, event, start};
 use quorate_monitor::{Closed, Monitor, MonitorParameters};
 use quorate_runtime::http::{openapi_check::described, server::LINEAGE_PATHS};
 use quorate_types::{Millis, WindowIndex};
@@ -132,7 +138,10 @@ fn open_runs_survive_a_restart_and_count_at_once_where_nothing_was_lost() {
         }
         let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES, Rules::NEWEST)
             .expect("it is an event");
-        assert_eq!(lineage.take(&mut batch, at(second)), Some(1));
+        assert_eq!(
+            lineage.take(&mut batch, at(second), Rules::NEWEST).map(|it| it.ingested.accepted),
+            Some(1)
+        );
         lineage.feed(&mut monitor, ending_at(second), &origins);
         writers(&monitor.close(ending_at(second)).expect("it is open"))
     };
@@ -160,8 +169,11 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
         let (before, origins) = (Lineage::default(), SharedOrigins::default());
         before.use_rules(rules);
         let body = start(1, "a", REBUILD).to_string();
-        before
-            .take(&mut decode(body.as_bytes(), None, MAX_BODY_BYTES, rules).expect("it is an event"), at(2));
+        before.take(
+            &mut decode(body.as_bytes(), None, MAX_BODY_BYTES, rules).expect("it is an event"),
+            at(2),
+            rules,
+        );
         assert!(!before.feed(&mut monitor(rules), ending_at(20), &origins));
         let after = Lineage::restore(&before.save(Saved::Stopped).expect("there are events"), at(25))
             .expect("it is whole");
@@ -169,5 +181,41 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
         super::lock(&after.arrivals).turned_away_at = None;
         after.use_rules(Rules::Three);
         assert_eq!(after.feed(&mut monitor(Rules::Three), ending_at(30), &origins), is_partial);
+    }
+}
+
+#[tokio::test]
+async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
+    let on = |table: &str| start(1, table, "").with("outputs.0.name", table);
+    let lost = "hazards are now unknown for t (postgres://db:5432)";
+    let foreign = Some(SpeaksFor(Arc::default()));
+    let rows = [
+        (json!([on("t").with("eventTime", ""), 7]), None, 200, lost, Some(vec!["t"])),
+        (on("t").with("eventTime", "2001-01-01T00:00:00Z"), None, 200, lost, Some(vec!["t"])),
+        (on("t").with("eventType", "BEGIN"), None, 400, lost, Some(vec!["t"])),
+        (json!({}), None, 400, "eventTime", Some(vec![])),
+        (json!("x".repeat(MAX_BODY_BYTES)), None, 413, "unknown for all data sets", None),
+        (json!("x".repeat(MAX_BODY_BYTES)), foreign.clone(), 413, "", Some(vec![])),
+        (on("t").with("eventTime", ""), foreign, 422, "", Some(vec![])),
+    ];
+    for (body, token, status, text, expected) in rows {
+        let monitor = spawn(Rules::NEWEST);
+        let selector = Selector {
+            source: Some(source()),
+            name: "lineage.writers_at_once".to_owned(),
+            attributes: Attributes::new(),
+        };
+        monitor.select(Arc::new(SeriesSelection::new([&selector])));
+        post(&monitor, &on("u"), None).await;
+        let (answered, response) = post(&monitor, &body, token).await;
+        assert!(answered == status && response.to_string().contains(text), "{answered} {response}");
+        monitor.close(ending_at(20)).await.expect("it is open");
+        let closed = monitor.close(ending_at(30)).await.expect("it is open");
+        let bounds = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaited());
+        let bounds = Vec::from_iter(bounds.filter_map(|(key, _)| match key.attributes.get("dataset") {
+            Some(AttributeValue::Text(name)) => Some(name.as_str()),
+            _ => None,
+        }));
+        assert_eq!(closed.unseen.unheard.is_empty().then_some(bounds), expected, "{response}");
     }
 }

@@ -141,6 +141,7 @@ fn lineage(operation: Operation<'_>) {
     let (mut taken, count) = (counted(), json!({"type": "integer", "minimum": 0}));
     let fields = &mut taken["application/json"]["schema"]["properties"];
     fields["status"] = json!({"type": "string", "enum": ["success", "partial_success"]});
+    fields["lost"] = json!({"type": "string", "description": "The data sets that lost events leave unknown. A relay adds the losses of earlier requests."});
     fields["summary"] = json!({"type": "object", "properties": {
         "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
     }});

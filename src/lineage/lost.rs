@@ -1,0 +1,125 @@
+//! Placeholders for events that do not count, and the data sets that they leave unknown (rule LIVE-7).
+//!
+//! A placeholder is an [`Event`], so it waits in the inbox and survives a restart like any other.
+
+use std::{collections::BTreeSet, fmt};
+
+use crate::{
+    event::{Content, Dataset, Event, Exclusion, Facts, Mention, NANOS_PER_MILLI, Phase, RunName},
+    rows::{Key, Rows},
+    sql::Script,
+};
+use quorate_types::UnixMillis;
+
+/// The most data sets that a response or a log line names.
+const MAX_NAMED: usize = 8;
+
+impl Event {
+    /// Returns the placeholder for a request that could not be read. It makes all of lineage partial.
+    #[must_use]
+    pub fn gap() -> Self {
+        Self::placeholder(RunName::unknown(), Content::Gap)
+    }
+
+    /// Returns whether it only stands for a rejected event.
+    #[must_use]
+    pub fn is_placeholder(&self) -> bool {
+        self.exclusion == Exclusion::Rejected
+    }
+
+    pub(crate) const fn placeholder(run: RunName, content: Content) -> Self {
+        Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected }
+    }
+
+    /// Returns a placeholder that only names data sets. It gets a run of its own, which ends at once.
+    pub(crate) fn naming(mentions: Vec<Mention>) -> Self {
+        let run = RunName { key: Key::of(&mentions), ..RunName::unknown() };
+        Self::placeholder(run, Content::Run(Phase::Fail, Box::new(Facts { mentions, ..Facts::default() })))
+    }
+
+    /// Returns the placeholder of an event whose time is wrong.
+    pub(crate) fn without_time(self) -> Self {
+        let placeholder = match self.content {
+            Content::Run(phase, facts) => Self::placeholder(self.run, lost_facts(phase, *facts)),
+            Content::Step(..) | Content::Pools(_) | Content::Gap => Self::naming(self.mentions()),
+        };
+        Self { exclusion: Exclusion::ClockOff, ..placeholder }
+    }
+
+    /// Sets its time. Whole seconds make the placeholders of repeated requests equal.
+    pub(crate) const fn dated(mut self, now: UnixMillis) -> Self {
+        self.nanos = (now.as_millis().div_ceil(1_000) * 1_000).saturating_mul(NANOS_PER_MILLI);
+        self
+    }
+
+    /// Returns the tables, resources or pools that it names.
+    fn mentions(&self) -> Vec<Mention> {
+        let named = |name: &String| Mention::of_subject(&self.run.namespace, name);
+        match &self.content {
+            Content::Run(_, facts) => facts.mentions.clone(),
+            Content::Step(_, resource) => vec![named(resource)],
+            Content::Pools(pools) => pools.iter().map(|pool| named(&pool.name)).collect(),
+            Content::Gap => Vec::new(),
+        }
+    }
+}
+
+/// Returns what a placeholder keeps of a run's event: whether the run has ended, its data sets, and whose statement it may be.
+pub(crate) fn lost_facts(phase: Phase, facts: Facts) -> Content {
+    let phase = if matches!(phase, Phase::Complete | Phase::Fail) { phase } else { Phase::Other };
+    let script = facts.script.filter(|_| facts.task.is_none()).map(|_| Script::empty());
+    let Facts { parent, mentions, .. } = facts;
+    Content::Run(phase, Box::new(Facts { parent, mentions, script, ..Facts::default() }))
+}
+
+impl RunName {
+    pub(crate) fn unknown() -> Self {
+        let unknown = || "?".to_owned();
+        Self { key: Key::exact(""), id: unknown(), namespace: unknown(), job: unknown() }
+    }
+}
+
+impl Mention {
+    /// Returns a mention of a program's resource or of a pool.
+    pub(crate) fn of_subject(namespace: &str, name: &str) -> Self {
+        let dataset = Dataset { namespace: namespace.to_owned(), name: name.to_owned() };
+        let spelling = Key::of(&dataset);
+        Self { dataset, spelling, symlinks: Vec::new(), write: None, version: None, rows: Rows::default() }
+    }
+}
+
+/// A description of what the lost events of one request leave unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LossSummary {
+    named: BTreeSet<Dataset>,
+    has_more: bool,
+    has_gap: bool,
+}
+
+impl LossSummary {
+    /// Adds a lost event, or its placeholder.
+    pub fn add(&mut self, event: &Event) {
+        self.has_gap |= event.content == Content::Gap;
+        self.named.extend(event.mentions().into_iter().map(|mention| mention.dataset));
+        while self.named.len() > MAX_NAMED {
+            self.named.pop_last();
+            self.has_more = true;
+        }
+    }
+
+    /// Returns whether the lost events name nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.named.is_empty() && !self.has_gap
+    }
+}
+
+impl fmt::Display for LossSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.has_gap {
+            return f.write_str("hazards are now unknown for all data sets");
+        }
+        let named = Vec::from_iter(self.named.iter().map(Dataset::to_string)).join(", ");
+        write!(f, "hazards are now unknown for {named}{}", if self.has_more { " and others" } else { "" })
+    }
+}
