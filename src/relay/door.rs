@@ -29,12 +29,13 @@ use quorate_ingest::{
     body::MAX_BODY_BYTES,
     door::{
         SpeaksFor,
-        answer::{Told, overloaded, refusal, status_of, success, unavailable},
+        answer::{Told, events, overloaded, refusal, status_of, success, unavailable},
         answer_dropped, answer_to, content_encoding, content_type,
         decoding::{Decoding, Encoded, NotDecoded},
         reading::{self, Unread},
     },
     form::{Form, Protocol},
+    lineage::{self, EventsOutcome},
     origins::{SharedOrigins, UnlessTaken, direct_client},
     otlp::DROPPED_PATHS,
     places::Places,
@@ -94,17 +95,21 @@ impl Door {
             let take =
                 async move |State(door): State<Self>, headers: HeaderMap, by: Extensions, body: Body| {
                     let client = direct_client(&by);
-                    let lost = UnlessTaken::new(|| door.note_lost(&client, &by));
-                    let answer = door.take(protocol, &headers, &by, &client, body).await;
+                    let lost = UnlessTaken::new(|| door.note_lost(protocol, &client, &by));
+                    let mut answer = door.take(protocol, &headers, &by, &client, body).await;
                     if let RelayAnswer::Refused(_, status, why) = &answer
                         && door.counters.refusal_logged.is_due(wall_clock())
                     {
                         tracing::warn!(target: LOG_TARGET, ?client, %status, why, "refused a request");
                     }
-                    match answer {
-                        // Lineage events hold no samples, and one bad event must not disable every race policy.
-                        RelayAnswer::Refused(..) if protocol == Protocol::Lineage => lost.disarm(),
-                        RelayAnswer::Taken(..) | RelayAnswer::Unwritable(..) => lost.disarm(),
+                    match &mut answer {
+                        RelayAnswer::Taken(..) | RelayAnswer::Events(..) | RelayAnswer::Unwritable(..) => {
+                            lost.disarm();
+                        }
+                        RelayAnswer::Refused(_, _, why) if lineage::may_hold_events(protocol, by.get()) => {
+                            lineage::explain_unreadable(why);
+                            drop(lost);
+                        }
                         RelayAnswer::Refused(..) | RelayAnswer::Overloaded(_) => drop(lost),
                     }
                     door.counted(answer)
@@ -176,7 +181,7 @@ impl Door {
             batch.source_runs().for_each(|source| origins.record_client(client, source, now));
         });
         if batch.has_unattributed_loss() {
-            self.note_lost(client, by);
+            self.note_lost(protocol, client, by);
         }
         let kept = Kept {
             speaker: speaker.clone(),
@@ -187,13 +192,17 @@ impl Door {
         };
         let ingested =
             Ingested { over_quota: self.carried.over_quota(&batch), ..Ingested::as_decoded(&batch) };
+        let events = (form == Form::Lineage).then(|| EventsOutcome::as_decoded(&batch));
         drop(batch);
         let kept = self.keeper.commit(kept, room).await;
         if kept.is_err() {
             self.carried.with(|carried| carried.miss(Some(&speaker), wall_clock()));
         }
         match kept {
-            Ok(()) => RelayAnswer::Taken(form, ingested),
+            // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
+            Ok(()) => events.map_or(RelayAnswer::Taken(form, ingested), |outcome| {
+                RelayAnswer::Events(outcome, self.carried.notices.take(&speaker))
+            }),
             Err(KeepError::Overloaded) => RelayAnswer::Overloaded(form),
             Err(error @ (KeepError::Disk(_) | KeepError::Stalled | KeepError::Ended)) => {
                 RelayAnswer::Unwritable(form, error.to_string())
@@ -202,16 +211,26 @@ impl Door {
     }
 
     /// Withdraws the confirmation of the sources that a request may have held.
-    fn note_lost(&self, client: &Client, by: &Extensions) {
-        let sent = self.origins.with(|origins| origins.sources_of(client));
-        let permitted = by.get().map(|SpeaksFor(sources)| &**sources);
-        self.carried.with(|carried| carried.miss_sources(&sent, permitted, wall_clock()));
+    fn note_lost(&self, protocol: Protocol, client: &Client, by: &Extensions) {
+        let mut sent = self.origins.with(|origins| origins.sources_of(client));
+        let mut permitted = by.get().map(|SpeaksFor(sources)| (**sources).clone());
+        if protocol == Protocol::Lineage {
+            // The request held no samples, and it may be the first one of its client.
+            let permitted = permitted.get_or_insert_with(|| [lineage::source()].into());
+            permitted.retain(|source| *source == lineage::source());
+            sent.retain(|source| permitted.contains(source));
+        }
+        self.carried.with(|carried| carried.miss_sources(&sent, permitted.as_ref(), wall_clock()));
     }
 
     fn counted(&self, answer: RelayAnswer) -> Response {
         let counters = &self.counters;
         let (counter, response) = match answer {
             RelayAnswer::Taken(form, ingested) => (&counters.taken, success(form, &Told::Queued(ingested))),
+            RelayAnswer::Events(outcome, earlier_losses) => {
+                let counter = if outcome.invalid.is_some() { &counters.refused } else { &counters.taken };
+                (counter, events(&outcome, earlier_losses))
+            }
             RelayAnswer::Refused(form, status, why) => (&counters.refused, refusal(form, status, &why)),
             RelayAnswer::Overloaded(form) => (&counters.overloaded, overloaded(form)),
             RelayAnswer::Unwritable(form, why) => (&counters.unwritable, unavailable(form, &why)),
@@ -231,6 +250,8 @@ fn speaker_of(by: &Extensions, batch: &Batch) -> Speaker {
 
 enum RelayAnswer {
     Taken(Form, Ingested),
+    /// Lineage events, with what was lost of the client's earlier requests.
+    Events(EventsOutcome, Option<String>),
     Refused(Option<Form>, StatusCode, String),
     Overloaded(Form),
     Unwritable(Form, String),

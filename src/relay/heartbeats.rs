@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::{
     keeper::{Keeper, LaneProgress},
+    notices::LossNotices,
     queue::{Speaker, SpeakerProgress},
 };
 use quorate_ingest::relays::HeartbeatAnswer;
@@ -40,7 +41,10 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 
 /// What the ingest endpoint and the heartbeat tasks share. Clones refer to the same state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Carried(Arc<Mutex<Shared>>);
+pub(crate) struct Carried {
+    shared: Arc<Mutex<Shared>>,
+    pub(crate) notices: LossNotices,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -63,7 +67,7 @@ impl Carried {
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
         // Each change is whole by itself, so it is also after a panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -85,9 +89,16 @@ pub(crate) struct HeartbeatParts {
 pub(crate) async fn run(parts: HeartbeatParts) {
     let HeartbeatParts { relay, lane, address, keeper, client, carried, mut ending } = parts;
     let mut delivery = Delivery::new(wall_clock());
+    let mut lost_before = BTreeMap::new();
     loop {
         carried.with(|sources| delivery.note_topic(sources));
         let Ok(LaneProgress { at, durable, speakers }) = keeper.look(lane).await else { return };
+        for SpeakerProgress { speaker, lost, .. } in &speakers {
+            if *lost > lost_before.get(speaker).copied().unwrap_or(0) {
+                carried.notices.note_dropped(speaker);
+            }
+        }
+        lost_before = speakers.iter().map(|progress| (progress.speaker.clone(), progress.lost)).collect();
         let convert = |SpeakerProgress { speaker, next, lost }| Progress { sender: speaker, next, lost };
         let progress = speakers.into_iter().map(convert).collect();
         let heartbeat = carried.with(|sources| delivery.heartbeat(&relay, at, durable, progress, sources));

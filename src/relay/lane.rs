@@ -26,6 +26,7 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use crate::{
     keeper::{KeepError, Keeper},
+    notices::LossNotices,
     queue::{Kept, MAX_SPEAKERS, Outcome, Speaker, Taken, Wanted},
     run::Replica,
     status::Reach,
@@ -109,6 +110,7 @@ pub(crate) struct LaneParts {
     pub(crate) client: HttpClient,
     pub(crate) edge: SharedEdge,
     pub(crate) window: LaneWindow,
+    pub(crate) notices: LossNotices,
     pub(crate) max_age: Millis,
     /// True once the relay ends: what can be sent is sent, and nothing is waited for.
     pub(crate) ending: watch::Receiver<bool>,
@@ -132,17 +134,12 @@ pub(crate) async fn run(parts: LaneParts) {
 
 #[derive(Debug)]
 enum Attempt {
-    Settled(Outcome, StatusCode),
+    /// The replica responded with this status and body.
+    Settled(Outcome, StatusCode, Vec<u8>),
     /// The replica has no room for its speaker.
-    Later {
-        why: String,
-        asked: Duration,
-    },
+    Later { why: String, asked: Duration },
     /// The replica is away.
-    Again {
-        why: String,
-        asked: Option<Duration>,
-    },
+    Again { why: String, asked: Option<Duration> },
 }
 
 #[derive(Debug)]
@@ -299,7 +296,10 @@ impl Lane {
         let Ok((body, attempt, under_way)) = done else { return false };
         let mut has_more = false;
         match attempt {
-            Attempt::Settled(outcome, status) => {
+            Attempt::Settled(outcome, status, response) => {
+                if body.kept.protocol == Protocol::Lineage {
+                    self.parts.notices.note_response(&body.kept.speaker, body.sequence, &response);
+                }
                 under_way.answered();
                 has_more = self.postponed.remove(&body.kept.speaker).is_some();
                 self.note_served(body.kept.speaker.clone());
@@ -407,7 +407,9 @@ async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &
     let body = Bytes::copy_from_slice(&kept.body);
     let address = address_for(address, kept.protocol);
     match client.forward(&address, headers, body, BOUNDS).await {
-        Ok(HttpAnswer { status, .. }) if status.is_success() => Attempt::Settled(Outcome::Sent, status),
+        Ok(HttpAnswer { status, body, .. }) if status.is_success() => {
+            Attempt::Settled(Outcome::Sent, status, body.into())
+        }
         Ok(HttpAnswer { status, retry_after: Some(asked), .. }) if is_want_of_room(status) => {
             Attempt::Later { why: format!("it answered {status}"), asked }
         }
@@ -420,7 +422,7 @@ async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &
         Ok(HttpAnswer { status, retry_after, .. }) if is_retryable(status) => {
             again(format!("it answered {status}"), retry_after)
         }
-        Ok(HttpAnswer { status, .. }) => Attempt::Settled(Outcome::Refused, status),
+        Ok(HttpAnswer { status, .. }) => Attempt::Settled(Outcome::Refused, status, Vec::new()),
         Err(error) => again(with_causes(&error), None),
     }
 }

@@ -25,6 +25,7 @@ pub mod kafka;
 mod keeper;
 mod lane;
 mod metrics;
+mod notices;
 pub mod queue;
 mod run;
 mod status;

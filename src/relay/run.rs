@@ -158,6 +158,7 @@ impl Relay {
                 client: client.clone(),
                 edge,
                 window,
+                notices: carried.notices.clone(),
                 max_age: config.max_age,
                 ending: ended.clone(),
             }));

@@ -654,3 +654,31 @@ async fn an_exporter_hears_of_its_quota_from_a_replica_and_through_a_relay() {
     tokio::time::timeout(Duration::from_secs(90), relayed).await.expect("the relay tells it");
     assert_eq!(warning(&door, "another").await, None);
 }
+
+#[tokio::test]
+async fn lost_lineage_events_reach_the_replica_and_the_next_response_reports_them() {
+    let parameters = MonitorParameters::of(Rules::NEWEST, &Parameters::for_window(Millis::from_secs(10)));
+    let (monitor, _) = task::spawn(Monitor::new(parameters, wall_clock()), wall_clock);
+    let replica = serve_at(free_port().await, quorate_ingest::door::routes(monitor).0).await;
+    let directory = folder();
+    let relay = start(config(directory.path(), [replica])).expect("it starts");
+    let address = door(&relay).await.replace("/v1/metrics", "/api/v1/lineage");
+    let post = async |time: &str| {
+        let event = json!({
+            "eventTime": time, "eventType": "START", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"},
+            "outputs": [{"namespace": "db", "name": "orders"}],
+        });
+        let answer = HttpClient::new().post(&address, "application/json", event.to_string(), BOUNDS).await;
+        let answer = answer.expect("it answers");
+        all_settled(&relay).await;
+        (answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned())
+    };
+    let (status, text) = post("never").await;
+    assert!(status == 400 && text.contains("unknown for orders (db)"), "{text}");
+    assert_eq!((relay.status().replicas[0].sent, relay.status().replicas[0].refused), (1, 0));
+    let (status, text) = post("2001-01-01T00:00:00Z").await;
+    assert!(status == 200 && !text.contains("lost"), "{text}");
+    let (_, text) = post("never").await;
+    assert!(text.contains("earlier request: 1 late") && text.matches("orders (db)").count() == 2, "{text}");
+    assert!(!post("never").await.1.contains("earlier"));
+}
