@@ -3,8 +3,10 @@
 mod bad_input;
 mod circles;
 mod engines;
+mod equivalence;
 mod live;
 mod locks;
+mod lost;
 mod names;
 mod races;
 

@@ -38,6 +38,19 @@ fn the_statements_of_a_dbt_node_say_what_it_does() {
 }
 
 #[test]
+fn a_running_dbt_model_races_only_once_its_write_is_known() {
+    for (statements, expected) in
+        [(["SELECT 1", "SELECT 2", APPEND], [0; 3]), ([READ, "SELECT 2", APPEND], [0, 2, 0])]
+    {
+        let mut events =
+            [node("model.a", 8, "MODEL", &statements), node("model.b", 9, "MODEL", &statements)].concat();
+        assert_eq!(windows(&events, "writers_at_once"), expected);
+        events.retain(|event| event["job"]["facets"]["jobType"].is_object());
+        assert_eq!(windows(&events, "writers_at_once"), [0], "no statement has arrived");
+    }
+}
+
+#[test]
 fn the_two_runs_of_a_spark_statement_are_one_access() {
     let statement = |application: &str, number: u8| {
         let [outer, inner] =

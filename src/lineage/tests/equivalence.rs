@@ -1,0 +1,224 @@
+//! Compares live and offline detection on random streams of Airflow, Spark and dbt events.
+//!
+//! Live detection cannot see the future. So it must report all that the whole recording shows, and only what the events so far show.
+
+use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+use super::{
+    APPEND, Edit as _, READ, REBUILD, TAKE, at, decoded, end, event,
+    lost::{Replica, unknown},
+    start,
+};
+use crate::{Confidence, Hazard, HazardKind, examine, offline::examine_by, races::Search};
+
+const SQL: [&str; 7] = [REBUILD, TAKE, APPEND, READ, "", "DELETE FROM t", "UPDATE t SET n = 1 WHERE day = 1"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shape {
+    Plain,
+    /// Only its end names its data set.
+    NamedAtEnd,
+    Versioned,
+    /// Two tasks of a DAG run, the second downstream of the first.
+    Tasks,
+    /// A task whose first attempt reports its end after the second has started.
+    Retried,
+    /// A task, and a Spark job in it that has the SQL.
+    Wrapped,
+    /// Two models, which are sent when the command ends.
+    Dbt,
+    /// A model with its SQL in two children.
+    DbtStatements,
+}
+
+#[derive(Clone, Debug)]
+struct Workflow {
+    shape: Shape,
+    begin: u64,
+    length: u64,
+    sql: [&'static str; 2],
+    /// The type of the last event, or none if the run is killed.
+    ending: Option<&'static str>,
+    /// How many seconds all of its events take to arrive.
+    delay: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    None,
+    Repeated(u64),
+    Delayed(u64),
+    Invalid,
+}
+
+impl Workflow {
+    /// Returns its events, each with the second at which it is sent. One step lasts `scale` seconds.
+    fn events(&self, name: &str, scale: u64) -> Vec<(u64, Value)> {
+        let [t0, t1, t2, t3] = [0, 1, 2, 3].map(|step| (self.begin + step * self.length) * scale + 1);
+        let ([first, second], [a, b]) = (self.sql, ["a", "b"].map(|run| format!("{name}.{run}")));
+        let last = |second, run: &str| self.ending.map(|kind| (second, event(second, kind, run)));
+        let starts = |second, run: &str, sql| (second, start(second, run, sql));
+        let task = |(second, event): (u64, Value), id, upstream| (second, event.task(name, id, upstream));
+        let within = |(second, event): (u64, Value), parent| (second, event.within(parent));
+        let (opens, closes) = ((t0, event(t0, "START", name)), (t3, end(t3, name)));
+        let mut events = match self.shape {
+            Shape::Plain => {
+                return [Some(starts(t0, &a, first)), last(t3, &a)].into_iter().flatten().collect();
+            }
+            Shape::NamedAtEnd => {
+                return vec![opens, (t3, start(t3, name, first).with("eventType", "COMPLETE"))];
+            }
+            Shape::Versioned => {
+                let table = |version| {
+                    let table = start(0, "", "")["outputs"].clone();
+                    table.with("0.facets.version.datasetVersion", version)
+                };
+                let ends = end(t3, &a).with("outputs", table(name));
+                return vec![(t0, start(t0, &a, TAKE).with("inputs", table("1"))), (t3, ends)];
+            }
+            Shape::Tasks => {
+                vec![
+                    task(starts(t0, &a, first), "a", "[]"),
+                    (t1, end(t1, &a)),
+                    task(starts(t2, &b, second), "b", "['a']"),
+                ]
+            }
+            Shape::Retried => {
+                let attempt = |(second, event): (u64, Value)| {
+                    (second, event.with("job.name", "retried").task(name, "a", "[]"))
+                };
+                let events = [starts(t0, &a, first), starts(t1, &b, first), (t2, end(t2, &b))];
+                let events = events.into_iter().chain(last(t3, &a)).map(attempt);
+                return [opens].into_iter().chain(events).chain([closes]).collect();
+            }
+            Shape::Wrapped => {
+                vec![
+                    task(starts(t0, &b, ""), "b", "[]"),
+                    within(starts(t0, &a, first), &b),
+                    (t1, end(t1, &a)),
+                ]
+            }
+            Shape::Dbt => {
+                let models = [start(t0, &a, first), start(t2, &b, second), end(t1, &a), end(t3, &b)];
+                let late = models.into_iter().map(|event| (t3, event.within(name)));
+                return [opens].into_iter().chain(late).chain([closes]).collect();
+            }
+            Shape::DbtStatements => {
+                let statement = |second, run: &str, sql| {
+                    (second, event(second, "START", run).within(&b).with("job.facets.sql.query", sql))
+                };
+                let (one, other) = (format!("{name}.1"), format!("{name}.2"));
+                vec![
+                    within(starts(t0, &b, ""), name),
+                    statement(t0, &one, first),
+                    (t1, end(t1, &one)),
+                    statement(t2, &other, second),
+                    (t2, end(t2, &other)),
+                ]
+            }
+        };
+        events.insert(0, opens);
+        events.extend(last(t3, &b).into_iter().chain([closes]));
+        events
+    }
+}
+
+fn workflow() -> impl Strategy<Value = Workflow> {
+    use Shape::{Dbt, DbtStatements, NamedAtEnd, Plain, Retried, Tasks, Versioned, Wrapped};
+    let shapes = select(&[Plain, NamedAtEnd, Versioned, Tasks, Retried, Wrapped, Dbt, DbtStatements][..]);
+    let endings = select(&[Some("COMPLETE"), Some("COMPLETE"), Some("FAIL"), None][..]);
+    let (sql, delays) = ([select(&SQL[..]), select(&SQL[..])], select(&[0, 0, 9, 40, 590][..]));
+    (shapes, 0..12_u64, 1..4_u64, sql, endings, delays).prop_map(
+        |(shape, begin, length, sql, ending, delay)| Workflow { shape, begin, length, sql, ending, delay },
+    )
+}
+
+fn faults() -> impl Strategy<Value = Vec<Fault>> {
+    let repeated = || (0..8_000_u64).prop_map(Fault::Repeated);
+    let harmless = prop_oneof![4 => Just(Fault::None), 1 => repeated()];
+    let any = prop_oneof![
+        16 => Just(Fault::None), 1 => repeated(), 2 => (0..2_000_u64).prop_map(Fault::Delayed), 1 => Just(Fault::Invalid)
+    ];
+    prop_oneof![vec(harmless, 32), vec(any, 32)]
+}
+
+/// The kind of a race, and its two runs.
+type Race = (HazardKind, BTreeSet<Option<String>>);
+
+fn races(hazards: &[Hazard]) -> BTreeSet<Race> {
+    hazards
+        .iter()
+        .map(|it| (it.kind, it.runs.iter().take(2).map(|run| run.run_id.clone()).collect()))
+        .collect()
+}
+
+fn restart(replica: &Replica) -> Replica {
+    let state = (&replica.inbox, &replica.tracker, replica.tracker.history(), replica.inbox.seen());
+    let bytes = borsh::to_vec(&state).expect("it is in memory");
+    let (inbox, tracker, history, seen) = borsh::from_slice(&bytes).expect("it is whole");
+    let mut replica = Replica { inbox, tracker };
+    replica.tracker.restore_history(history);
+    replica.inbox.restore_seen(seen);
+    replica
+}
+
+proptest! {
+    // `PROPTEST_CASES` continues the same sequence of cases.
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn live_detection_reports_the_same_hazards_or_an_unknown_data_set(
+        workflows in vec(workflow(), 2..5),
+        scale in select(&[1_u64, 20, 400][..]),
+        faults in faults(),
+        restart_at in 0..40_usize,
+    ) {
+        let (mut sent, mut arrivals, mut is_within_limits) = (Vec::new(), Vec::new(), true);
+        for (number, workflow) in workflows.iter().enumerate() {
+            // A command's end must arrive within ten minutes of its time, and its models with it.
+            let delay = if workflow.shape == Shape::Dbt { workflow.delay.min(40) } else { workflow.delay };
+            for (second, event) in workflow.events(&format!("w{number}"), scale) {
+                let (second, fault) = (second + delay, faults[sent.len() % faults.len()]);
+                is_within_limits &= matches!(fault, Fault::None | Fault::Repeated(_));
+                match fault {
+                    Fault::None => arrivals.push((second, event.clone())),
+                    Fault::Repeated(after) => arrivals.extend([second, second + after].map(|at| (at, event.clone()))),
+                    Fault::Delayed(by) => arrivals.push((second + by, event.clone())),
+                    Fault::Invalid => arrivals.push((second, event.clone().with("eventTime", json!(null)))),
+                }
+                sent.push(event);
+            }
+        }
+        // Windows in which nothing can change are joined, to keep the test fast.
+        let closes = arrivals.iter().flat_map(|(second, _)| [10, 20, 30, 330, 620].map(|after| second / 10 * 10 + after));
+        let (mut replica, mut counted, mut live, mut was_unknown) = (Replica::new(), Vec::new(), BTreeSet::new(), false);
+        let mut previous = 0;
+        for (window, close) in closes.collect::<BTreeSet<u64>>().into_iter().enumerate() {
+            let mut due = Vec::from_iter(arrivals.iter().filter(|(second, _)| (previous..close).contains(second)));
+            due.sort_by_key(|(second, _)| *second);
+            due.into_iter().for_each(|(second, event)| _ = replica.post(*second, std::slice::from_ref(event)));
+            previous = close;
+            if window == restart_at {
+                replica = restart(&replica);
+            }
+            let events = replica.inbox.take_before(at(close - 10));
+            counted.extend(events.iter().cloned());
+            let measured = replica.tracker.advance(events, at(close - 10));
+            replica.inbox.follow(&replica.tracker);
+            // A window shows no more than eight.
+            prop_assume!(measured.witnesses.len() < 8);
+            let (new, is_unknown) = (races(&measured.witnesses), !unknown(&measured).is_empty());
+            prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");
+            if !new.is_empty() && !is_unknown {
+                let so_far = examine_by(counted.clone(), Search { least: Confidence::Observed, is_live: true });
+                prop_assert!(new.is_subset(&races(&so_far.hazards)), "{new:?} is invented at {close} s");
+            }
+            was_unknown |= is_unknown;
+            live.extend(new);
+        }
+        let offline = races(&examine(decoded(&sent), Confidence::Observed).hazards);
+        prop_assert!(was_unknown || offline.is_subset(&live), "{:?} is missed", offline.difference(&live));
+    }
+}

@@ -1,0 +1,183 @@
+//! The data sets that lost events leave unknown, and the events that lose nothing.
+
+use serde_json::{Value, json};
+
+use super::{APPEND, Edit as _, READ, REBUILD, at, decoded, end, event, found, live::sum, start};
+use crate::{
+    Flaw, Inbox, Measured, RejectionCause, Tracker, UNKNOWN_METRIC, Version, decode_by, live::MAX_KEPT,
+    rows::Key,
+};
+
+/// An inbox and a tracker, as a replica connects them.
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) inbox: Inbox,
+    pub(super) tracker: Tracker,
+}
+
+impl Replica {
+    pub(super) fn new() -> Self {
+        let mut replica = Self::default();
+        replica.inbox.follow(&replica.tracker);
+        replica
+    }
+
+    /// Returns how many of the events are rejected.
+    pub(super) fn post(&mut self, second: u64, events: &[Value]) -> usize {
+        let events = decode_by(json!(events).to_string().as_bytes(), Version::Three).expect("it is a list");
+        let mut rejected = events.iter().filter(|event| event.is_err()).count();
+        for event in events.into_iter().filter_map(|it| it.unwrap_or_else(|it| it.placeholder.map(|it| *it)))
+        {
+            rejected += usize::from(self.inbox.add(event, at(second)).is_err());
+        }
+        rejected
+    }
+
+    fn close(&mut self, second: u64) -> Measured {
+        let measured = self.tracker.advance(self.inbox.take_before(at(second)), at(second));
+        self.inbox.follow(&self.tracker);
+        measured
+    }
+
+    /// Closes a window, and returns its unknown names. `*` stands for all.
+    fn unknown(&mut self, second: u64) -> String {
+        unknown(&self.close(second)).join(" ").replace("shop.public.", "")
+    }
+}
+
+pub(super) fn unknown(measured: &Measured) -> Vec<&str> {
+    let flags = measured.gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value == 1);
+    flags.map(|gauge| gauge.attributes[0].1.as_str()).chain(measured.is_partial.then_some("*")).collect()
+}
+
+fn on_u(event: Value) -> Value {
+    event.with("outputs.0.name", "shop.public.u")
+}
+
+#[test]
+fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
+    let good = || start(12, "a", REBUILD);
+    let many = Value::from(vec![good()["outputs"][0].clone(); 2_049]);
+    let rows = [
+        (good().with("eventTime", "yesterday"), "t"),
+        (good().with("eventType", "BEGIN"), "t"),
+        (good().with("job", json!({})), "t"),
+        (good().with("run.runId", ""), "t"),
+        (start(900, "a", REBUILD), "t"),
+        (end(900, "open"), "u"),
+        (end(12, "open").with("eventTime", ""), "u"),
+        (event(900, "START", "statement").within("open"), "u"),
+        (good().with("outputs", many), "*"),
+        (end(900, "other"), ""),
+        (json!({}), ""),
+        (json!(7), ""),
+    ];
+    for (lost, expected) in rows {
+        let mut replica = Replica::new();
+        replica.post(1, &[on_u(start(1, "open", APPEND))]);
+        assert_eq!(replica.unknown(10), "");
+        assert_eq!(replica.post(12, std::slice::from_ref(&lost)), 1);
+        assert_eq!(replica.unknown(20), expected, "{:.300}", lost.to_string());
+    }
+}
+
+#[test]
+fn a_data_set_is_unknown_until_the_run_ends_or_for_an_hour() {
+    for has_end in [true, false] {
+        let mut replica = Replica::new();
+        replica.post(1, &[start(1, "a", REBUILD).with("eventTime", "")]);
+        assert_eq!([10, 1_000, 2_000].map(|second| replica.unknown(second)), ["t"; 3]);
+        replica.post(2_001, &Vec::from_iter(has_end.then(|| end(2_001, "a"))));
+        let expected = ["t", if has_end { "" } else { "t" }, ""];
+        assert_eq!([2_010, 2_020, 3_610].map(|second| replica.unknown(second)), expected);
+    }
+}
+
+#[test]
+fn a_lost_end_invents_no_race_and_other_races_still_count() {
+    let mut replica = Replica::new();
+    replica.post(1, &[start(1, "a", REBUILD), end(2, "a").with("eventTime", ""), start(5, "b", REBUILD)]);
+    replica.post(6, &[on_u(start(6, "c", "")), on_u(start(6, "d", ""))]);
+    let measured = replica.close(10);
+    assert_eq!((sum(&measured, "writers_at_once"), measured.flaws.count(Flaw::BadEvent)), (2, 1));
+    assert_eq!(unknown(&measured), ["shop.public.t"]);
+}
+
+#[test]
+fn a_duplicate_marks_nothing_however_late_it_is() {
+    let (mut replica, events) = (Replica::new(), [start(1, "a", REBUILD), end(2, "a")]);
+    for second in [5, 15, 1_000, 80_000] {
+        assert_eq!((replica.post(second, &events), replica.unknown(second + 5)), (0, String::new()));
+    }
+    assert_eq!((replica.post(80_010, &[start(3, "b", REBUILD)]), replica.unknown(80_020)), (1, "t".into()));
+}
+
+#[test]
+fn a_lost_step_or_pool_makes_its_resource_unknown() {
+    let step = |second| event(second, "WRITE", "a").with("resource", "ledger");
+    let pools = |second| {
+        event(second, "OTHER", "p").with("run.facets.quorate_pools.pools", json!([{"name": "shared"}]))
+    };
+    let mut replica = Replica::new();
+    replica.post(1, &[step(1), pools(1)]);
+    for (second, lost, expected) in [
+        (10, step(900), "ledger"),
+        (20, step(20).with("eventTime", ""), "ledger"),
+        (30, pools(900), "shared"),
+        (40, pools(40).with("eventTime", ""), "shared"),
+    ] {
+        replica.post(second, &[lost]);
+        assert_eq!(replica.unknown(second + 5), expected);
+    }
+}
+
+#[test]
+fn a_run_that_overlaps_forgotten_ones_makes_its_data_sets_unknown() {
+    let mut ended = vec![decoded(&[end(5, "x")]).remove(0); MAX_KEPT + 1];
+    ended.iter_mut().enumerate().for_each(|(number, event)| event.run.key = Key::of(&number));
+    for (ended, expected) in [(&ended[..], "t"), (&ended[1..], "")] {
+        let mut replica = Replica::new();
+        replica.tracker.advance([&decoded(&[event(1, "START", "a")]), ended].concat(), at(10));
+        replica.post(12, &[start(12, "a", REBUILD).with("eventType", "COMPLETE")]);
+        assert_eq!(replica.unknown(20), expected);
+    }
+}
+
+#[test]
+fn late_starts_wait_for_the_ends_that_follow_them() {
+    let mut replica = Replica::new();
+    replica.post(1, &[event(1, "START", "dbt")]);
+    replica.close(90);
+    replica.post(99, &[start(10, "model", REBUILD).within("dbt"), start(30, "next", READ).within("dbt")]);
+    assert!(replica.close(90).witnesses.is_empty());
+    replica.post(101, &[end(20, "model").within("dbt"), start(35, "endless", REBUILD).within("dbt")]);
+    assert!(replica.close(100).witnesses.is_empty());
+    assert_eq!(replica.close(110).witnesses.len(), 1, "no more events came, so two runs are still running");
+}
+
+#[test]
+fn a_recording_with_times_of_arrival_takes_late_dbt_events() {
+    let received = |second, event: Value| json!({"received": at(second).as_millis() / 1_000, "event": event});
+    let model = |name: &str| [start(10, name, REBUILD).within("dbt"), end(20, name).within("dbt")];
+    let mut events =
+        Vec::from_iter([model("a"), model("b")].concat().into_iter().map(|it| received(900, it)));
+    assert_eq!(found(&events), "");
+    events.push(received(1, event(1, "START", "dbt")));
+    assert_eq!(found(&events), "observed two_writers");
+}
+
+#[test]
+fn a_request_has_a_limit_on_its_sql() {
+    let sql = format!("{REBUILD} -- {}", "x".repeat(250_000));
+    let events = Vec::from_iter((0..7).map(|run| start(1, &run.to_string(), &sql)).chain([end(2, "0")]));
+    let causes = |version| {
+        let events = decode_by(json!(events).to_string().as_bytes(), version).expect("it is a list");
+        Vec::from_iter(events.into_iter().filter_map(|event| Some(event.err()?.cause)))
+    };
+    assert_eq!(causes(Version::Three), [RejectionCause::TooMuchSql; 2]);
+    assert_eq!(causes(Version::Two), []);
+    let mut replica = Replica::new();
+    replica.post(2, &events);
+    let measured = replica.close(10);
+    assert_eq!((measured.flaws.count(Flaw::UnreadableSql), unknown(&measured)), (0, vec!["shop.public.t"]));
+}
