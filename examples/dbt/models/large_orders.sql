@@ -1,0 +1,1 @@
+select id, amount from {{ ref('ledger') }} where amount >= 50

@@ -1,0 +1,3 @@
+{{ config(materialized='table') }}
+
+select id, id * 10 as amount from generate_series(1, {{ var('orders', 10) }}) as id
