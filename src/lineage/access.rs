@@ -24,6 +24,8 @@ pub(crate) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
 
 pub(crate) struct Access<'a> {
     pub(crate) run: &'a Run,
+    /// How the run spells the data set. Unlike its usual name, no other run changes this.
+    pub(crate) spelling: Key,
     pub(crate) from: UnixMillis,
     pub(crate) to: UnixMillis,
     pub(crate) effect: Effect,
@@ -78,6 +80,7 @@ impl<'a> Access<'a> {
         Some(Self {
             awaits_sql: is_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
+            spelling: mentions.iter().map(|mention| mention.spelling).min()?,
             from: run.seen()?.0,
             to: run.end().map_or(NEVER, |(at, _)| at),
             effect,
@@ -118,20 +121,13 @@ pub(crate) fn accesses<'a>(
     flaws: &mut Flaws,
 ) -> BTreeMap<&'a Dataset, Vec<Access<'a>>> {
     let links = if runs.is_of_rules_3() { runs.groups() } else { links(runs) };
-    // A path that ends like a partition is a whole table if any run links it to one.
-    let linked = runs
-        .sound()
-        .flat_map(|run| &run.facts.mentions)
-        .filter(|it| runs.is_of_rules_3() && !it.symlinks.is_empty());
-    let linked: BTreeMap<Key, &Dataset> = linked.map(|it| (it.spelling, &it.dataset)).collect();
     let scripts = statements::scripts(runs);
     let mut all: BTreeMap<&Dataset, Vec<Access<'_>>> = BTreeMap::new();
     let mut spellings: BTreeMap<&Dataset, BTreeSet<Key>> = BTreeMap::new();
     for run in runs.sound() {
         let mut own: BTreeMap<&Dataset, Vec<&Mention>> = BTreeMap::new();
         for mention in &run.facts.mentions {
-            let dataset = linked.get(&mention.spelling).copied().unwrap_or(&mention.dataset);
-            let dataset = links.get(dataset).copied().unwrap_or(dataset);
+            let dataset = links.get(&mention.dataset).copied().unwrap_or(&mention.dataset);
             own.entry(dataset).or_default().push(mention);
             spellings.entry(dataset).or_default().insert(mention.spelling);
         }

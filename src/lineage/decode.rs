@@ -3,6 +3,7 @@
 //! Invariant: a bad event never stops another one, and no error repeats anything of the body.
 
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
+use std::collections::BTreeMap;
 
 use crate::{
     Version,
@@ -13,7 +14,7 @@ use crate::{
     json::Json,
     lost::lost_facts,
     names::{self, Name},
-    rows::{Key, Rows},
+    rows::Key,
     run::MAX_DELAY,
     sql::{Script, Write},
     subset,
@@ -71,7 +72,7 @@ pub enum RejectionCause {
     #[error(transparent)]
     Invalid(#[from] BadEvent),
     /// Earlier events of the request used up the limit on SQL.
-    #[error("the request has more than 1 MiB of SQL; send fewer events at once")]
+    #[error("the request has more than 1 MiB of SQL; send smaller batches in future")]
     TooMuchSql,
 }
 
@@ -94,22 +95,21 @@ pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBo
     each_event(body, |fields| decoder.event(fields), |event| event.as_ref().map_or(0, weight))
 }
 
-/// Decodes the body of a request like [`decode`], by the rules of a cluster and with a limit on its SQL.
+/// Decodes the body of a request like [`decode`], by the rules of a cluster. Rules 3 limit its SQL.
 ///
 /// # Errors
 /// Those of [`decode`].
 pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Event>, Rejection>>, BadBody> {
-    let mut decoder = Decoder { version, sql_left: MAX_REQUEST_SQL_BYTES };
+    let sql_left = if version >= Version::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
+    let mut decoder = Decoder { version, sql_left };
     let decode = |fields: Fields<'_>| {
         let rejection = |cause| Rejection { cause, placeholder: placeholder(fields, version).map(Box::new) };
         let (was_exhausted, event) = (decoder.sql_left == 0, decoder.event(fields));
         let has_sql =
             |event: &Event| matches!(&event.content, Content::Run(_, facts) if facts.script.is_some());
         match event {
-            // Unread SQL counts as a harmful write, which would invent races. Rules 2 have no alternative.
-            Ok(Some(event)) if was_exhausted && has_sql(&event) && version >= Version::Three => {
-                Err(rejection(RejectionCause::TooMuchSql))
-            }
+            // Unread SQL counts as a harmful write, which would invent races.
+            Ok(Some(event)) if was_exhausted && has_sql(&event) => Err(rejection(RejectionCause::TooMuchSql)),
             event => event.map_err(|error| rejection(error.into())),
         }
     };
@@ -178,19 +178,22 @@ fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
     }
     let [id, facets] = fields.run.fields(["runId", "facets"]);
     let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| name(json, "").ok());
-    let mut mentions = Vec::new();
+    let mut named = BTreeMap::new();
     for (side, write) in [(fields.inputs, None), (fields.outputs, Some(Write::Unknown))] {
-        let Some(items) = side.items(2 * MAX_LISTED) else { return Some(Event::gap()) };
-        mentions
-            .extend(items.into_iter().filter_map(|json| mention(json, write, Phase::Running, version).ok()));
+        let Some(items) = side.items(MAX_EVENTS) else { return Some(Event::gap()) };
+        let valid = items.into_iter().filter_map(|json| mentions(json, write, Phase::Running, version).ok());
+        named.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
     }
+    if named.len() > 2 * MAX_LISTED {
+        return Some(Event::gap());
+    }
+    let mut mentions = Vec::from_iter(named.into_values());
+    let subject = |json| Some(Mention::of_subject(namespace.as_ref()?, &name(json, "").ok()?));
     let pools = facets.field("quorate_pools").field("pools").items(MAX_LISTED).unwrap_or_default();
-    let subjects = pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]);
-    let subjects = Vec::from_iter(
-        subjects.filter_map(|json| Some(Mention::of_subject(namespace.as_ref()?, &name(json, "").ok()?))),
-    );
-    let Some(id) = name(id, "").ok().filter(|_| subjects.is_empty()) else {
-        mentions.extend(subjects);
+    let Some(id) = name(id, "").ok().filter(|_| pools.is_empty()) else {
+        mentions.extend(
+            pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(subject),
+        );
         return (!mentions.is_empty()).then(|| Event::naming(mentions));
     };
     let unknown = RunName::unknown();
@@ -199,8 +202,11 @@ fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
         if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { Phase::Fail } else { Phase::Other };
     let script = fields.job.field("facets").field("sql").is_object().then(Script::empty);
     let facts = Facts { mentions, script, ..place_in_graph(facets).unwrap_or_default() };
-    let run = RunName { key: Key::exact(&id), id, namespace, job };
-    Some(Event::placeholder(run, lost_facts(phase, facts)))
+    let content = match name(fields.resource, "") {
+        Ok(resource) => Content::Step(Operation::Read, resource),
+        Err(_) => lost_facts(phase, facts),
+    };
+    Some(Event::placeholder(RunName { key: Key::exact(&id), id, namespace, job }, content))
 }
 
 struct Decoder {
@@ -276,8 +282,8 @@ impl Decoder {
         let all = outputs.chain(list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
         let mentions = all
             .filter(|(json, _)| json.is_object())
-            .map(|(json, write)| mention(json, write, phase, version));
-        let mentions = mentions.collect::<Result<Vec<_>, _>>()?;
+            .map(|(json, write)| mentions(json, write, phase, version));
+        let mentions = mentions.collect::<Result<Vec<_>, _>>()?.concat();
         let [query, dialect] = sql.fields(["query", "dialect"]);
         let script = query.text().map(|mut query| {
             let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
@@ -379,19 +385,21 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
     ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len())).take(MAX_LISTED).map(str::to_owned).collect()
 }
 
-fn mention(json: Json<'_>, write: Option<Write>, phase: Phase, rules: Version) -> Result<Mention, BadEvent> {
+/// Reads an input or output. It gives two mentions if it is a part of a directory and has symlinks.
+fn mentions(
+    json: Json<'_>,
+    write: Option<Write>,
+    phase: Phase,
+    rules: Version,
+) -> Result<Vec<Mention>, BadEvent> {
     let (own, condition) =
         if write.is_some() { ("outputFacets", "outputCondition") } else { ("inputFacets", "inputCondition") };
     let [namespace, table, facets, own] = json.fields(["namespace", "name", "facets", own]);
     let [version, symlinks, lifecycle] = facets.fields(["version", "symlinks", "lifecycleStateChange"]);
     let symlinks = list(symlinks.field("identifiers"), "symlinks")?.into_iter();
-    let symlinks: Vec<_> = symlinks.filter_map(|link| symlink(link, rules)).collect();
+    let symlinks: Vec<_> = symlinks.filter_map(|link| symlink(link, rules)).flatten().collect();
     let (own_name, spelling) = canonical([namespace, table], rules)?;
-    let (dataset, rows) = if symlinks.is_empty() || !names::is_path(&own_name.dataset) {
-        (own_name.dataset, own_name.rows)
-    } else {
-        (own_name.linked(), Rows::default())
-    };
+    let (is_partition, Name { dataset, rows, .. }) = (own_name.is_partition(), own_name);
     let subset = own.field("subset").field(condition);
     let rows = match rules {
         Version::Two => subset::partitions(subset),
@@ -399,7 +407,7 @@ fn mention(json: Json<'_>, write: Option<Write>, phase: Phase, rules: Version) -
     };
     // A stream would add a version with every event.
     let version = name(version.field("datasetVersion"), "a version").ok().filter(|_| phase != Phase::Running);
-    Ok(Mention {
+    let mention = Mention {
         dataset,
         spelling,
         symlinks,
@@ -410,17 +418,24 @@ fn mention(json: Json<'_>, write: Option<Write>, phase: Phase, rules: Version) -
         }),
         version: version.map(|version| (phase, version)),
         rows,
-    })
+    };
+    if !is_partition {
+        return Ok(vec![mention]);
+    }
+    // The table may be the whole directory or only this part, so their names are not joined. The run accesses both.
+    let Some((table, others)) = mention.symlinks.split_first() else { return Ok(vec![mention]) };
+    let table = Mention { dataset: table.clone(), symlinks: others.to_vec(), ..mention.clone() };
+    let symlinks = mention.symlinks.iter().map(|link| Dataset::sql_name(&link.name)).collect();
+    Ok(vec![table, Mention { symlinks, ..mention }])
 }
 
-fn symlink(json: Json<'_>, version: Version) -> Option<Dataset> {
-    let [namespace, name, kind] = json.fields(["namespace", "name", "type"]);
+fn symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
+    let [namespace, name] = json.fields(["namespace", "name"]);
     let dataset = canonical([namespace, name], version).ok()?.0.linked();
-    // Without a metastore, Spark names a table within the directory of its warehouse. That name is no path.
-    if names::is_path(&dataset) && kind.word() != "LOCATION" && !name.text()?.contains('/') {
-        return Some(canonical([namespace, name], Version::Two).ok()?.0.dataset);
-    }
-    Some(dataset)
+    // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare name.
+    let has_bare_name = version >= Version::Three && names::is_path(&dataset);
+    let bare = self::name(name, "").ok().filter(|name| has_bare_name && !name.contains('/'));
+    Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::sql_name)).collect())
 }
 
 /// Returns the name of a data set, and the key of this spelling.

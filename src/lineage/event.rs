@@ -35,6 +35,8 @@ pub(crate) enum Exclusion {
     ClockOff,
     /// The event arrived long after its time, which an open run may explain (LIVE-6).
     Late,
+    /// The run has been silent for an hour after events were missed (LIVE-4).
+    Unconfirmed,
     /// The event was rejected, and this is its placeholder.
     Rejected,
 }
@@ -149,6 +151,17 @@ pub struct Dataset {
     pub namespace: String,
     /// Its name there.
     pub name: String,
+}
+
+impl Dataset {
+    /// Returns a symlink that only finds a data set in SQL, and joins no names. A real namespace is never empty.
+    pub(crate) fn sql_name(name: &str) -> Self {
+        Self { namespace: String::new(), name: name.to_owned() }
+    }
+
+    pub(crate) const fn is_sql_name(&self) -> bool {
+        self.namespace.is_empty()
+    }
 }
 
 impl fmt::Display for Dataset {

@@ -12,7 +12,7 @@
 //! | `access`, `races` | which accesses harm each other, and the runs that made them at the same time |
 //! | `circles` | tasks and slots that wait for each other |
 //! | `locks` | happens-before over a program's own locks and accesses |
-//! | `lost` | what a rejected event leaves unknown |
+//! | `lost`, `unknown` | placeholders for rejected events; the data sets on which a race may have been missed |
 //! | `hazard`, `flaws` | what is found, and what is wrong with the events |
 //! | `offline`; `inbox`, `live` | a whole recording at once; a stream, window by window, in bounded memory |
 
@@ -42,6 +42,7 @@ mod subset;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod unknown;
 
 pub use decode::{BadBody, BadEvent, Rejection, RejectionCause, decode, decode_by};
 pub use event::{Dataset, Event};

@@ -17,7 +17,8 @@ use quorate_types::UnixMillis;
 pub(crate) struct Links(BTreeMap<(Dataset, Dataset), UnixMillis>);
 
 fn pairs(mentions: &[Mention]) -> impl Iterator<Item = (&Dataset, &Dataset)> {
-    mentions.iter().flat_map(|mention| mention.symlinks.iter().map(move |link| (&mention.dataset, link)))
+    let all = mentions.iter().flat_map(|it| it.symlinks.iter().map(move |link| (&it.dataset, link)));
+    all.filter(|(_, link)| !link.is_sql_name())
 }
 
 impl Links {

@@ -4,7 +4,7 @@
 //! - **LIVE-2** A race counts in every window that its overlap touches, and in the one in which it becomes known.
 //! - **LIVE-3** Runs are closed and dropped by event time alone, the oldest first.
 //! - **LIVE-4** After events were missed, gauges are partial until the runs that were open then have ended or reported again. What was
-//!   missed may be such an end, so after [`MAX_DOUBT`] these runs are dropped.
+//!   missed may be such an end, so after [`MAX_DOUBT`] these runs are dropped, or under rules 3 left out.
 //! - **LIVE-5** An event whose clock is off is refused, and its run left out: the run's end may be what was refused.
 //! - **LIVE-6** Under rules 3, an old event is only late if its run or that run's parent is open or has just ended, and had started by then.
 //! - **LIVE-7** Under rules 3, a data set is unknown in a window in which a race on it may have been missed. That is when one of its runs
@@ -24,7 +24,7 @@ use strum::VariantArray as _;
 
 use crate::{
     Version, circles,
-    event::{Content, Dataset, Event, Exclusion, Facts, Mention, Operation, Phase, weight},
+    event::{Content, Dataset, Event, Exclusion, Operation, Phase, weight},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     links::Links,
@@ -33,6 +33,7 @@ use crate::{
     rows::Key,
     run::{MAX_DELAY, Run, Runs},
     statements,
+    unknown::{self, Doubts},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -50,7 +51,7 @@ pub(crate) const MAX_DATASETS: usize = 1_000;
 pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
 
 /// How long gauges are partial at most after events were missed.
-const MAX_DOUBT: Millis = Millis::from_secs(3_600);
+pub(crate) const MAX_DOUBT: Millis = Millis::from_secs(3_600);
 
 /// How long an engine's answer about its pools stands.
 const POOLS_STAND: Millis = Millis::from_secs(60);
@@ -127,12 +128,6 @@ struct Window {
     first_step: Option<UnixMillis>,
     values: Values,
     unknown: BTreeSet<Dataset>,
-}
-
-impl Window {
-    fn mark_unknown(&mut self, mentions: &[Mention]) {
-        self.unknown.extend(mentions.iter().map(|mention| mention.dataset.clone()));
-    }
 }
 
 /// What a tracker remembers under rules 3, beside its runs.
@@ -240,7 +235,19 @@ impl Tracker {
         }
         self.runs.settle();
         if self.is_of_rules_3() {
-            self.find_unknown(&mut window);
+            let owners =
+                window.news.iter().filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
+            window.news.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
+            let doubts = Doubts {
+                runs: &self.runs,
+                news: &window.news,
+                now: self.now,
+                forgotten_until: self.forgotten_until,
+            };
+            window.unknown.extend(doubts.datasets().chain(unknown::resources(&self.steps)));
+            if doubts.has_unattributed_loss() {
+                self.miss(since);
+            }
         }
         let mut measured = Measured { is_partial: self.is_partial(since), ..Measured::default() };
         if !self.has_events {
@@ -311,37 +318,6 @@ impl Tracker {
         }
     }
 
-    /// LIVE-7
-    fn find_unknown(&mut self, window: &mut Window) {
-        let owners =
-            window.news.iter().filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
-        window.news.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
-        let mut is_unattributed = false;
-        for (key, run) in &self.runs.0 {
-            let (has_news, workflow) = (window.news.contains(key), self.runs.parent(run));
-            let Facts { mentions, parent, script, task, .. } = &run.facts;
-            let is_doubtful = if run.defect().is_some() {
-                has_news || !run.has_reported_end() && self.now.since(run.heard_at) <= MAX_DOUBT
-            } else {
-                // Its change may have started in an upstream task, and only a valid workflow keeps what overlapped that.
-                let lacks_workflow = task.as_ref().is_some_and(|task| !task.upstream.is_empty())
-                    && workflow.is_some_and(|workflow| workflow.defect().is_some());
-                let lacks_past = run.start().is_none_or(|start| start < self.forgotten_until);
-                has_news && run.seen().is_some() && (lacks_past || lacks_workflow)
-            };
-            // A run without data sets may be a statement that works on its parent's.
-            match workflow {
-                _ if !is_doubtful => {}
-                _ if !mentions.is_empty() => window.mark_unknown(mentions),
-                Some(workflow) => window.mark_unknown(&workflow.facts.mentions),
-                None => is_unattributed |= has_news && script.is_some() && parent.is_some() && task.is_none(),
-            }
-        }
-        if is_unattributed {
-            self.miss(window.since);
-        }
-    }
-
     /// LIVE-4
     fn is_partial(&mut self, since: UnixMillis) -> bool {
         let (Some(missed_at), now) = (self.missed_at, self.now) else { return false };
@@ -350,7 +326,10 @@ impl Tracker {
             self.steps.retain(|step| step.at() > missed_at);
             return true;
         }
-        if now.since(missed_at) > MAX_DOUBT {
+        if now.since(missed_at) > MAX_DOUBT && self.is_of_rules_3() {
+            let silent = self.runs.0.values_mut().filter(|run| run.is_open(now) && run.heard_at <= missed_at);
+            silent.for_each(|run| run.exclude(Exclusion::Unconfirmed));
+        } else if now.since(missed_at) > MAX_DOUBT {
             self.runs.0.retain(|_, run| !run.is_open(now) || run.heard_at > missed_at);
         }
         let is_partial = self.runs.0.values().any(|run| run.is_open(now) && run.heard_at <= missed_at);
@@ -362,13 +341,13 @@ impl Tracker {
     fn count_races(&mut self, window: &mut Window, measured: &mut Measured) {
         let Measured { flaws, witnesses, .. } = measured;
         let (before, mut counted) = (&self.runs.1.history.counted, BTreeSet::new());
-        let mut is_new = |dataset: &Dataset, race: &Race<'_>| {
-            let [one, other] = race.sides.map(|side| side.access.run.name.key);
-            let has_news = window.news.contains(&one) || window.news.contains(&other);
+        let mut is_new = |race: &Race<'_>| {
+            let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
+            let has_news = window.news.contains(&one.0) || window.news.contains(&other.0);
             if !self.runs.is_of_rules_3() {
                 return has_news;
             }
-            let id = Key::of(&(dataset, one.min(other), one.max(other), race.kind as u8));
+            let id = Key::of(&(one.min(other), one.max(other), race.kind as u8));
             if counted.len() < MAX_COUNTED {
                 counted.insert(id);
             }
@@ -381,7 +360,7 @@ impl Tracker {
             let (mut writers, mut stale, mut readers, mut unpooled) =
                 <(Sides, Sides, Sides, Sides)>::default();
             for race in races {
-                let is_new = is_new(dataset, race);
+                let is_new = is_new(race);
                 if !is_new && race.sides.iter().any(|side| side.access.to <= window.since) {
                     continue;
                 }
@@ -458,7 +437,7 @@ impl Tracker {
             let new = Known { first_used: now, last_used: now, last_hazard: UnixMillis::ZERO };
             let known = self.known.entry(name.clone()).or_insert(new);
             known.last_used = now;
-            if *counts != [0; 4] {
+            if *counts != [0; 4] || window.unknown.contains(&name.1) {
                 known.last_hazard = now;
             }
         }
@@ -516,7 +495,7 @@ impl Tracker {
             } else {
                 dropped += 1;
                 if self.runs.is_of_rules_3() {
-                    window.mark_unknown(&run.facts.mentions);
+                    window.unknown.extend(run.facts.mentions.iter().map(|mention| mention.dataset.clone()));
                 }
             }
             self.runs.0.remove(&key);

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, fmt};
 
 use crate::{
-    event::{Content, Dataset, Event, Exclusion, Facts, Mention, NANOS_PER_MILLI, Phase, RunName},
+    event::{Content, Dataset, Event, Exclusion, Facts, Mention, NANOS_PER_MILLI, Operation, Phase, RunName},
     rows::{Key, Rows},
     sql::Script,
 };
@@ -41,7 +41,10 @@ impl Event {
     pub(crate) fn without_time(self) -> Self {
         let placeholder = match self.content {
             Content::Run(phase, facts) => Self::placeholder(self.run, lost_facts(phase, *facts)),
-            Content::Step(..) | Content::Pools(_) | Content::Gap => Self::naming(self.mentions()),
+            Content::Step(_, resource) => {
+                Self::placeholder(self.run, Content::Step(Operation::Read, resource))
+            }
+            Content::Pools(_) | Content::Gap => Self::naming(self.mentions()),
         };
         Self { exclusion: Exclusion::ClockOff, ..placeholder }
     }
@@ -91,7 +94,7 @@ impl Mention {
 /// A description of what the lost events of one request leave unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LossSummary {
-    named: BTreeSet<Dataset>,
+    named: BTreeSet<String>,
     has_more: bool,
     has_gap: bool,
 }
@@ -100,7 +103,11 @@ impl LossSummary {
     /// Adds a lost event, or its placeholder.
     pub fn add(&mut self, event: &Event) {
         self.has_gap |= event.content == Content::Gap;
-        self.named.extend(event.mentions().into_iter().map(|mention| mention.dataset));
+        let mentions = event.mentions();
+        if mentions.is_empty() && matches!(event.content, Content::Run(..)) {
+            self.named.insert(format!("the data sets of {}", event.run));
+        }
+        self.named.extend(mentions.iter().map(|mention| mention.dataset.to_string()));
         while self.named.len() > MAX_NAMED {
             self.named.pop_last();
             self.has_more = true;
@@ -119,7 +126,7 @@ impl fmt::Display for LossSummary {
         if self.has_gap {
             return f.write_str("hazards are now unknown for all data sets");
         }
-        let named = Vec::from_iter(self.named.iter().map(Dataset::to_string)).join(", ");
+        let named = Vec::from_iter(self.named.iter().map(String::as_str)).join(", ");
         write!(f, "hazards are now unknown for {named}{}", if self.has_more { " and others" } else { "" })
     }
 }

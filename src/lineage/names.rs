@@ -15,7 +15,11 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// Returns the data set with its partition left in the path. A path that a symlink joins to a table is that whole table.
+    pub(crate) const fn is_partition(&self) -> bool {
+        !self.partition.is_empty()
+    }
+
+    /// Returns the data set with its partition left in the path. A path that is given as a symlink is a whole table.
     pub(crate) fn linked(self) -> Dataset {
         Dataset { name: self.dataset.name + &self.partition, ..self.dataset }
     }

@@ -74,6 +74,10 @@ impl Run {
         self.ends.map(|(_, last)| (last, ending)).or(self.presumed)
     }
 
+    pub(crate) fn exclude(&mut self, reason: Exclusion) {
+        self.exclusion = self.exclusion.max(reason);
+    }
+
     pub(crate) const fn has_reported_end(&self) -> bool {
         self.ends.is_some()
     }
@@ -90,6 +94,8 @@ impl Run {
         let both = self.starts.zip(self.ends);
         if self.exclusion == Exclusion::Rejected {
             Some(Flaw::BadEvent)
+        } else if self.exclusion == Exclusion::Unconfirmed {
+            Some(Flaw::NoEnd)
         } else if self.has_two_jobs {
             Some(Flaw::ReusedRunId)
         } else if both.is_some_and(|(starts, ends)| ends.1 < starts.0) {
@@ -159,7 +165,7 @@ impl Runs {
         if event.run < run.name && event.exclusion != Exclusion::Rejected {
             run.name = event.run;
         }
-        run.exclusion = run.exclusion.max(event.exclusion);
+        run.exclude(event.exclusion);
         run.has_failed |= phase == Phase::Fail;
         run.heard_at = run.heard_at.max(at);
         run.facts.merge(*facts);
@@ -174,6 +180,20 @@ impl Runs {
 
     /// Notes in each run what its workflow and its retries say of it. An end stays noted when they are forgotten.
     pub(crate) fn settle(&mut self) {
+        if self.is_of_rules_3() {
+            let lost = self.0.values().filter(|run| run.exclusion != Exclusion::None);
+            // Without one of its statements, it is not known what a run does.
+            let owners = lost.filter_map(|run| Some((statements::owner(self, run)?.name.key, run.exclusion)));
+            for (owner, exclusion) in Vec::from_iter(owners) {
+                self.0.entry(owner).and_modify(|owner| owner.exclude(exclusion));
+            }
+            // The first pass finds the retried tasks, and the second one the jobs that they leave behind.
+            self.presume_ends();
+        }
+        self.presume_ends();
+    }
+
+    fn presume_ends(&mut self) {
         let mut attempts: BTreeMap<_, BTreeMap<UnixMillis, Option<u64>>> = BTreeMap::new();
         for run in self.sound() {
             if let Some((instance, start)) = run.instance().zip(run.start()) {

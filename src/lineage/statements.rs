@@ -20,7 +20,8 @@ const DBT_WRITERS: [&str; 3] = ["model.", "seed.", "snapshot."];
 
 /// Returns whether a run's children may still report the statement with which it writes.
 pub(crate) fn awaits_sql(runs: &Runs, run: &Run, has_statements: bool) -> bool {
-    let is_dbt = || DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start));
+    let is_dbt =
+        || run.facts.parent.is_some() && DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start));
     runs.is_of_rules_3()
         && run.end().is_none()
         && run.facts.script.is_none()

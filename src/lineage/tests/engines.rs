@@ -46,6 +46,7 @@ fn a_running_dbt_model_races_only_once_its_write_is_known() {
             [node("model.a", 8, "MODEL", &statements), node("model.b", 9, "MODEL", &statements)].concat();
         assert_eq!(windows(&events, "writers_at_once"), expected);
         events.retain(|event| event["job"]["facets"]["jobType"].is_object());
+        events = events.into_iter().map(|event| event.within("dbt")).collect();
         assert_eq!(windows(&events, "writers_at_once"), [0], "no statement has arrived");
     }
 }
@@ -87,6 +88,17 @@ fn a_silent_run_under_a_failed_ancestor_races_only_if_it_reports_again() {
     events.extend([event(25, "RUNNING", "killed"), event(35, "RUNNING", "killed")]);
     assert_eq!(found(&events), "observed two_writers");
     assert_eq!(windows(&events, "writers_at_once"), [0, 0, 2, 0]);
+}
+
+#[test]
+fn a_retry_does_not_race_with_the_job_of_its_killed_attempt() {
+    let attempt = |event: Value| event.with("job.name", "task").task("dag", "task", "[]");
+    let events = [
+        attempt(event(1, "START", "one")),
+        start(2, "spark", REBUILD).within("one"),
+        attempt(start(12, "two", "")),
+    ];
+    assert_eq!(windows(&events, "writers_at_once"), [0; 3]);
 }
 
 #[test]

@@ -57,7 +57,8 @@ fn on_u(event: Value) -> Value {
 #[test]
 fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
     let good = || start(12, "a", REBUILD);
-    let many = Value::from(vec![good()["outputs"][0].clone(); 2_049]);
+    let many = Value::from(Vec::from_iter((0..2_049).map(|name| json!({"namespace": "db", "name": name}))));
+    let repeated = Value::from(vec![good()["outputs"][0].clone(); 2_049]);
     let rows = [
         (good().with("eventTime", "yesterday"), "t"),
         (good().with("eventType", "BEGIN"), "t"),
@@ -68,6 +69,7 @@ fn a_lost_event_makes_only_the_data_sets_of_its_run_unknown() {
         (end(12, "open").with("eventTime", ""), "u"),
         (event(900, "START", "statement").within("open"), "u"),
         (good().with("outputs", many), "*"),
+        (good().with("outputs", repeated), "t"),
         (end(900, "other"), ""),
         (json!({}), ""),
         (json!(7), ""),
@@ -120,14 +122,15 @@ fn a_lost_step_or_pool_makes_its_resource_unknown() {
     };
     let mut replica = Replica::new();
     replica.post(1, &[step(1), pools(1)]);
+    let lock = |second| event(second, "ACQUIRE", "a").with("resource", "lock");
     for (second, lost, expected) in [
-        (10, step(900), "ledger"),
-        (20, step(20).with("eventTime", ""), "ledger"),
-        (30, pools(900), "shared"),
-        (40, pools(40).with("eventTime", ""), "shared"),
+        (10, pools(900), "shared"),
+        (20, pools(20).with("eventTime", ""), "shared"),
+        (30, step(900), "ledger"),
+        (40, lock(40).with("eventTime", ""), "lock ledger"),
     ] {
         replica.post(second, &[lost]);
-        assert_eq!(replica.unknown(second + 5), expected);
+        assert_eq!(replica.unknown(second + 5), expected, "at {second} s");
     }
 }
 
@@ -180,4 +183,41 @@ fn a_request_has_a_limit_on_its_sql() {
     replica.post(2, &events);
     let measured = replica.close(10);
     assert_eq!((measured.flaws.count(Flaw::UnreadableSql), unknown(&measured)), (0, vec!["shop.public.t"]));
+}
+
+#[test]
+fn a_lost_statement_leaves_its_model_out() {
+    let model = |name: &str| {
+        let statement =
+            event(2, "START", &format!("{name}.sql")).within(name).with("job.facets.sql.query", APPEND);
+        [
+            start(1, name, "").with("job.facets", json!({})),
+            statement,
+            end(3, &format!("{name}.sql")),
+            end(25, name),
+        ]
+    };
+    let (mut replica, mut events) = (Replica::new(), [model("a"), model("b")].concat());
+    events[1]["eventTime"] = json!("");
+    replica.post(3, &events);
+    for second in [10, 20, 30] {
+        let measured = replica.close(second);
+        assert_eq!((sum(&measured, "writers_at_once"), unknown(&measured)), (0, vec!["shop.public.t"]));
+    }
+    assert_eq!(replica.unknown(40), "");
+}
+
+#[test]
+fn a_run_that_may_overlap_a_left_out_one_makes_their_data_set_unknown() {
+    let mut replica = Replica::new();
+    replica.post(1, &[event(1, "START", "b"), start(1, "a", REBUILD).with("eventTime", ""), end(5, "a")]);
+    assert_eq!([10, 20].map(|second| replica.unknown(second)), ["t", ""]);
+    replica.post(500, &[start(500, "b", REBUILD).with("eventType", "COMPLETE")]);
+    assert_eq!(replica.unknown(510), "t");
+    replica.post(520, &[start(520, "silent", REBUILD)]);
+    assert_eq!(replica.unknown(530), "");
+    replica.tracker.miss(at(540));
+    assert_eq!([550, 560, 4_200].map(|second| replica.unknown(second)), ["*", "*", ""]);
+    replica.post(4_300, &[start(4_300, "c", REBUILD)]);
+    assert_eq!(replica.unknown(4_310), "t");
 }

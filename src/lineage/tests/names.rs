@@ -84,6 +84,12 @@ fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
     let appends =
         writers([table(), table()]).map(|it| it.with("job.facets.sql.query", "INSERT INTO wh.t VALUES (1)"));
     assert_eq!(found(&appends), "");
+    let days = [1, 2].map(|day| linked(&format!("s3://lake t/day={day}"), "hive://meta t"));
+    assert_eq!(found(&writers(days.clone())), "");
+    assert_eq!(found(&writers([table(), dataset("s3a://lake/warehouse wh.t")])), WRITERS);
+    let mut events = writers(["s3://lake t/day=1", "s3://lake t"].map(dataset)).to_vec();
+    events.push(event(9, "COMPLETE", "reader").with("inputs", json!(days)));
+    assert_eq!(found(&events), WRITERS, "a linked read changes nothing");
     let mut events = writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
     events[2]["outputs"] = json!([dataset("s3://lake t")]);
     assert_eq!(found(&events), WRITERS);
@@ -147,6 +153,9 @@ fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
         (Some("s3a://lake"), None),
         (Some("hive://other"), Some("wh.t")),
     ];
+    tracker.advance(decoded(&[event(3_011, "COMPLETE", "a"), event(3_011, "COMPLETE", "b")]), at(3_020));
+    let read = event(3_021, "COMPLETE", "later").with("inputs", json!([linked("gs://lake t", table)]));
+    assert_eq!(racing(&tracker.advance(decoded(&[read]), at(3_030))), [""; 0], "a new name repeats no race");
     respell(&mut measured.gauges, &wanted.into());
     assert_eq!(racing(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
 }

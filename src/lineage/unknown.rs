@@ -1,0 +1,102 @@
+//! Finds the data sets and resources on which a hazard may have been missed (rule LIVE-7).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    access::NEVER,
+    event::{Content, Dataset, Event, Exclusion},
+    live::MAX_DOUBT,
+    rows::Key,
+    run::{Run, Runs},
+};
+use quorate_types::UnixMillis;
+
+/// The state of a tracker in one window, as far as it decides what is unknown.
+pub(crate) struct Doubts<'a> {
+    pub(crate) runs: &'a Runs,
+    /// The runs with new facts in this window.
+    pub(crate) news: &'a BTreeSet<Key>,
+    pub(crate) now: UnixMillis,
+    pub(crate) forgotten_until: UnixMillis,
+}
+
+impl<'a> Doubts<'a> {
+    /// Returns the unknown data sets, some of them several times.
+    pub(crate) fn datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
+        // A run without data sets may be a statement that works on its parent's.
+        let owner =
+            |run: &'a Run| self.runs.parent(run).filter(|_| run.facts.mentions.is_empty()).unwrap_or(run);
+        let doubtful = self.runs.0.values().filter(|run| self.is_doubtful(run)).map(owner);
+        let doubtful: BTreeMap<Key, &Run> = doubtful.map(|run| (run.name.key, run)).collect();
+        let named =
+            doubtful.into_values().flat_map(|run| &run.facts.mentions).map(|mention| &mention.dataset);
+        named.chain(self.shared_with_left_out()).cloned()
+    }
+
+    /// Returns whether a statement is left out, or comes too late, whose parent is not known. It may have worked on any data set.
+    pub(crate) fn has_unattributed_loss(&self) -> bool {
+        self.news.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
+            let facts = &run.facts;
+            let is_statement = facts.script.is_some() && facts.mentions.is_empty() && facts.task.is_none();
+            let is_lost =
+                run.defect().is_some() || run.start().is_some_and(|start| start < self.forgotten_until);
+            is_statement && is_lost && facts.parent.is_some() && self.runs.parent(run).is_none()
+        })
+    }
+
+    fn is_doubtful(&self, run: &Run) -> bool {
+        let has_news = self.news.contains(&run.name.key);
+        if run.defect().is_some() {
+            return has_news || !run.has_reported_end() && self.now.since(run.heard_at) <= MAX_DOUBT;
+        }
+        // Its change may have started in an upstream task, and only a valid workflow keeps what overlapped that.
+        let lacks_workflow = || {
+            run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty())
+                && self.runs.parent(run).is_some_and(|workflow| workflow.defect().is_some())
+        };
+        let lacks_past = run.start().is_none_or(|start| start < self.forgotten_until);
+        has_news && run.seen().is_some() && (lacks_past || lacks_workflow())
+    }
+
+    /// Returns the data sets on which a current run may overlap one that is left out.
+    fn shared_with_left_out(&self) -> Vec<&'a Dataset> {
+        let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.defect().is_some()));
+        if left_out.is_empty() {
+            return Vec::new();
+        }
+        let groups = self.runs.groups();
+        let usual = |dataset: &'a Dataset| groups.get(dataset).copied().unwrap_or(dataset);
+        // The latest end of the runs that are left out, by data set and by whether they write it.
+        let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
+        for run in left_out {
+            let end = if run.has_reported_end() { run.heard_at } else { NEVER };
+            for mention in &run.facts.mentions {
+                let latest = ends.entry((usual(&mention.dataset), mention.write.is_some())).or_insert(end);
+                *latest = end.max(*latest);
+            }
+        }
+        let is_current = |run: &&Run| self.news.contains(&run.name.key) || run.is_open(self.now);
+        let mut shared = Vec::new();
+        for run in self.runs.sound().filter(is_current) {
+            for mention in &run.facts.mentions {
+                let dataset = usual(&mention.dataset);
+                let overlaps =
+                    |writes| ends.get(&(dataset, writes)).is_some_and(|end| run.start() <= Some(*end));
+                shared.extend(
+                    (overlaps(true) || mention.write.is_some() && overlaps(false)).then_some(dataset),
+                );
+            }
+        }
+        shared
+    }
+}
+
+/// Returns the resources of the programs that have lost a step.
+pub(crate) fn resources(steps: &BTreeSet<Event>) -> impl Iterator<Item = Dataset> {
+    let lost = steps.iter().filter(|step| step.exclusion != Exclusion::None);
+    let runs: BTreeSet<Key> = lost.map(|step| step.run.key).collect();
+    steps.iter().filter(move |step| runs.contains(&step.run.key)).filter_map(|step| {
+        let Content::Step(_, name) = &step.content else { return None };
+        Some(Dataset { namespace: step.run.namespace.clone(), name: name.clone() })
+    })
+}
