@@ -82,6 +82,14 @@ impl<S: Clone + Default + Ord> Carried<S> {
         }
     }
 
+    /// Records the loss of a request that can only have held this source. The source does not start to wait for this relay.
+    pub fn miss_source(&mut self, source: &SourceId, now: UnixMillis) {
+        match self.sources.get_mut(source) {
+            Some(known) => known.missed_at = now,
+            None => self.unlisted_missed_at = now,
+        }
+    }
+
     /// Records that a request of this sender was lost, or one of any sender.
     pub fn miss(&mut self, sender: Option<&S>, now: UnixMillis) {
         let Some(sender) = sender else {

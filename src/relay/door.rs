@@ -212,15 +212,13 @@ impl Door {
 
     /// Withdraws the confirmation of the sources that a request may have held.
     fn note_lost(&self, protocol: Protocol, client: &Client, by: &Extensions) {
-        let mut sent = self.origins.with(|origins| origins.sources_of(client));
-        let mut permitted = by.get().map(|SpeaksFor(sources)| (**sources).clone());
-        if protocol == Protocol::Lineage {
-            // The request held no samples, and it may be the first one of its client.
-            let permitted = permitted.get_or_insert_with(|| [lineage::source()].into());
-            permitted.retain(|source| *source == lineage::source());
-            sent.retain(|source| permitted.contains(source));
+        if lineage::may_hold_events(protocol, by.get()) {
+            self.carried.with(|carried| carried.miss_source(&lineage::source(), wall_clock()));
+        } else if protocol != Protocol::Lineage {
+            let sent = self.origins.with(|origins| origins.sources_of(client));
+            let permitted = by.get().map(|SpeaksFor(sources)| &**sources);
+            self.carried.with(|carried| carried.miss_sources(&sent, permitted, wall_clock()));
         }
-        self.carried.with(|carried| carried.miss_sources(&sent, permitted.as_ref(), wall_clock()));
     }
 
     fn counted(&self, answer: RelayAnswer) -> Response {

@@ -410,6 +410,12 @@ async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &
         Ok(HttpAnswer { status, body, .. }) if status.is_success() => {
             Attempt::Settled(Outcome::Sent, status, body.into())
         }
+        // The relay has decoded this body, so it is one invalid event. Counting it as lost would make all of lineage partial.
+        Ok(HttpAnswer { status: status @ StatusCode::BAD_REQUEST, .. })
+            if kept.protocol == Protocol::Lineage =>
+        {
+            Attempt::Settled(Outcome::Sent, status, Vec::new())
+        }
         Ok(HttpAnswer { status, retry_after: Some(asked), .. }) if is_want_of_room(status) => {
             Attempt::Later { why: format!("it answered {status}"), asked }
         }

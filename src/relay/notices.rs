@@ -1,7 +1,7 @@
 //! Keeps what was lost of each client's lineage events after the relay had accepted them, for its next response to that client.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -10,15 +10,22 @@ use crate::queue::{MAX_SPEAKERS, Speaker};
 /// The most characters of a replica's message that are passed on.
 const MAX_MESSAGE_CHARS: usize = 1_024;
 
-/// The newest loss of each client. Clones share it.
+/// The most losses that one response describes.
+const MAX_MESSAGES: usize = 8;
+
+/// The most requests of a client that are remembered as reported.
+const MAX_REPORTED: usize = 1_024;
+
+/// The unreported losses of each client. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LossNotices(Arc<Mutex<BTreeMap<Speaker, Notice>>>);
 
 #[derive(Debug, Default)]
 struct Notice {
-    /// The newest request that a replica rejected in part. The other replicas usually reject the same events.
-    sequence: u64,
-    unsent: Option<String>,
+    /// The newest requests that a replica rejected in part. The other replicas usually reject the same events.
+    reported: BTreeSet<u64>,
+    messages: Vec<String>,
+    has_dropped: bool,
 }
 
 impl LossNotices {
@@ -31,22 +38,34 @@ impl LossNotices {
         let texts = ["why", "lost"].into_iter().filter_map(|field| response[field].as_str());
         let message: String = Vec::from_iter(texts).join("; ").chars().take(MAX_MESSAGE_CHARS).collect();
         self.update(client, |notice| {
-            if sequence > notice.sequence {
-                let unsent = Some(format!("a replica rejected events of an earlier request: {message}"));
-                *notice = Notice { sequence, unsent };
+            if notice.reported.insert(sequence) && notice.messages.len() <= MAX_MESSAGES {
+                notice.messages.push(match notice.messages.len() {
+                    MAX_MESSAGES => "events of further requests were rejected too".to_owned(),
+                    _ => format!("a replica rejected events of an earlier request: {message}"),
+                });
+            }
+            if notice.reported.len() > MAX_REPORTED {
+                notice.reported.pop_first();
             }
         });
     }
 
     /// Records that requests of a client will never reach a replica.
     pub(crate) fn note_dropped(&self, client: &Speaker) {
-        let message = "earlier requests did not reach a replica, so its hazards are unknown for all data sets; see the relay's log";
-        self.update(client, |notice| notice.unsent = Some(message.to_owned()));
+        self.update(client, |notice| notice.has_dropped = true);
     }
 
-    /// Returns a client's newest loss, once.
+    /// Returns a client's losses, once.
     pub(crate) fn take(&self, client: &Speaker) -> Option<String> {
-        self.lock().get_mut(client)?.unsent.take()
+        let mut notices = self.lock();
+        let notice = notices.get_mut(client)?;
+        let mut messages = std::mem::take(&mut notice.messages);
+        if std::mem::take(&mut notice.has_dropped) {
+            let dropped =
+                "earlier requests did not reach a replica, so its hazards are unknown for all data sets";
+            messages.insert(0, dropped.to_owned());
+        }
+        (!messages.is_empty()).then(|| messages.join("; "))
     }
 
     fn update(&self, client: &Speaker, change: impl FnOnce(&mut Notice)) {

@@ -165,6 +165,10 @@ fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
         (Combine::Sum | Combine::Max, _) => value.or_more(),
         // A missing series may be smaller, and one that is present may have risen further.
         (Combine::Min, Statistic::Increase) => Interval { low: Quantity::ZERO, ..value.or_more() },
+        // A hazard gauge that is present may be too low as well.
+        (Combine::Min, _) if indicator.selector.name.starts_with("lineage.") => {
+            Interval { low: Quantity::ZERO, ..value.or_more() }
+        }
         (Combine::Min, _) => value.or_less(),
     }
 }

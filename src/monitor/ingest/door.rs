@@ -333,15 +333,10 @@ impl Door {
                 why,
             };
         }
-        let Some(mut outcome) =
-            self.monitor.lineage.take(&mut batch, self.monitor.now(), self.monitor.rules())
+        let Some(outcome) = self.monitor.lineage.take(&mut batch, self.monitor.now(), self.monitor.rules())
         else {
             return self.turn_away(Form::Lineage, client, speaker);
         };
-        if client.is_relay() {
-            // A relay counts a refused request as lost, which would make all of lineage partial.
-            outcome.invalid = None;
-        }
         if !outcome.ingested.rejected.is_empty() {
             // Only refusals are left, for the monitor's counters. Their placeholders mark the data sets, and not the whole source.
             batch.ignore_losses();
@@ -354,7 +349,11 @@ impl Door {
     fn turn_away(&self, form: Form, client: &Client, speaker: Option<&SpeaksFor>) -> IngestAnswer {
         let now = self.monitor.now();
         if form == Form::Lineage {
-            self.monitor.lineage.turn_away(now);
+            if self.loses_events(Protocol::Lineage, client, speaker) {
+                self.monitor.lineage.note_unreadable(now);
+            } else if lineage::may_hold_events(Protocol::Lineage, speaker) {
+                self.monitor.lineage.turn_away(now);
+            }
         } else if !self.monitor.rules().reports_name_missed_sources()
             || speaker.is_some() && !client.is_relay()
         {

@@ -320,8 +320,7 @@ impl Analysis {
     fn mark_unknown(&mut self, gauges: &[Gauge], monitor: &mut Monitor) {
         let flags = gauges.iter().filter(|gauge| gauge.name == UNKNOWN_METRIC && gauge.value > 0);
         let unknown: BTreeSet<_> = flags.map(|gauge| gauge.attributes.clone()).collect();
-        for gauge in gauges.iter().filter(|it| it.name != UNKNOWN_METRIC && unknown.contains(&it.attributes))
-        {
+        for gauge in gauges.iter().filter(|it| unknown.contains(&it.attributes)) {
             monitor.note_lower_bound(series(gauge.name, gauge.attributes.clone()));
         }
         if let Some(first) = unknown.difference(&self.unknown).next() {

@@ -116,7 +116,7 @@ async fn overload_is_answered_429_and_leaves_lineage_alone_partial_until_open_ru
         });
         assert_eq!(post(&monitor, &events.collect(), None).await.0, status);
     }
-    for (second, expected) in [(20, None), (30, None), (40, None), (50, None), (60, Some(0))] {
+    for (second, expected) in [(20, Some(0)), (30, None), (40, None), (50, None), (60, Some(0))] {
         let mut closed = monitor.close(ending_at(second)).await.expect("it is open");
         assert_eq!(
             (writers(&closed), closed.unseen.unheard.remove(&source())),
