@@ -92,15 +92,15 @@ impl Deadline {
             self.in_force_since =
                 now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
         }
-        // Restarting a quorum during that wait starts it again. The end of the wait takes up to four more windows to be saved.
-        let restarts_quorum = |it: &Fault| {
+        // Restarting more than f replicas during that wait starts it again. The end of the wait takes up to four more windows to be saved.
+        let stops_reports = |it: &Fault| {
             it.kind == FaultKind::ClusterDown
                 && !it.is_suspension()
                 && it.amount > scenario.tolerated() as u64
                 || it.kind == FaultKind::ReplicaDown && scenario.tolerated() == 0
         };
         let is_waiting = needs_whole_sum && watch.wanted.start > 0 && now <= self.in_force_since + 4 * WINDOW;
-        if is_waiting && scenario.active(now).any(restarts_quorum) {
+        if is_waiting && scenario.active(now).any(stops_reports) {
             self.in_force_since = now + 1 + 9 * WINDOW;
         }
         let mut named = statuses.iter().flat_map(|status| &status.obstacles);
