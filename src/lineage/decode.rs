@@ -227,11 +227,12 @@ impl Decoder {
         let [namespace, job, job_facets] = job.fields(["namespace", "name", "facets"]);
         let id = name(id, "a run.runId")?;
         let (namespace, job) = (name(namespace, "a job.namespace")?, name(job, "a job.name")?);
+        let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
         let step = |operation| Ok(Content::Step(operation, name(resource, "a resource")?));
         let mut phase = |phase| {
             let mut facts = place_in_graph(run_facets)?;
             (facts.mentions, facts.script) =
-                self.accesses(phase, [run_facets, job_facets, inputs, outputs])?;
+                self.accesses(phase, [run_facets, sql, job_type, inputs, outputs])?;
             Ok(Content::Run(phase, Box::new(facts)))
         };
         let content = match kind.as_str() {
@@ -261,16 +262,16 @@ impl Decoder {
             run: RunName { key: Key::exact(&id), id, namespace, job },
             content,
             exclusion,
+            is_from_dbt: job_type.field("integration").word() == "DBT",
         }))
     }
 
     fn accesses(
         &mut self,
         phase: Phase,
-        [run_facets, job_facets, inputs, outputs]: [Json<'_>; 4],
+        [run_facets, sql, job_type, inputs, outputs]: [Json<'_>; 5],
     ) -> Result<(Vec<Mention>, Option<Script>), BadEvent> {
         let version = self.version;
-        let [sql, job_type] = job_facets.fields(["sql", "jobType"]);
         let write = if job_type.field("processingType").word() == "STREAMING" {
             Write::Append
         } else {

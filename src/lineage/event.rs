@@ -25,6 +25,9 @@ pub struct Event {
     pub(crate) run: RunName,
     pub(crate) content: Content,
     pub(crate) exclusion: Exclusion,
+    /// Whether dbt sent it. Only the inbox reads this, on arrival.
+    #[borsh(skip)]
+    pub(crate) is_from_dbt: bool,
 }
 
 /// The reason for which an event's run is left out. The first two are encoded like the boolean that rules 2 save.

@@ -21,7 +21,7 @@ const MAX_SEEN: usize = 100_000;
 /// How long a late START waits for its end at most. It is well within the time for which ended runs are kept.
 const MAX_HOLD: Millis = Millis::from_secs(300);
 
-/// Why an event's time cannot be believed.
+/// The reason for which an event's time is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Untimely {
     /// It is so many seconds old.
@@ -36,7 +36,7 @@ pub enum Untimely {
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct SeenEvents(BTreeSet<(UnixMillis, Key)>);
 
-/// The start of each run.
+/// The start of each run, or zero for a run that has only reported its end.
 type Starts = BTreeMap<Key, UnixMillis>;
 
 /// Events that do not count yet.
@@ -47,7 +47,7 @@ pub struct Inbox {
     /// The runs that may have late events, or `None` under rules 2.
     #[borsh(skip)]
     current: Option<Starts>,
-    /// When the first and the last late event of each parent's children arrived.
+    /// When the first and the last late event of each run or its children arrived.
     #[borsh(skip)]
     bursts: BTreeMap<Key, (UnixMillis, UnixMillis)>,
     #[borsh(skip)]
@@ -59,7 +59,9 @@ impl Inbox {
     pub fn follow(&mut self, tracker: &Tracker) {
         self.current = tracker.is_of_rules_3().then(|| {
             let mut current = starts(self.events.iter());
-            current.extend(tracker.current_runs());
+            current.extend(
+                tracker.current_runs().map(|run| (run.name.key, run.start().unwrap_or(UnixMillis::ZERO))),
+            );
             current
         });
     }
@@ -90,6 +92,7 @@ impl Inbox {
         }
         let is_explained = |current| {
             event.is_placeholder()
+                || event.is_from_dbt && matches!(event.content, Content::Run(..))
                 || is_only_late(current, event)
                 || self.seen.0.contains(&(event.at(), Key::of(event)))
         };
@@ -117,10 +120,18 @@ impl Inbox {
                 if !self.seen.0.insert((event.at(), Key::of(&event))) {
                     return Ok(());
                 }
-                let start = current.entry(event.run.key).or_insert(event.at());
-                *start = event.at().min(*start);
-                if let Some(parent) = parent_of_job(&event).filter(|_| now.since(event.at()) > LAG) {
-                    self.bursts.entry(parent).or_insert((now, now)).1 = now;
+                let age = now.since(event.at());
+                let is_unexplained = age > MAX_DELAY && !is_only_late(current, &event);
+                if is_unexplained {
+                    // dbt may send even its own START at its end, so the event that explains this one is still to come.
+                    event.exclusion = event.exclusion.max(Exclusion::Late);
+                } else {
+                    let start = current.entry(event.run.key).or_insert(earliest_start(&event));
+                    *start = event.at().min(*start);
+                }
+                let parent = parent_of_job(&event).filter(|_| age > LAG);
+                for run in parent.into_iter().chain(is_unexplained.then_some(event.run.key)) {
+                    self.bursts.entry(run).or_insert((now, now)).1 = now;
                 }
             }
             (None, None) => {}
@@ -135,11 +146,13 @@ impl Inbox {
     /// Takes out the events from before this time, the oldest first (LIVE-1).
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<Event> {
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_HOLD);
-        let is_end = |event: &&Event| matches!(event.content, Content::Run(Phase::Complete | Phase::Fail, _));
-        let ended: BTreeSet<Key> = self.events.iter().filter(is_end).map(|event| event.run.key).collect();
+        self.accept_explained();
+        let ends = self.events.iter().filter(|event| is_end(event) && event.exclusion != Exclusion::Late);
+        let ended: BTreeSet<Key> = ends.map(|event| event.run.key).collect();
         // LIVE-8
         let awaits_end = |event: &Event| {
-            parent_of_job(event).is_some_and(|parent| self.bursts.contains_key(&parent))
+            let own = (event.exclusion == Exclusion::Late).then_some(event.run.key);
+            parent_of_job(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
                 && !ended.contains(&event.run.key)
         };
         let due: Vec<Event> =
@@ -150,6 +163,18 @@ impl Inbox {
             seen.pop_first();
         }
         due
+    }
+
+    /// Clears the exclusion of the late events that a newer event has explained.
+    fn accept_explained(&mut self) {
+        let Some(current) = &self.current else { return };
+        let is_explained = |event: &Event| event.exclusion == Exclusion::Late && is_only_late(current, event);
+        for event in Vec::from_iter(self.events.extract_if(.., is_explained)) {
+            let bytes = weight(&event);
+            if !self.events.insert(Event { exclusion: Exclusion::None, ..event }) {
+                self.bytes = self.bytes.saturating_sub(bytes);
+            }
+        }
     }
 
     /// Whether nothing waits.
@@ -165,11 +190,20 @@ fn parent_of_job(event: &Event) -> Option<Key> {
     facts.parent.filter(|_| facts.task.is_none())
 }
 
-/// Returns the earliest believable time of each run. The events must be sorted.
+/// Returns the start of each run, by its events that are not excluded. The events must be sorted.
 fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a Event>) -> Starts {
     let timely = events.filter(|event| event.exclusion == Exclusion::None);
     // Of equal keys the last one stays.
-    timely.rev().map(|event| (event.run.key, event.at())).collect()
+    timely.rev().map(|event| (event.run.key, earliest_start(event))).collect()
+}
+
+const fn is_end(event: &Event) -> bool {
+    matches!(event.content, Content::Run(Phase::Complete | Phase::Fail, _))
+}
+
+/// Returns when a run started, if this is its first event. An end does not limit that.
+const fn earliest_start(event: &Event) -> UnixMillis {
+    if is_end(event) { UnixMillis::ZERO } else { event.at() }
 }
 
 /// LIVE-6

@@ -7,6 +7,7 @@
 //!   missed may be such an end, so after [`MAX_DOUBT`] these runs are dropped, or under rules 3 left out.
 //! - **LIVE-5** An event whose clock is off is refused, and its run left out: the run's end may be what was refused.
 //! - **LIVE-6** Under rules 3, an old event is only late if its run or that run's parent is open or has just ended, and had started by then.
+//!   An old event of dbt waits for such an end, and its run is left out if none comes.
 //! - **LIVE-7** Under rules 3, a data set is unknown in a window in which a race on it may have been missed. That is when one of its runs
 //!   is left out and reports or has not ended, reports without a START, overlaps runs that are forgotten, or is dropped while open, and
 //!   when too many run at once to compare them all.
@@ -49,6 +50,9 @@ pub(crate) const MAX_DATASETS: usize = 1_000;
 
 /// How long a silent run stays open, and an unused data set keeps its series: longer than between two daily runs.
 pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
+
+/// How long an ended run is kept under rules 3. A dbt command may report nothing until it ends, and then needs all that ran beside it.
+const RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
 /// How long gauges are partial at most after events were missed.
 pub(crate) const MAX_DOUBT: Millis = Millis::from_secs(3_600);
@@ -209,14 +213,14 @@ impl Tracker {
         self.runs.is_of_rules_3()
     }
 
-    /// Returns the starts of the runs that are open or, under rules 3, have just ended.
-    pub(crate) fn current_runs(&self) -> impl Iterator<Item = (Key, UnixMillis)> {
+    /// Returns the runs that are open or, under rules 3, have just ended.
+    pub(crate) fn current_runs(&self) -> impl Iterator<Item = &Run> {
         let has_just_ended = |run: &Run| {
             run.defect().is_none() && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
         };
         let is_current =
             move |run: &&Run| run.is_open(self.now) || self.runs.is_of_rules_3() && has_just_ended(run);
-        self.runs.0.values().filter(is_current).filter_map(|run| Some((run.name.key, run.seen()?.0)))
+        self.runs.0.values().filter(is_current)
     }
 
     /// Notes that events from up to this time may have been missed.
@@ -472,8 +476,9 @@ impl Tracker {
         self.steps = steps.take_while(|step| now.since(step.at()) < MAX_DELAY && room.takes(step)).collect();
 
         // A run may name its outputs only at its end, so what ran beside it stays until then.
-        let needed_from =
-            self.current_runs().map(|(_, start)| start).fold(now.minus(MAX_DELAY), UnixMillis::min);
+        let retention = if self.is_of_rules_3() { RETENTION } else { MAX_DELAY };
+        let starts = self.current_runs().filter_map(|run| Some(run.seen()?.0));
+        let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
         let mut room = Room::default();
         self.runs.1.history.links.keep(|pair, at| now.since(at) < MAX_SILENCE && room.takes(pair));
         // A statement is needed for as long as the run that it belongs to.

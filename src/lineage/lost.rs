@@ -28,7 +28,7 @@ impl Event {
     }
 
     pub(crate) const fn placeholder(run: RunName, content: Content) -> Self {
-        Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected }
+        Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected, is_from_dbt: false }
     }
 
     /// Returns a placeholder that only names data sets. It gets a run of its own, which ends at once.

@@ -29,6 +29,8 @@ enum Shape {
     Wrapped,
     /// Two models, which are sent when the command ends.
     Dbt,
+    /// The same, and the command sends its own START then too.
+    DbtAtEnd,
     /// A model with its SQL in two children.
     DbtStatements,
 }
@@ -100,10 +102,14 @@ impl Workflow {
                     (t1, end(t1, &a)),
                 ]
             }
-            Shape::Dbt => {
+            Shape::Dbt | Shape::DbtAtEnd => {
                 let models = [start(t0, &a, first), start(t2, &b, second), end(t1, &a), end(t3, &b)];
                 let late = models.into_iter().map(|event| (t3, event.within(name)));
-                return [opens].into_iter().chain(late).chain([closes]).collect();
+                let opens = (if self.shape == Shape::Dbt { t0 } else { t3 }, opens.1);
+                let events = [opens].into_iter().chain(late).chain([closes]);
+                return events
+                    .map(|(at, it)| (at, it.with("job.facets.jobType.integration", "DBT")))
+                    .collect();
             }
             Shape::DbtStatements => {
                 let statement = |second, run: &str, sql| {
@@ -126,8 +132,9 @@ impl Workflow {
 }
 
 fn workflow() -> impl Strategy<Value = Workflow> {
-    use Shape::{Dbt, DbtStatements, NamedAtEnd, Plain, Retried, Tasks, Versioned, Wrapped};
-    let shapes = select(&[Plain, NamedAtEnd, Versioned, Tasks, Retried, Wrapped, Dbt, DbtStatements][..]);
+    use Shape::{Dbt, DbtAtEnd, DbtStatements, NamedAtEnd, Plain, Retried, Tasks, Versioned, Wrapped};
+    let shapes =
+        select(&[Plain, NamedAtEnd, Versioned, Tasks, Retried, Wrapped, Dbt, DbtAtEnd, DbtStatements][..]);
     let endings = select(&[Some("COMPLETE"), Some("COMPLETE"), Some("FAIL"), None][..]);
     let (sql, delays) = ([select(&SQL[..]), select(&SQL[..])], select(&[0, 0, 9, 40, 590][..]));
     (shapes, 0..12_u64, 1..4_u64, sql, endings, delays).prop_map(
@@ -171,14 +178,16 @@ proptest! {
     #[test]
     fn live_detection_reports_the_same_hazards_or_an_unknown_data_set(
         workflows in vec(workflow(), 2..5),
-        scale in select(&[1_u64, 20, 400][..]),
+        scale in select(&[1_u64, 20, 400, 3_000][..]),
         faults in faults(),
         restart_at in 0..40_usize,
     ) {
         let (mut sent, mut arrivals, mut is_within_limits) = (Vec::new(), Vec::new(), true);
         for (number, workflow) in workflows.iter().enumerate() {
             // A command's end must arrive within ten minutes of its time, and its models with it.
-            let delay = if workflow.shape == Shape::Dbt { workflow.delay.min(40) } else { workflow.delay };
+            let is_dbt = matches!(workflow.shape, Shape::Dbt | Shape::DbtAtEnd);
+            let delay = if is_dbt { workflow.delay.min(40) } else { workflow.delay };
+            is_within_limits &= workflow.shape != Shape::DbtAtEnd || 3 * workflow.length * scale < 3 * 3_600;
             for (second, event) in workflow.events(&format!("w{number}"), scale) {
                 let (second, fault) = (second + delay, faults[sent.len() % faults.len()]);
                 is_within_limits &= matches!(fault, Fault::None | Fault::Repeated(_));

@@ -221,3 +221,26 @@ fn a_run_that_may_overlap_a_left_out_one_makes_their_data_set_unknown() {
     replica.post(4_300, &[start(4_300, "c", REBUILD)]);
     assert_eq!(replica.unknown(4_310), "t");
 }
+
+#[test]
+fn a_dbt_command_may_send_even_its_start_at_its_end() {
+    let dbt = |event: Value| event.with("job.facets.jobType.integration", "DBT");
+    let command =
+        [event(1, "START", "dbt"), start(10, "a", REBUILD).within("dbt"), end(30, "a").within("dbt")];
+    for (ends_at, expected) in [(3_000, (2, 0)), (40, (0, 1))] {
+        let mut replica = Replica::new();
+        replica.post(20, &[start(10, "b", REBUILD), end(20, "b")]);
+        replica.close(30);
+        replica.close(2_980);
+        assert_eq!(replica.post(2_999, &command.clone().map(dbt)), 0);
+        assert_eq!(replica.unknown(2_990), "");
+        replica.post(3_001, &[dbt(end(ends_at, "dbt"))]);
+        let windows = [3_000, 3_010].map(|second| replica.close(second));
+        let most = |name| windows.iter().map(|measured| sum(measured, name)).max().unwrap_or(0);
+        assert_eq!(
+            (most("writers_at_once"), most("unknown")),
+            expected,
+            "a wrong clock makes the end old too"
+        );
+    }
+}

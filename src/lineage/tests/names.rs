@@ -143,9 +143,9 @@ fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
     let (mut tracker, table) = (Tracker::default(), "hive://meta:9083 wh.t");
     let read = event(1, "COMPLETE", "spark").with("inputs", json!([linked("s3://lake wh/t", table)]));
     tracker.advance(decoded(&[read]), at(10));
-    tracker.advance(Vec::new(), at(3_000));
-    let writes = |run| event(3_001, "START", run).with("outputs", json!([dataset(table)]));
-    let mut measured = tracker.advance(decoded(&[writes("a"), writes("b")]), at(3_010));
+    tracker.advance(Vec::new(), at(20_000));
+    let writes = |run| event(20_001, "START", run).with("outputs", json!([dataset(table)]));
+    let mut measured = tracker.advance(decoded(&[writes("a"), writes("b")]), at(20_010));
     assert_eq!(racing(&measured), [table, "s3://lake wh/t"]);
     let wanted = [
         (None, Some("WH.T")),
@@ -153,9 +153,9 @@ fn a_policy_sees_a_race_under_every_name_long_after_the_run_that_linked_them() {
         (Some("s3a://lake"), None),
         (Some("hive://other"), Some("wh.t")),
     ];
-    tracker.advance(decoded(&[event(3_011, "COMPLETE", "a"), event(3_011, "COMPLETE", "b")]), at(3_020));
-    let read = event(3_021, "COMPLETE", "later").with("inputs", json!([linked("gs://lake t", table)]));
-    assert_eq!(racing(&tracker.advance(decoded(&[read]), at(3_030))), [""; 0], "a new name repeats no race");
+    tracker.advance(decoded(&[event(20_011, "COMPLETE", "a"), event(20_011, "COMPLETE", "b")]), at(20_020));
+    let read = event(20_021, "COMPLETE", "later").with("inputs", json!([linked("gs://lake t", table)]));
+    assert_eq!(racing(&tracker.advance(decoded(&[read]), at(20_030))), [""; 0], "a new name repeats no race");
     respell(&mut measured.gauges, &wanted.into());
     assert_eq!(racing(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
 }

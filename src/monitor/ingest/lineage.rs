@@ -6,6 +6,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
+    cmp::Reverse,
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -213,6 +214,8 @@ impl Lineage {
         let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::as_decoded(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
         let mut accepted = inbox.has_room(&batch.events).then_some(ingested.accepted)?;
+        // The newest events come first, because a run's timely end explains its old events.
+        batch.events.sort_by_key(|event| Reverse(event.at()));
         for event in std::mem::take(&mut batch.events) {
             if version(rules) >= Version::Three && inbox.check_time(&event, now).is_some() {
                 losses.add(&event);
