@@ -2,7 +2,7 @@
 
 mod close;
 pub mod draft;
-mod next_root;
+pub(crate) mod next_root;
 
 use crate::{ExitCode, Failure, cluster::next_root::NextCommand, output::Output};
 

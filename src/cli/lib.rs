@@ -7,6 +7,7 @@
 pub mod cluster;
 mod common;
 mod exit;
+mod help;
 pub mod inspect;
 pub mod operate;
 pub mod output;
@@ -22,7 +23,7 @@ use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, root, token};
 use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use common::runtime::wait_for;
 use output::{Format, Output};
@@ -30,38 +31,22 @@ use output::{Format, Output};
 const EXAMPLES: &str = "\
 Examples:
   quorate dev
-      four replicas, an agent and its target on this machine
+      run four replicas, a relay and an agent on this machine
+  quorate status
+      check the health of the cluster
   quorate config example > policy.toml
-      a policy file with every key, its default and the reason for it
-  quorate init --help
-      found a cluster: keys, the signed root, a folder for each replica
-  quorate run --config replicas/r0/replica.toml
-      run one replica
-  quorate replay-otlp examples/airflow-incident.otlp.gz --to http://127.0.0.1:4318 --speed 20
-      post a recorded incident to it
-  quorate inspect-otlp RECORDING
-      what the telemetry door would count from a recording
-  quorate analyze --in FILE.csv --out FOUND.csv
-      where a recorded series is unlike everything that it was before
-  quorate hazards --in events.jsonl
-      which workflows raced on a table, from their OpenLineage events
-  quorate stop --all --operator-key operator.key
-      no agent applies anything new; `quorate resume` lets the next plans through
-  quorate policy apply policy.toml --operator-key operator.key
-      other policies, once operators of enough owners have signed for them
-  quorate replica list
-      how each replica behaves, and what follows from it
-  quorate backtest --policy examples/policies/scaling.toml --plant queue --arrivals FILE --compare
-      what a policy costs and how well it serves, on virtual time
+      write a policy file that explains every key
   quorate plan explain 32
-      why there is a plan: what was seen, which rules fired, which did not and why
-  quorate verify --root root.json --plan plan.json
-      is this plan certified, and by whom
+      show why control cycle 32 made a plan
+  quorate stop --all --operator-key operator.key
+      emergency stop: no agent applies a new plan until `quorate resume`
+
+Run `quorate COMMAND --help` for details. New users start with docs/tutorial.md.
 
 Exit codes:
   0 done, 1 failed, 2 usage, 3 degraded, 4 refused (verification, permission), 78 configuration";
 
-/// An autonomic control loop whose plans take effect only with a Byzantine quorum's certificate.
+/// A Byzantine fault-tolerant MAPE-K control loop for workflow engines.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = EXAMPLES, max_term_width = 100)]
 struct CommandLine {
@@ -85,6 +70,7 @@ enum CliCommand {
     Status(status::Arguments),
     Stop(Box<stop::Arguments>),
     Resume(Box<resume::Arguments>),
+    #[command(hide = true)]
     Plans(plans::Arguments),
     Plan(plan::Arguments),
     Policy(Box<policy::Arguments>),
@@ -104,6 +90,8 @@ enum CliCommand {
     Config(config::Arguments),
     Api(api::Arguments),
     Debug(Box<debug::Arguments>),
+    Completions(help::CompletionsArgs),
+    Man(help::ManArgs),
 }
 
 /// Runs the command line of this process and says how it ended.
@@ -111,7 +99,8 @@ enum CliCommand {
 pub fn main() -> ExitCode {
     // First, so that a process that is still starting does not outlive its parent either.
     drop(quorate_runtime::lifecycle::parent_ended());
-    let line = match CommandLine::try_parse() {
+    let matches = help::with_groups(CommandLine::command()).try_get_matches();
+    let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,
         Err(error) => {
             output::parser_message(&error);
@@ -161,5 +150,7 @@ fn dispatch(command: CliCommand, output: Output) -> Result<ExitCode, Failure> {
         CliCommand::Config(arguments) => config::run(&arguments, output),
         CliCommand::Api(arguments) => api::run(&arguments, output),
         CliCommand::Debug(arguments) => debug::run(*arguments, output),
+        CliCommand::Completions(arguments) => help::completions(&arguments, &CommandLine::command(), output),
+        CliCommand::Man(arguments) => help::man(&arguments, CommandLine::command()),
     }
 }

@@ -188,7 +188,7 @@ impl Plant for ProcessPlant {
                 "the plant's line {number} is longer than {MAX_LINE_BYTES} bytes; a line is one answer"
             ))),
             Err(Silence::Stalled) => Err(PlantFailure(format!(
-                "the plant gave no line {number} within {time_out} ms (--time-out); each order is answered by one line, \
+                "the plant gave no line {number} within {time_out} ms (--timeout); each order is answered by one line, \
                  which must be flushed (in Python: print(.., flush=True))"
             ))),
             Err(Silence::Ended) => {

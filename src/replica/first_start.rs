@@ -28,17 +28,24 @@ pub(crate) fn is_missing(journal: &Path) -> bool {
 
 /// Checks that the replica has not run in the newest epoch, whose journal is missing.
 pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
-    let (epoch, key) = (member.epochs.chain.epoch(), member.key.public());
-    let shown_by = if started(&config.data_dir, key)? >= epoch {
-        format!("the file {}", config.data_dir.join(STARTED_FILE).display())
-    } else if let Some(peers) = witnesses(config, member).await {
-        // The peers forget it when they restart.
-        record(&config.data_dir, epoch, key)?;
-        format!("its peers {}", peers.join(", "))
-    } else {
+    check_record(config, member)?;
+    let Some(peers) = witnesses(config, member).await else { return Ok(()) };
+    // The peers forget it when they restart.
+    record(&config.data_dir, member.epochs.chain.epoch(), member.key.public())?;
+    Err(journal_missing(member, format!("its peers {}", peers.join(", "))))
+}
+
+/// Checks the same as [`check`], but only by the replica's own record of its starts.
+pub(crate) fn check_record(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
+    if started(&config.data_dir, member.key.public())? < member.epochs.chain.epoch() {
         return Ok(());
-    };
-    Err(ReplicaError::JournalMissing { path: member.epochs.journal(epoch), epoch, shown_by })
+    }
+    Err(journal_missing(member, format!("the file {}", config.data_dir.join(STARTED_FILE).display())))
+}
+
+fn journal_missing(member: &Membership, shown_by: String) -> ReplicaError {
+    let epoch = member.epochs.chain.epoch();
+    ReplicaError::JournalMissing { path: member.epochs.journal(epoch), epoch, shown_by }
 }
 
 /// Records durably that the replica has run in this epoch.

@@ -19,6 +19,7 @@ mod membership;
 pub mod metrics;
 mod outside;
 mod pace;
+mod preflight;
 mod published;
 mod running;
 pub mod status;
@@ -34,6 +35,7 @@ pub use error::ReplicaError;
 pub use event::{ReplicaEvent, finding_details, seen};
 pub use leaving::hand_over;
 pub use membership::{Appointment, Membership, Participation};
+pub use preflight::preflight;
 pub use storing::StoreStartError;
 
 use self::running::{Lasting, Over, Running};

@@ -243,3 +243,53 @@ fn a_full_disk_is_a_failure_that_is_told() {
     assert_eq!(code, Some(1));
     assert!(stderr.contains("cannot write to standard output"), "{stderr}");
 }
+
+#[test]
+fn old_spellings_work_but_are_hidden_from_help_completions_and_man_pages() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let out = directory.path().join("man1");
+    assert_eq!(run(&["man", "--out", &out.to_string_lossy()]).0, Some(0));
+    let script = run(&["completions", "fish"]).1;
+    for (old, new) in [("plans", "plan list"), ("agent keygen", "key new"), ("cluster sign", "root sign")] {
+        for (command, is_visible) in [(old, false), (new, true)] {
+            let words = Vec::from_iter(command.split(' ').chain(["--help"]));
+            assert_eq!(run(&words).0, Some(0), "{command}");
+            assert_eq!(out.join(format!("quorate-{}.1", command.replace(' ', "-"))).exists(), is_visible);
+        }
+    }
+    assert!(script.contains("enroll") && !script.contains("keygen"));
+    let help = run(&["--help"]).1;
+    assert!(help.contains("Everyday commands:\n  status") && !help.contains("\n  plans"), "{help}");
+}
+
+#[test]
+fn config_check_warns_and_strict_makes_warnings_errors() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
+    let replica = run(&["config", "example", "--replica"]).1;
+    let replica = replica.replace("# otlp_traces = \"http:", "otlp_traces = \"ftp:");
+    let replica = replica
+        .replace("database_url_file = \"database.url\"", "database_url = \"postgres:///a?colour=red\"");
+    for (name, text, warnings) in [
+        ("empty.toml", "", 1..=1),
+        ("policy.toml", &run(&["config", "example"]).1, 0..=0),
+        ("replica.toml", &replica, 3..=9),
+    ] {
+        std::fs::write(path(name), text).expect("the directory is writable");
+        let (code, out, error) = run(&["config", "check", &path(name)]);
+        assert!(code == Some(0) && warnings.contains(&out.matches("warning: ").count()), "{out}{error}");
+        let strict = run(&["config", "check", "--strict", &path(name)]).0;
+        assert_eq!(strict, Some(if warnings.contains(&0) { 0 } else { 78 }), "{name}");
+    }
+}
+
+#[test]
+fn policy_check_only_warns_if_the_replicas_of_the_environment_are_down() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    drop(listener);
+    let check = ["policy", "check", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/races.toml")];
+    let (code, out, _) = told(quorate(&check).env("QUORATE_REPLICAS", &url).output().expect("it starts"));
+    assert!(code == Some(0) && out.contains("no replica in QUORATE_REPLICAS responded"), "{out}");
+    assert_eq!(run(&[&check[..], &["--replica", &url]].concat()).0, Some(1));
+}

@@ -54,9 +54,15 @@ fn help_of(command: &[&str], list: &mut String) {
     let help = String::from_utf8(help.stdout).expect("help is text");
     let name = ["quorate"].iter().chain(command).copied().collect::<Vec<_>>().join(" ");
     write!(list, "== {name} --help\n{help}\n").expect("writing to memory does not fail");
-    let commands = help.split_once("\nCommands:\n").map_or("", |(_, commands)| commands);
+    let first_heading = if command.is_empty() { "\nEveryday commands:\n" } else { "\nCommands:\n" };
+    let commands = help.split_once(first_heading).map_or("", |(_, commands)| commands);
     let is_name = |line: &&str| line.starts_with("  ") && !line.starts_with("   ");
-    for below in commands.lines().take_while(|line| !line.is_empty()).filter(is_name) {
+    for below in commands
+        .lines()
+        .take_while(|line| !line.is_empty() || command.is_empty())
+        .take_while(|line| *line != "Options:")
+        .filter(is_name)
+    {
         let below = below.split_whitespace().next().unwrap_or_default();
         if below != "help" {
             help_of(&[command, &[below]].concat(), list);

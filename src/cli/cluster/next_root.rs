@@ -47,7 +47,7 @@ Examples:
       the same, but only once the threat level recommends it
   quorate cluster propose next.toml --rules 3
       moves the cluster to newer rules; upgrade all replicas and agents first
-  quorate cluster sign next.toml --after root.json --owner-key owner.key --root root-2.json --fingerprint ...
+  quorate root sign next.toml --after root.json --owner-key owner.key --root root-2.json --fingerprint ...
   quorate cluster submit root-2.json
       once enough owners have signed: the next epoch begins
 
@@ -113,6 +113,7 @@ pub(crate) enum NextCommand {
         replicas: ReplicaArguments,
     },
     /// Sign the root that a draft gives, as an owner of this epoch or the next; it asks nobody
+    #[command(hide = true)]
     Sign {
         /// The draft
         draft: PathBuf,
@@ -222,23 +223,33 @@ pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Fail
             propose(&file, current, output)
         }
         NextCommand::Sign { draft, after, owner_key, root, fingerprint } => {
-            let before = read_root(&after)?;
-            let next = read_draft(&draft)?.next(&before).map_err(failure)?;
-            if let Some(why) = obstacle(&before, &next) {
-                return Err(
-                    refused(&draft, why).next("change the draft, and run `quorate cluster propose` again")
-                );
-            }
-            let envelope = sign_into(&root, &next, &fingerprint, |earlier| {
-                let key = read_secret_key(&owner_key).map_err(Failure::refused)?;
-                next.sign_after(before.before(), earlier, &key).map_err(|error| refused(&root, error))
-            })?;
-            output.event(&Signed::of(&root, &before, &next, &envelope))?;
-            Ok(ExitCode::Done)
+            sign(&draft, &after, &owner_key, &root, &fingerprint, output)
         }
         NextCommand::Close { file, epoch, replica } => {
             close::close(&file, Epoch::new(epoch), *replica, output)
         }
         NextCommand::Submit { file, force, replicas } => wait_for(submit(&file, force, replicas, output)),
     }
+}
+
+/// Signs the root that follows the root in `after`.
+pub(crate) fn sign(
+    draft: &Path,
+    after: &Path,
+    owner_key: &Path,
+    root: &Path,
+    fingerprint: &str,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let before = read_root(after)?;
+    let next = read_draft(draft)?.next(&before).map_err(failure)?;
+    if let Some(why) = obstacle(&before, &next) {
+        return Err(refused(draft, why).next("change the draft, and run `quorate cluster propose` again"));
+    }
+    let envelope = sign_into(root, &next, fingerprint, |earlier| {
+        let key = read_secret_key(owner_key).map_err(Failure::refused)?;
+        next.sign_after(before.before(), earlier, &key).map_err(|error| refused(root, error))
+    })?;
+    output.event(&Signed::of(root, &before, &next, &envelope))?;
+    Ok(ExitCode::Done)
 }

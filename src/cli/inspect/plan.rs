@@ -21,6 +21,8 @@ use source::{PlanName, Source, fetch};
 
 const EXAMPLES: &str = "\
 Examples:
+  quorate plan list
+      the newest plans of every target
   quorate plan explain 32 --replica http://10.0.0.1:8100
       what the control cycle 32 saw, and what each policy made of it
   quorate plan evidence de52591a --replica http://10.0.0.1:8100 --write evidence.bundle
@@ -30,14 +32,14 @@ Examples:
   quorate plan approve de52591a --operator-key operator.key --root root.json
       let agents apply a plan that waits for your approval; `quorate status` lists such plans
 
-A plan is named by the beginning of its digest, or by its control cycle's number, as `quorate plans` shows them. A \
+A plan is named by the beginning of its digest, or by its control cycle's number, as `quorate plan list` shows them. A \
 replay proves that these bytes follow from these inputs by the rules; `quorate verify` tells whether a quorum signed \
 them, and so whether a quorum had these inputs. Both together need no replica.
 
 Exit codes: 0 done, 1 the replica does not answer or a file cannot be read, 4 the plan does not follow from the \
 bundle, or the operator's word is refused.";
 
-/// Explain a plan, compute it again from what it was derived from, approve or reject it
+/// List, explain, replay, approve or reject plans
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -47,6 +49,7 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum PlanCommand {
+    List(super::plans::Arguments),
     /// What a cycle saw, which rules fired, which did not and why, and what the checker says
     Explain {
         #[command(flatten)]
@@ -99,6 +102,7 @@ struct EvidenceArguments {
 /// [`Failure`] with code 4 when a plan does not follow from its bundle, and 1 when something cannot be had.
 pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.command {
+        PlanCommand::List(arguments) => wait_for(super::plans::run(arguments, output)),
         PlanCommand::Explain { plan: PlanArguments { source, plan }, target } => {
             explain::run(&source.get(plan.as_deref())?, target.as_deref(), output)
         }

@@ -1,4 +1,4 @@
-//! `quorate plans`: the logged plans that a replica serves, and what agents may do with each target's newest one.
+//! `quorate plan list`: the logged plans that a replica serves, and what agents may do with each target's newest one.
 //!
 //! It shows and decides nothing. Invariant: with `--root`, a plan or mode that the root's replicas did not certify
 //! is never shown.
@@ -31,10 +31,10 @@ use quorate_types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMil
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate plans
-  quorate plans --replica http://10.0.0.1:8100 --target extract_pool --limit 5 --root root.json
-  quorate plans -o jsonl | jq 'select(.event == \"target\") | {target, mode}'
-  quorate plans -o jsonl | jq 'select(.event == \"plan\") | .desired'
+  quorate plan list
+  quorate plan list --replica http://10.0.0.1:8100 --target extract_pool --limit 5 --root root.json
+  quorate plan list -o jsonl | jq 'select(.event == \"target\") | {target, mode}'
+  quorate plan list -o jsonl | jq 'select(.event == \"plan\") | .desired'
 
 Each target's plans, oldest first, and before them its mode as the newest head shows it: act (agents may apply the \
 newest plan), hold (they apply nothing new) or revoked (the newest plan is withdrawn). Who stopped a target is the \

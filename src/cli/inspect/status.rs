@@ -24,7 +24,7 @@ use quorate_types::Millis;
 const EXAMPLES: &str = "\
 Examples:
   quorate status
-  quorate status --edges --beside http://127.0.0.1:4318
+  quorate status --dependencies --also http://127.0.0.1:4318
   quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
   quorate status -o jsonl | jq 'select(.ready | not)'
 
@@ -53,13 +53,13 @@ pub struct Arguments {
     )]
     replicas: Vec<String>,
     /// Show what each replica depends on, and whether it answers
-    #[arg(long)]
+    #[arg(long = "dependencies", alias = "edges")]
     edges: bool,
-    /// With --edges: a relay, or an agent that runs with --http, whose edges are shown too; once for each
-    #[arg(long, value_name = "URL", requires = "edges")]
+    /// With --dependencies: a relay, or an agent that runs with --http, whose edges are shown too; once for each
+    #[arg(long = "also", alias = "beside", value_name = "URL", requires = "edges")]
     beside: Vec<String>,
     /// First wait until every replica is ready and has reported a whole window, at most so many seconds: for rolling restarts
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
+    #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
     wait_whole: Option<u64>,
     #[command(flatten)]
     reach: ClientFlags,

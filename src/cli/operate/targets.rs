@@ -107,7 +107,7 @@ struct Access {
     #[arg(long, value_name = "FILE")]
     engine_ca: Option<PathBuf>,
     /// Let the password or token go over http:// to another machine
-    #[arg(long)]
+    #[arg(long = "allow-http", alias = "in-clear")]
     in_clear: bool,
 }
 
@@ -218,7 +218,7 @@ impl Access {
         };
         if !self.in_clear && !is_confidential(&self.url) {
             return Err(Failure::usage(anyhow!("the login would go to {} unencrypted", self.url))
-                .next("use https://, or --in-clear if the network between is trusted"));
+                .next("use https://, or --allow-http if the network between is trusted"));
         }
         let secret = SecretSource::File(file.clone()).read().map_err(Failure::configuration)?;
         api.log_in(self.user.as_deref(), secret).await.map_err(unlisted)?;

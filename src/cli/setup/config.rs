@@ -1,6 +1,6 @@
 //! `quorate config`: checks a configuration file without starting anything, and prints annotated examples.
 //! It changes nothing. Invariant: a file that passes here is accepted where it is used; what only this machine lacks for it is a
-//! note, because files are also checked where they are written.
+//! warning, because files are also checked where they are written.
 
 use serde::Serialize;
 use std::{
@@ -14,8 +14,7 @@ use quorate_api::entrance::Entrance;
 use quorate_config::{
     Checked, POLICY_EXAMPLE, REPLICA_EXAMPLE, ReplicaConfig, ReplicaFlags, check_file, coverage::Coverage,
 };
-use quorate_replica::Membership;
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::{causes::with_causes, telemetry};
 
 /// Check a configuration file, or print an example
 #[derive(Debug, clap::Args)]
@@ -30,6 +29,9 @@ enum Action {
     Check {
         /// The file
         file: PathBuf,
+        /// Exit with 78 if there is a warning: the file is empty, or a service would refuse it on this machine
+        #[arg(long)]
+        strict: bool,
     },
     /// Print an example with every key, its default and the reason for it
     Example(Example),
@@ -55,14 +57,13 @@ struct Example {
 /// [`Failure`] with the exit code for configuration when the file is refused.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     match &arguments.action {
-        Action::Check { file } if AgentFile::is_at(file) => output.event(&check_agent(file)?)?,
-        Action::Check { file } => {
-            let checked = check_file(file).map_err(Failure::configuration)?;
-            let mut report = Report::new(file.display().to_string(), checked);
-            if report.kind == "replica" {
-                report.notes.extend(notes_here(file.clone()));
-            }
+        Action::Check { file, strict } => {
+            let report = if AgentFile::is_at(file) { check_agent(file)? } else { check(file)? };
             output.event(&report)?;
+            if *strict && !report.warnings.is_empty() {
+                let error = anyhow::anyhow!("{} has warnings, which --strict makes errors", report.file);
+                return Err(Failure::configuration(error));
+            }
         }
         Action::Example(Example { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
         Action::Example(Example { replica: true, .. }) => output.document(REPLICA_EXAMPLE)?,
@@ -71,23 +72,30 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     Ok(ExitCode::Done)
 }
 
-fn check_agent(path: &Path) -> Result<Report, Failure> {
-    let file = AgentFile::read(path).map_err(Failure::configuration)?;
-    let lacks = runtime::wait_for(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
-    let notes =
-        lacks.iter().map(|error| format!("`quorate agent run` would refuse it here: {}", error.message()));
-    Ok(Report {
-        file: path.display().to_string(),
-        kind: "agent",
-        targets: 0,
-        policies: 0,
-        notes: notes.collect(),
-    })
+fn check(path: &Path) -> Result<Report, Failure> {
+    let policy = match check_file(path).map_err(Failure::configuration)? {
+        Checked::Policy(policy) => policy,
+        Checked::Replica => return Ok(Report::new(path, "replica", Vec::new(), replica_warnings(path))),
+    };
+    let (targets, policies) = (policy.targets().count(), policy.outline().declarations().count());
+    let mut warnings = Coverage::of(policy.outline(), None).warnings;
+    if targets == 0 && policies == 0 {
+        warnings
+            .push("the file has no targets and no policies; `quorate config example` prints some".to_owned());
+    }
+    Ok(Report { targets, policies, ..Report::new(path, "policy", policy.notes(), warnings) })
 }
 
-/// What is not right about a correct replica file on this machine, as things are: above all why `quorate run` would refuse it.
-fn notes_here(file: PathBuf) -> Vec<String> {
-    let flags = ReplicaFlags { config: Some(file), ..ReplicaFlags::default() };
+fn check_agent(path: &Path) -> Result<Report, Failure> {
+    let file = AgentFile::read(path).map_err(Failure::configuration)?;
+    let error = runtime::wait_for(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
+    let warning = error.map(|error| format!("`quorate agent run` would refuse it here: {}", error.message()));
+    Ok(Report::new(path, "agent", Vec::new(), Vec::from_iter(warning)))
+}
+
+/// Returns the problems that a valid replica file has on this machine. It opens neither the journal nor a connection.
+fn replica_warnings(path: &Path) -> Vec<String> {
+    let flags = ReplicaFlags { config: Some(path.to_owned()), ..ReplicaFlags::default() };
     let refused = |error: &(dyn std::error::Error + 'static)| {
         format!("`quorate run` would refuse it here: {}", with_causes(error))
     };
@@ -95,52 +103,49 @@ fn notes_here(file: PathBuf) -> Vec<String> {
         Ok(config) => config,
         Err(error) => return vec![refused(&error)],
     };
-    let mut notes = config.warnings();
-    if let Err(error) = Membership::read(&config) {
-        notes.push(refused(&error));
-        return notes;
-    }
+    let mut warnings = config.warnings();
+    warnings.extend(quorate_replica::preflight(&config).iter().map(|error| refused(error)));
+    let collector = config.otlp_traces.as_deref();
+    warnings
+        .extend(collector.and_then(|url| telemetry::check_collector(url).err()).map(|error| refused(&error)));
     let opened = runtime::wait_for(async {
         Entrance::open(&config.entrance, config.http).map(|_| ExitCode::Done).map_err(Failure::configuration)
     });
     if let Err(Failure::Told { error, .. }) = opened {
-        notes.push(refused(error.as_ref()));
+        warnings.push(refused(error.as_ref()));
     }
-    notes
+    warnings
 }
 
-/// What a file that passed says.
+/// The result for a valid file.
 #[derive(Debug, Serialize)]
 struct Report {
     file: String,
     kind: &'static str,
     targets: usize,
     policies: usize,
+    /// All remarks, the warnings last.
     notes: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Report {
-    fn new(file: String, checked: Checked) -> Self {
-        match checked {
-            Checked::Policy(policy) => Self {
-                file,
-                kind: "policy",
-                targets: policy.targets().count(),
-                policies: policy.outline().declarations().count(),
-                notes: [policy.notes(), Coverage::of(policy.outline(), None).warnings].concat(),
-            },
-            Checked::Replica => Self { file, kind: "replica", targets: 0, policies: 0, notes: Vec::new() },
-        }
+    fn new(path: &Path, kind: &'static str, mut notes: Vec<String>, warnings: Vec<String>) -> Self {
+        notes.extend_from_slice(&warnings);
+        Self { file: path.display().to_string(), kind, targets: 0, policies: 0, notes, warnings }
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, kind, targets, policies, notes } = self;
+        let Self { file, kind, targets, policies, notes, warnings } = self;
         write!(f, "{file}: valid {kind} file")?;
         if *kind == "policy" {
             write!(f, "; targets: {targets}, policies: {policies}")?;
         }
-        notes.iter().try_for_each(|note| write!(f, "\n  note: {note}"))
+        for note in notes {
+            write!(f, "\n  {}: {note}", if warnings.contains(note) { "warning" } else { "note" })?;
+        }
+        Ok(())
     }
 }

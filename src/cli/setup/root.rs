@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::{
     ExitCode, Failure,
-    cluster::draft::failure,
+    cluster::{draft::failure, next_root},
     common::{cluster::read_envelope, roots::expired},
     output::Output,
 };
@@ -35,7 +35,7 @@ Examples:
 
 Exit codes: 0 done, 2 usage, 3 `check`: more owners must sign, 4 refused, 78 the draft is not complete.";
 
-/// Show, sign and check the root that founds a cluster
+/// Show, sign and check a root, the document that defines a cluster
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -54,13 +54,16 @@ enum What {
     Sign {
         /// The draft
         draft: PathBuf,
+        /// The root in force, if the draft is for the next epoch of a running cluster
+        #[arg(long, value_name = "FILE")]
+        after: Option<PathBuf>,
         /// The owner's secret key
         #[arg(long, value_name = "KEY")]
         owner_key: PathBuf,
         /// The root with the signatures so far
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
-        /// The fingerprint that `show` prints, as compared with the other owners
+        /// The fingerprint that `root show` or `cluster propose` prints, as compared with the other owners
         #[arg(long, value_name = "DIGITS", value_parser = digits)]
         fingerprint: String,
     },
@@ -94,7 +97,10 @@ pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
             output.event(&show(&file)?)?;
             Ok(ExitCode::Done)
         }
-        What::Sign { draft, owner_key, root, fingerprint } => {
+        What::Sign { draft, after: Some(after), owner_key, root, fingerprint } => {
+            next_root::sign(&draft, &after, &owner_key, &root, &fingerprint, output)
+        }
+        What::Sign { draft, after: None, owner_key, root, fingerprint } => {
             sign(&draft, &owner_key, &root, &fingerprint, output)
         }
         What::Check { root } => check(&root, output),

@@ -73,10 +73,10 @@ pub struct Arguments {
     #[arg(long, value_name = "SPAN", default_value = "1s", value_parser = span)]
     step: Millis,
     /// When it ends at the latest, in virtual time
-    #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = span)]
+    #[arg(long = "max-time", alias = "at-most", value_name = "SPAN", default_value = "24h", value_parser = span)]
     at_most: Millis,
     /// How long an answer of the plant is waited for
-    #[arg(long, value_name = "SPAN", default_value = "10s", value_parser = span)]
+    #[arg(long = "timeout", alias = "time-out", value_name = "SPAN", default_value = "10s", value_parser = span)]
     time_out: Millis,
     #[command(flatten)]
     queue: QueueFlags,
@@ -93,7 +93,7 @@ struct QueueFlags {
     #[arg(long, value_name = "[COLUMN=]MS", value_parser = job_time)]
     job_time: Vec<JobTime>,
     /// How long a worker starts
-    #[arg(long, value_name = "SPAN", default_value = "60s", value_parser = span)]
+    #[arg(long = "startup-time", alias = "start-up", value_name = "SPAN", default_value = "60s", value_parser = span)]
     start_up: Millis,
     /// How long a job may wait; longer is a violation
     #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = span)]
@@ -494,7 +494,7 @@ impl Row {
         "rule                                 violation minutes   worker-hours   longest wait s";
 
     fn of(rule: String, measured: Result<Measured, &'static str>) -> Self {
-        let unfinished = "jobs are left when the time is over: give more with --at-most";
+        let unfinished = "jobs are left when the time is over: give more with --max-time";
         let why = match measured {
             Ok(Measured { is_done, .. }) => (!is_done).then_some(unfinished),
             Err(why) => Some(why),

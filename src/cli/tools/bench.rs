@@ -29,7 +29,7 @@ Examples:
 
 Figures depend on everything else that the machine does: measure when it is quiet, and a release build.";
 
-/// Measure consensus, ingest, the control cycle, footprint, a fleet, detectors and edges on this machine
+/// Run benchmarks on this machine
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -52,6 +52,7 @@ enum What {
     /// The novelty detector over clean series: time a sample, bytes of state, false alarms
     Detectors,
     /// What it costs to decide whether something may be tried, and to note how it ended
+    #[command(name = "dependencies", alias = "edges")]
     Edges,
     /// What it costs to verify evidence against a replica
     Evidence,

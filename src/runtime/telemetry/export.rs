@@ -98,7 +98,7 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesE
 }
 
 /// The collector's address, with OTLP's path for traces when it has none.
-fn endpoint(address: &str) -> Result<String, TracesError> {
+pub(super) fn endpoint(address: &str) -> Result<String, TracesError> {
     let refused = || TracesError::Address { address: address.to_owned() };
     let uri: Uri = address.parse().map_err(|_| refused())?;
     if uri.scheme_str() != Some("http") || uri.host().is_none_or(str::is_empty) {

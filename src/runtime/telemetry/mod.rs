@@ -13,4 +13,4 @@ mod work_spans;
 pub use cycle_trace::{CycleTracer, Stage, system_time, trace_id};
 pub use export::TracesError;
 pub use logs::{LogFormat, LogsError};
-pub use setup::{Telemetry, TelemetryConfig, TelemetryError, init};
+pub use setup::{Telemetry, TelemetryConfig, TelemetryError, check_collector, init};

@@ -52,6 +52,15 @@ pub fn init(config: &TelemetryConfig) -> Result<Telemetry, TelemetryError> {
     Ok(Telemetry { exporter })
 }
 
+/// Checks the URL of a trace collector without connecting to it.
+///
+/// # Errors
+/// Returns the error with which [`init`] would refuse the URL.
+pub fn check_collector(url: &str) -> Result<(), TelemetryError> {
+    export::endpoint(url)?;
+    Ok(())
+}
+
 impl Telemetry {
     /// The handle that records control cycles; it drops them when traces are off.
     #[must_use]

@@ -51,7 +51,7 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
             draft
         }
     };
-    // `cluster sign` works offline, so the draft must state a default that the root in force does not imply.
+    // `root sign` works offline, so the draft must state a default that the root in force does not imply.
     let default = Draft::default_rules(rules);
     if draft.rules().is_none() && default != Draft::default_rules(root.root().rules) {
         draft.set_rules(default);

@@ -1,4 +1,4 @@
-//! The output of `quorate cluster sign`: who has signed the next root, and how many signatures are missing.
+//! The output of `quorate root sign`: who has signed the next root, and how many signatures are missing.
 
 use std::{collections::BTreeSet, fmt, path::Path};
 

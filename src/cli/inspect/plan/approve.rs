@@ -71,7 +71,7 @@ fn not_one(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> 
     }
     let error = anyhow::anyhow!("no plan {name} waits for approvals");
     Failure::refused(error).next(if others.is_empty() {
-        "none does; `quorate plans` lists the plans with their targets' modes".to_owned()
+        "none does; `quorate plan list` lists the plans with their targets' modes".to_owned()
     } else {
         format!("these do: {}", list(others))
     })

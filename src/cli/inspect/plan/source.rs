@@ -164,7 +164,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
         [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
         [] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves no plan {name}"))
-                .next("`quorate plans` lists those that it serves"));
+                .next("`quorate plan list` lists those that it serves"));
         }
         [..] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves {} plans {name}", meant.len()))

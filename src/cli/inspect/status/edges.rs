@@ -1,4 +1,4 @@
-//! What replicas, relays and agents depend on, and whether it answers: `quorate status --edges`.
+//! What replicas, relays and agents depend on, and whether it answers: `quorate status --dependencies`.
 //!
 //! Invariant: a replica that does not answer has a line of its own.
 

@@ -1,6 +1,6 @@
 //! `quorate policy check`: is a policy file correct, and does the cluster know the series that it names.
 //!
-//! Without a replica it asks nobody. Invariant: an unknown series is a warning and no error: an engine may not have posted it
+//! It contacts only a replica that `--replica` or `QUORATE_REPLICAS` names. Invariant: an unknown series is a warning and no error: an engine may not have posted it
 //! yet.
 
 use serde::Serialize;
@@ -12,7 +12,7 @@ use std::{
 
 use crate::{ClientFlags, ExitCode, Failure, output::Output};
 use quorate_analyze::series::Method;
-use quorate_api::{ServedHistogram, ServedPolicies, ServedSeries};
+use quorate_api::{SeriesList, ServedHistogram, ServedPolicies, ServedSeries};
 use quorate_config::{
     Completion, PolicyFile, attribute_text,
     coverage::{Coverage, Covered},
@@ -37,7 +37,8 @@ const REASONS_TOLD: usize = 10;
 pub(super) struct Arguments {
     /// The policy file
     file: PathBuf,
-    /// A replica's address: lists each instance with the series that it finds there [default: none is asked]
+    /// A replica's address: lists each instance with the series that it finds there [default: the first of QUORATE_REPLICAS
+    /// that responds; if none does, that is only a warning]
     #[arg(long, value_name = "URL")]
     replica: Option<String>,
     #[command(flatten)]
@@ -52,12 +53,8 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
     let genesis = file.outline();
     let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
-    if let Some(replica) = &arguments.replica {
-        let client = arguments.reach.replica(replica)?;
-        if !genesis.templates().is_empty() {
-            in_force = Some(served_genesis(&client.policies().await?)?);
-        }
-        let list = client.series().await?;
+    if let Some((served, list)) = fetch(&arguments, !genesis.templates().is_empty(), &mut warnings).await? {
+        in_force = served;
         // Of rules that this program does not know, the newest that it knows are the nearest.
         let rules = Rules::numbered(list.rules).unwrap_or(Rules::NEWEST);
         let posted: Vec<Posted> = list.series.into_iter().map(Posted::from).collect();
@@ -89,6 +86,36 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
         warnings: [coverage.warnings, warnings].concat(),
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Fetches a replica's series, and its policies if they are needed. Replicas that only the environment names may be down.
+async fn fetch(
+    arguments: &Arguments,
+    needs_policies: bool,
+    warnings: &mut Vec<String>,
+) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
+    let from = async |replica: &str| {
+        let client = arguments.reach.replica(replica)?;
+        let in_force = if needs_policies { Some(served_genesis(&client.policies().await?)?) } else { None };
+        Ok::<_, Failure>(Some((in_force, client.series().await?)))
+    };
+    if let Some(replica) = &arguments.replica {
+        return from(replica).await;
+    }
+    let mut last_failure = None;
+    for replica in
+        std::env::var("QUORATE_REPLICAS").unwrap_or_default().split(',').filter(|it| !it.is_empty())
+    {
+        match from(replica).await {
+            Ok(fetched) => return Ok(fetched),
+            Err(failure) => last_failure = Some(failure.to_string()),
+        }
+    }
+    warnings.extend(last_failure.map(|why| {
+        let why = why.lines().next().unwrap_or_default();
+        format!("the series were not checked, because no replica in QUORATE_REPLICAS responded: {why}")
+    }));
+    Ok(None)
 }
 
 /// The genesis that a replica serves.

@@ -111,7 +111,7 @@ struct AirflowArguments {
     #[arg(long, value_name = "FILE")]
     airflow_token_file: Option<PathBuf>,
     /// Let the password or token go over http:// to another machine
-    #[arg(long)]
+    #[arg(long = "airflow-allow-http", alias = "airflow-in-clear")]
     airflow_in_clear: bool,
     /// How long one request may take, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
@@ -233,7 +233,7 @@ fn unusable(error: AirflowSettingsError) -> Failure {
     match &error {
         AirflowSettingsError::Address(_) | AirflowSettingsError::Name(_) => Failure::usage(error),
         AirflowSettingsError::InClear(_) => Failure::usage(error)
-            .next("use https://, or --airflow-in-clear if the network between is trusted"),
+            .next("use https://, or --airflow-allow-http if the network between is trusted"),
         AirflowSettingsError::Secret(_) => Failure::configuration(error),
     }
 }
@@ -331,7 +331,7 @@ mod tests {
             (
                 "airflow --airflow http://a --airflow-dag d --airflow-token-file MISSING",
                 ExitCode::Usage,
-                "--airflow-in-clear",
+                "--airflow-allow-http",
             ),
             (
                 "airflow --airflow http://localhost:1 --airflow-dag d --airflow-token-file MISSING",

@@ -20,7 +20,7 @@ use quorate_types::{Digest, KeyId, TargetId};
 
 const EXAMPLES: &str = "\
 Examples:
-  quorate agent keygen --out agent.key
+  quorate key new agent.key
   export QUORATE_ROOT=root.json
   export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
   quorate agent enroll --target pool --agent-key agent.key.pub --operator-key operator.key
@@ -56,7 +56,7 @@ pub(super) struct Arguments {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct What {
-    /// The agent's public key: 64 hexadecimal characters, or the file that `quorate agent keygen` wrote
+    /// The agent's public key: 64 hexadecimal characters, or the file that `quorate key new` wrote
     #[arg(long, value_name = "HEX|FILE")]
     agent_key: Option<String>,
     /// Unbind the key with this identifier instead

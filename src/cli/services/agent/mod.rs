@@ -9,7 +9,7 @@ mod show;
 
 use crate::{ExitCode, Failure, output::Output};
 
-/// Run an agent, make its key, bind it, or let it go on after a contradiction
+/// Run an agent, or enroll its key for targets
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -19,6 +19,7 @@ pub struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     Run(Box<run::Arguments>),
+    #[command(hide = true)]
     Keygen(keygen::Arguments),
     Enroll(Box<enroll::Arguments>),
     Clear(clear::Arguments),

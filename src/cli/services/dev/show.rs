@@ -164,7 +164,7 @@ fn ready_text(info: &ReadyInfo) -> String {
   replicas  {replicas}
   root      {}
   logs      {}
-Look at it from another terminal: {export}quorate status, quorate plans
+Look at it from another terminal: {export}quorate status, quorate plan list
 Ctrl-C ends everything in order, twice at once; the same command resumes",
         info.otlp,
         info.root.display(),

@@ -1,0 +1,106 @@
+//! Groups the commands in `--help`, and generates shell completions and man pages from the same definitions.
+
+use std::{fmt::Write as _, fs, path::PathBuf};
+
+use anyhow::Context as _;
+use clap::Command;
+use clap_complete::Shell;
+
+use crate::{ExitCode, Failure, output::Output};
+
+/// The visible commands by task, the everyday ones first.
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Everyday commands", &["status", "plan", "policy", "stop", "resume", "targets"]),
+    ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
+    ("Run services", &["run", "relay", "agent"]),
+    ("Set up and change a cluster", &["init", "key", "cluster", "root", "join", "token", "config"]),
+    ("Verify and troubleshoot", &["verify", "replica", "evidence", "drill", "debug"]),
+    ("Other commands", &["completions", "man", "api", "bench"]),
+];
+
+/// Replaces the flat list of commands in the top-level help with [`GROUPS`].
+pub(crate) fn with_groups(command: Command) -> Command {
+    let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
+    let heading = *command.get_styles().get_header();
+    for (title, names) in GROUPS {
+        let _ = writeln!(template, "{heading}{title}:{heading:#}");
+        for name in names {
+            let about = command.find_subcommand(name).and_then(Command::get_about);
+            let _ =
+                writeln!(template, "  {name:<12}  {}", about.map(ToString::to_string).unwrap_or_default());
+        }
+        template.push('\n');
+    }
+    command.help_template(format!("{template}{heading}Options:{heading:#}\n{{options}}{{after-help}}"))
+}
+
+/// Print a shell completion script
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate completions bash > ~/.local/share/bash-completion/completions/quorate
+  quorate completions fish > ~/.config/fish/completions/quorate.fish")]
+pub(crate) struct CompletionsArgs {
+    /// The shell to generate the script for
+    shell: Shell,
+}
+
+pub(crate) fn completions(
+    arguments: &CompletionsArgs,
+    command: &Command,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(arguments.shell, &mut without_hidden(command), "quorate", &mut script);
+    output.document(script)?;
+    Ok(ExitCode::Done)
+}
+
+/// Copies a command without its hidden subcommands, which the completion generators would offer.
+fn without_hidden(command: &Command) -> Command {
+    let name = clap::builder::Str::from(command.get_name().to_owned());
+    let visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    Command::new(name)
+        .about(command.get_about().cloned().unwrap_or_default())
+        .args(command.get_arguments().cloned())
+        .groups(command.get_groups().cloned())
+        .subcommands(visible.map(without_hidden))
+}
+
+/// Write a man page for every command
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  quorate man --out ~/.local/share/man/man1")]
+pub(crate) struct ManArgs {
+    /// The directory for the pages; it is created if needed
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+}
+
+pub(crate) fn man(ManArgs { out }: &ManArgs, command: Command) -> Result<ExitCode, Failure> {
+    fs::create_dir_all(out)
+        .and_then(|()| clap_mangen::generate_to(command, out))
+        .with_context(|| format!("cannot write the man pages to {}", out.display()))
+        .map_err(Failure::failed)?;
+    Ok(ExitCode::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::GROUPS;
+    use crate::CommandLine;
+
+    #[test]
+    fn every_visible_command_is_in_one_group_and_fits_on_one_line() {
+        let command = CommandLine::command();
+        let visible = || command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+        let mut names = Vec::from_iter(visible().map(clap::Command::get_name));
+        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        names.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(grouped, names);
+        for about in visible().filter_map(clap::Command::get_about) {
+            assert!(about.to_string().len() <= 84, "{about}");
+        }
+    }
+}
