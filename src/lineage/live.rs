@@ -359,11 +359,17 @@ impl Tracker {
             let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
             !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
         };
+        // LIVE-4: a race is certain despite missed events if none of them can have ended one of its runs.
+        let missed_at = self.missed_at.filter(|_| self.is_of_rules_3());
+        let may_have_ended = |side: &Side<'_>| {
+            let run = side.access.run;
+            !run.has_reported_end() && missed_at.is_some_and(|at| run.heard_at <= at)
+        };
         let search = Search { least: Confidence::Observed, is_live: true };
         races::find(&self.runs, search, flaws, |dataset, races, is_cut| {
             let (mut writers, mut stale, mut readers, mut unpooled) =
                 <(Sides, Sides, Sides, Sides)>::default();
-            for race in races {
+            for race in races.iter().filter(|race| !race.sides.iter().any(may_have_ended)) {
                 let is_new = is_new(race);
                 if !is_new && race.sides.iter().any(|side| side.access.to <= window.since) {
                     continue;

@@ -1,8 +1,8 @@
 //! Lineage at the monitor: events come in at the door, and gauges of the source `lineage` go into each window just before it closes.
 //!
 //! The rules are in [`quorate_lineage`]; here is what only a replica knows: its clock, its relays, its restarts. The door locks only the
-//! inbox, so it never waits for a window's analysis. Invariant: a window has this replica's hazard series only if it missed no event
-//! that they depend on.
+//! inbox, so it never waits for a window's analysis. Invariant: a hazard series is exact only if this replica missed no event
+//! that it depends on.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -278,7 +278,12 @@ impl Lineage {
         let is_partial = measured.is_partial || is_behind;
         analysis.tell(measured.flaws, is_partial);
         if is_partial {
-            measured.gauges.clear();
+            // Under rules 3 a certain race still counts. A relay that is behind may hold the end of any run.
+            let keeps_races = !is_behind && version(monitor.rules()) >= Version::Three;
+            measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
+            for gauge in &measured.gauges {
+                monitor.note_lower_bound(series(gauge.name, gauge.attributes.clone()));
+            }
         }
         for hazard in &measured.witnesses {
             let witness = hazard.to_string().replace("\n  ", "; ");
@@ -343,7 +348,7 @@ impl Analysis {
         match (self.was_partial, is_partial) {
             (false, true) => tracing::warn!(
                 target: LOG_TARGET,
-                "lineage events may be missing; this replica reports no hazard series meanwhile"
+                "lineage events may be missing; until the runs that were open have ended or reported again, this replica reports only certain races"
             ),
             (true, false) => tracing::info!(target: LOG_TARGET, "lineage is complete again"),
             (false, false) | (true, true) => {}
@@ -354,6 +359,13 @@ impl Analysis {
 
 fn text<'a>(selector: &'a Selector, attribute: &str) -> Option<&'a str> {
     if let Some(AttributeValue::Text(text)) = selector.attributes.get(attribute) { Some(text) } else { None }
+}
+
+/// Returns whether a gauge shows a race on a data set.
+fn is_race(gauge: &Gauge) -> bool {
+    gauge.value > 0
+        && gauge.name != UNKNOWN_METRIC
+        && gauge.attributes.iter().any(|(key, _)| *key == "dataset")
 }
 
 fn series(name: &str, attributes: GaugeAttributes) -> SeriesKey {

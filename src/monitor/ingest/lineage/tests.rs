@@ -219,3 +219,15 @@ async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
         assert_eq!(closed.unseen.unheard.is_empty().then_some(bounds), expected, "{response}");
     }
 }
+
+#[tokio::test]
+async fn a_race_between_later_runs_counts_while_lineage_is_partial() {
+    let monitor = spawn(Rules::NEWEST);
+    post(&monitor, &start(1, "old", REBUILD), None).await;
+    post(&monitor, &json!("x".repeat(MAX_BODY_BYTES)), None).await;
+    post(&monitor, &json!([start(21, "a", REBUILD), start(31, "b", REBUILD)]), None).await;
+    for (second, expected) in [(30, None), (40, None), (50, Some(2))] {
+        let closed = monitor.close(ending_at(second)).await.expect("it is open");
+        assert_eq!((writers(&closed), closed.unseen.unheard.len()), (expected, 1), "at {second} s");
+    }
+}
