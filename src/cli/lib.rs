@@ -41,7 +41,7 @@ Examples:
   quorate stop --all --operator-key operator.key
       emergency stop: no agent applies a new plan until `quorate resume`
 
-Run `quorate COMMAND --help` for details. New users start with docs/tutorial.md.
+Run `quorate COMMAND --help` for details.
 
 Exit codes:
   0 done, 1 failed, 2 usage, 3 degraded, 4 refused (verification, permission), 78 configuration";

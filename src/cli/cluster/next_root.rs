@@ -24,9 +24,15 @@ use super::{
 };
 use crate::{
     ExitCode, Failure,
-    common::{cluster::read_root, operator::ReplicaArguments, protocol, roots::obstacle, runtime::wait_for},
+    common::{
+        cluster::read_root,
+        operator::ReplicaArguments,
+        protocol,
+        roots::obstacle,
+        runtime::wait_for,
+        signing::{digits, read_draft, refused, sign_into},
+    },
     output::Output,
-    setup::root::{digits, read_draft, refused, sign_into},
 };
 use quorate_config::{ReplicaFlags, draft::Draft, key_file::read_secret_key};
 use quorate_documents::root::VerifiedRoot;

@@ -7,5 +7,6 @@ pub(super) mod protocol;
 pub(super) mod reach;
 pub(super) mod roots;
 pub(super) mod runtime;
+pub(crate) mod signing;
 pub(super) mod table_file;
 pub(super) mod words;

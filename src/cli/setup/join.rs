@@ -10,11 +10,11 @@ use std::{
 
 use serde::Serialize;
 
-use super::{init::listens_at, root::read_draft};
+use super::init::listens_at;
 use crate::{
     ExitCode, Failure,
     cluster::draft::failure,
-    common::{cluster::read_root, roots::expired},
+    common::{cluster::read_root, roots::expired, signing::read_draft},
     output::Output,
 };
 use quorate_config::{Completion, PolicyFile, founding::ReplicaFile, key_file::read_secret_key, policy_text};

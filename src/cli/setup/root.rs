@@ -3,7 +3,7 @@
 //! It asks nobody. Invariant: an owner signs only what has the fingerprint that it was given by hand.
 
 use std::{
-    fmt, fs, io,
+    fmt,
     path::{Path, PathBuf},
 };
 
@@ -12,16 +12,19 @@ use serde::Serialize;
 use crate::{
     ExitCode, Failure,
     cluster::{draft::failure, next_root},
-    common::{cluster::read_envelope, roots::expired},
+    common::{
+        cluster::read_envelope,
+        roots::expired,
+        signing::{digits, read_draft, refused, sign_into, spaced},
+    },
     output::Output,
 };
-use quorate_config::{draft::Draft, key_file::read_secret_key};
+use quorate_config::key_file::read_secret_key;
 use quorate_documents::{
     genesis::Genesis,
     policy::Target,
     root::{Root, VerifiedRoot},
 };
-use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::{CommitteeSize, Digest, Envelope, Utc, from_strict_json};
 
 const EXAMPLES: &str = "\
@@ -74,19 +77,6 @@ enum What {
     },
 }
 
-pub(crate) fn digits(text: &str) -> Result<String, String> {
-    let digits: String = text.to_lowercase().chars().filter(|digit| !digit.is_whitespace()).collect();
-    let is_one = digits.len() == FINGERPRINT_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    if is_one {
-        Ok(digits)
-    } else {
-        Err(format!("a fingerprint has {FINGERPRINT_DIGITS} hexadecimal digits"))
-    }
-}
-
-/// Of 128 bits: nobody makes another root with the same.
-const FINGERPRINT_DIGITS: usize = 32;
-
 /// Runs the command.
 ///
 /// # Errors
@@ -136,38 +126,6 @@ fn sign(
     Ok(ExitCode::Done)
 }
 
-/// Has an owner sign a root that has the fingerprint that it was given by hand, beside those who have in the file.
-pub(crate) fn sign_into(
-    file: &Path,
-    root: &Root,
-    fingerprint: &str,
-    sign: impl FnOnce(Option<&Envelope>) -> Result<Envelope, Failure>,
-) -> Result<Envelope, Failure> {
-    let own = Digest::of(&root.to_bytes()).to_string();
-    if !own.starts_with(fingerprint) {
-        let error = anyhow::anyhow!("the draft gives a root with another fingerprint, {}", spaced(&own));
-        return Err(Failure::refused(error).next("look at what has changed, and compare again"));
-    }
-    if let Some(why) = expired(root) {
-        return Err(
-            refused(file, why).next("set a later `expires` in the draft, and compare the fingerprint again")
-        );
-    }
-    let earlier = match fs::read(file) {
-        Ok(bytes) => {
-            Some(Envelope::from_json(&text_file::to_utf8(bytes)).map_err(|error| refused(file, error))?)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => {
-            return Err(Failure::failed(anyhow::Error::new(error).context(file.display().to_string())));
-        }
-    };
-    let envelope = sign(earlier.as_ref())?;
-    replace_file(file, &envelope.to_json())
-        .map_err(|error| Failure::failed(anyhow::Error::new(error).context(file.display().to_string())))?;
-    Ok(envelope)
-}
-
 fn check(file: &Path, output: Output) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified(file)?;
     let signed = Signed::of(file, &root, &envelope);
@@ -181,26 +139,11 @@ fn check(file: &Path, output: Output) -> Result<ExitCode, Failure> {
     Ok(ExitCode::Done)
 }
 
-pub(crate) fn read_draft(file: &Path) -> Result<Draft, Failure> {
-    let draft = Draft::read(file).map_err(Failure::configuration)?;
-    draft.ok_or_else(|| Failure::failed(anyhow::anyhow!("{}: there is no such file", file.display())))
-}
-
 fn read_unverified(file: &Path) -> Result<(Root, Envelope), Failure> {
     let bytes = read_envelope(file)?;
     let envelope = Envelope::from_json(&bytes).map_err(|error| refused(file, error))?;
     let root = from_strict_json(envelope.unverified_body()).map_err(|error| refused(file, error))?;
     Ok((root, envelope))
-}
-
-pub(crate) fn refused(file: &Path, error: impl fmt::Display) -> Failure {
-    Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
-}
-
-/// In groups of four, as people read them aloud.
-pub(crate) fn spaced(digest: &str) -> String {
-    let digits: Vec<char> = digest.chars().take(FINGERPRINT_DIGITS).collect();
-    digits.chunks(4).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join(" ")
 }
 
 #[derive(Serialize)]

@@ -11,9 +11,8 @@ use super::{
 use crate::{
     ExitCode, Failure,
     cluster::draft::{failure, new_draft},
-    common::roots::obstacle,
+    common::{roots::obstacle, signing::spaced},
     output::Output,
-    setup::root::spaced,
 };
 use quorate_api::{OutdatedAgents, client::Surroundings};
 use quorate_config::draft::Draft;
