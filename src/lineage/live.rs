@@ -33,6 +33,7 @@ use crate::{
     races::{self, Race, Search, Side},
     rows::Key,
     run::{MAX_DELAY, Run, Runs},
+    sql::Write,
     statements,
     unknown::{self, Doubts},
 };
@@ -140,6 +141,8 @@ pub struct History {
     pub(crate) links: Links,
     /// The races among the runs in memory, as of the last window.
     counted: BTreeSet<Key>,
+    /// The last time up to which events may have been missed. It outlasts the time in which lineage is partial.
+    last_loss: UnixMillis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -226,6 +229,7 @@ impl Tracker {
     /// Notes that events from up to this time may have been missed.
     pub fn miss(&mut self, at: UnixMillis) {
         self.missed_at = self.missed_at.max(Some(at));
+        self.runs.1.history.last_loss = self.runs.1.history.last_loss.max(at);
     }
 
     /// Counts the events from before `now`, and measures the time since the last call.
@@ -242,20 +246,18 @@ impl Tracker {
             let owners =
                 window.news.iter().filter_map(|key| statements::owner(&self.runs, self.runs.0.get(key)?));
             window.news.extend(Vec::from_iter(owners.map(|owner| owner.name.key)));
-            let doubts = Doubts {
-                runs: &self.runs,
-                news: &window.news,
-                now: self.now,
-                forgotten_until: self.forgotten_until,
-            };
-            window.unknown.extend(doubts.datasets().chain(unknown::resources(&self.steps)));
-            if doubts.has_unattributed_loss() {
+            window.unknown.extend(unknown::resources(&self.steps));
+            if self.doubts(&window.news).has_unattributed_loss() {
                 self.miss(since);
             }
         }
         let mut measured = Measured { is_partial: self.is_partial(since), ..Measured::default() };
         if !self.has_events {
             return measured;
+        }
+        if self.is_of_rules_3() {
+            // After `is_partial`, which may leave runs out.
+            window.unknown.extend(self.doubts(&window.news).datasets());
         }
         self.runs.note_flaws(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
@@ -289,11 +291,30 @@ impl Tracker {
         measured
     }
 
+    const fn doubts<'a>(&'a self, news: &'a BTreeSet<Key>) -> Doubts<'a> {
+        Doubts { runs: &self.runs, news, now: self.now, forgotten_until: self.forgotten_until }
+    }
+
+    /// Returns whether missed events may have ended a run, or held the SQL of a dbt model (LIVE-4). Its races are then not certain.
+    fn is_uncertain(&self, side: &Side<'_>) -> bool {
+        let (run, last_loss) = (side.access.run, self.runs.1.history.last_loss);
+        let may_have_ended = !run.has_reported_end() && self.missed_at.is_some_and(|at| run.heard_at <= at);
+        let may_lack_sql = side.access.from <= last_loss
+            && side.access.how() == Some(Write::Unknown)
+            && run.facts.script.is_none()
+            && statements::is_dbt_writer(run);
+        self.is_of_rules_3() && (may_have_ended || may_lack_sql)
+    }
+
     fn add(&mut self, mut event: Event, window: &mut Window) {
         let (key, at) = (event.run.key, event.at());
         match &event.content {
-            Content::Run(phase, _) => {
+            Content::Run(phase, facts) => {
                 let known = self.runs.0.get(&key);
+                // A run that reports late may have overlapped the runs of missed events.
+                if self.is_of_rules_3() && known.is_none() && at <= self.runs.1.history.last_loss {
+                    window.unknown.extend(facts.mentions.iter().map(|mention| mention.dataset.clone()));
+                }
                 if known.is_none() && at <= self.forgotten_until {
                     if !self.is_of_rules_3() {
                         return;
@@ -345,33 +366,34 @@ impl Tracker {
     fn count_races(&mut self, window: &mut Window, measured: &mut Measured) {
         let Measured { flaws, witnesses, .. } = measured;
         let (before, mut counted) = (&self.runs.1.history.counted, BTreeSet::new());
-        let mut is_new = |race: &Race<'_>| {
+        let mut is_new = |race: &Race<'_>, is_uncertain: bool| {
             let [one, other] = race.sides.map(|side| (side.access.run.name.key, side.access.spelling));
             let has_news = window.news.contains(&one.0) || window.news.contains(&other.0);
             if !self.runs.is_of_rules_3() {
                 return has_news;
             }
             let id = Key::of(&(one.min(other), one.max(other), race.kind as u8));
-            if counted.len() < MAX_COUNTED {
+            if counted.len() < MAX_COUNTED && (!is_uncertain || before.contains(&id)) {
                 counted.insert(id);
             }
             // Any run can reveal a race between two others. But forgetting a run can invent one, and so can a full history.
             let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
             !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
         };
-        // LIVE-4: a race is certain despite missed events if none of them can have ended one of its runs.
-        let missed_at = self.missed_at.filter(|_| self.is_of_rules_3());
-        let may_have_ended = |side: &Side<'_>| {
-            let run = side.access.run;
-            !run.has_reported_end() && missed_at.is_some_and(|at| run.heard_at <= at)
-        };
         let search = Search { least: Confidence::Observed, is_live: true };
         races::find(&self.runs, search, flaws, |dataset, races, is_cut| {
             let (mut writers, mut stale, mut readers, mut unpooled) =
                 <(Sides, Sides, Sides, Sides)>::default();
-            for race in races.iter().filter(|race| !race.sides.iter().any(may_have_ended)) {
-                let is_new = is_new(race);
-                if !is_new && race.sides.iter().any(|side| side.access.to <= window.since) {
+            for race in races {
+                let is_uncertain = race.sides.iter().any(|side| self.is_uncertain(side));
+                let is_new = is_new(race, is_uncertain);
+                let is_past = race.sides.iter().any(|side| side.access.to <= window.since);
+                if is_uncertain {
+                    let has_news =
+                        race.sides.iter().any(|side| window.news.contains(&side.access.run.name.key));
+                    window.unknown.extend((has_news || !is_past).then(|| dataset.clone()));
+                }
+                if is_uncertain || is_past && !is_new {
                     continue;
                 }
                 if is_new && witnesses.len() < MAX_WITNESSES {

@@ -18,15 +18,17 @@ const OUTER_COMMANDS: [&str; 2] = ["table_as_select", "save_into_data_source_com
 /// The starts of the names that dbt's structured logs give the jobs that write.
 const DBT_WRITERS: [&str; 3] = ["model.", "seed.", "snapshot."];
 
+pub(crate) fn is_dbt_writer(run: &Run) -> bool {
+    run.facts.parent.is_some() && DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start))
+}
+
 /// Returns whether a run's children may still report the statement with which it writes.
 pub(crate) fn awaits_sql(runs: &Runs, run: &Run, has_statements: bool) -> bool {
-    let is_dbt =
-        || run.facts.parent.is_some() && DBT_WRITERS.iter().any(|start| run.name.job.starts_with(start));
     runs.is_of_rules_3()
         && run.end().is_none()
         && run.facts.script.is_none()
         && run.facts.task.is_none()
-        && (has_statements || is_dbt())
+        && (has_statements || is_dbt_writer(run))
 }
 
 /// Returns the run whose data sets a run's SQL works on, if that is its parent.

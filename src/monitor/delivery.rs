@@ -44,7 +44,8 @@ impl<S: Clone + Default + Ord> Carried<S> {
     /// Records that a source is in use. Returns `None` if a heartbeat has no space to list it.
     fn carry(&mut self, source: &str, now: UnixMillis) -> Option<&mut Source<S>> {
         if !self.sources.contains_key(source) && self.sources.len() < MAX_CARRIED {
-            self.sources.extend(SourceId::new(source).map(|source| (source, Source::default())));
+            let new = Source { missed_at: self.unlisted_missed_at, ..Source::default() };
+            self.sources.extend(SourceId::new(source).map(|source| (source, new)));
         }
         let source = self.sources.get_mut(source)?;
         source.carried_at = now;

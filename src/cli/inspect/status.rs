@@ -55,7 +55,7 @@ pub struct Arguments {
     /// Show what each replica depends on, and whether it answers
     #[arg(long = "dependencies", alias = "edges")]
     edges: bool,
-    /// With --dependencies: a relay, or an agent that runs with --http, whose edges are shown too; once for each
+    /// With --dependencies: a relay, or an agent that runs with --http, whose dependencies are shown too; once for each
     #[arg(long = "also", alias = "beside", value_name = "URL", requires = "edges")]
     beside: Vec<String>,
     /// First wait until every replica is ready and has reported a whole window, at most so many seconds: for rolling restarts

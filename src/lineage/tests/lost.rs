@@ -244,3 +244,22 @@ fn a_dbt_command_may_send_even_its_start_at_its_end() {
         );
     }
 }
+
+#[test]
+fn missed_events_neither_hide_nor_invent_nor_repeat_a_race() {
+    let model = |name: &str| start(1, name, "").with("job.facets", json!({})).within("dbt");
+    let mut replica = Replica::new();
+    replica.post(
+        1,
+        &[model("model.a"), model("model.b"), on_u(start(1, "c", "")), on_u(start(1, "d", "")), end(2, "d")],
+    );
+    assert_eq!(replica.close(10).witnesses.len(), 1);
+    replica.tracker.miss(at(15));
+    replica.close(20);
+    replica.post(25, &[end(25, "model.a"), end(25, "model.b"), end(25, "c")]);
+    let measured = replica.close(30);
+    assert_eq!((sum(&measured, "writers_at_once"), unknown(&measured)), (0, vec!["shop.public.t"]));
+    assert_eq!(replica.unknown(40), "");
+    replica.post(45, &[on_u(start(12, "late", "")), end(14, "late")]);
+    assert_eq!(replica.unknown(50), "u");
+}

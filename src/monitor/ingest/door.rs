@@ -289,6 +289,10 @@ impl Door {
         let (body, room) = match read {
             Ok(read) => read,
             Err(Unread::NoRoom) => return self.turn_away(form, client, speaker),
+            // A relay takes 400 for an invalid event, and would not send this body again.
+            Err(Unread::Broken(_)) if form == Form::Lineage && client.is_relay() => {
+                return self.turn_away(form, client, speaker);
+            }
             Err(unread @ (Unread::TooLarge | Unread::Broken(_) | Unread::TooSlow)) => {
                 let (status, why) = answer_to(&unread);
                 return refused(status, why);
