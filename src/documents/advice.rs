@@ -1,35 +1,36 @@
-//! Advice: the plan that a policy in shadow would have made. Replicas certify it like a plan, so that a quorum stands behind
-//! it, and nobody applies it.
+//! Advice: the plan that a policy in shadow mode would have issued. A quorum certifies it like a plan, but it
+//! is never applied.
 //!
-//! Its body is that plan's, and its type is its own: the signatures cover the type, so no verifier of plans takes it.
-//! Invariant: a [`Certified<Advice>`](crate::certified::Certified) never becomes a certified plan.
+//! It has the same body as the plan but a different DSSE type. Signatures cover the type, so advice never
+//! verifies as a plan. Invariant: a [`Certified<Advice>`](crate::certified::Certified) never becomes a
+//! certified plan.
 
 use serde::{Deserialize, Serialize};
 
 use crate::plan::Plan;
 
-/// The DSSE type of an advice.
+/// The DSSE type of an advice document.
 pub const ADVICE_TYPE: &str = "application/vnd.quorate.advice.v1+json";
 
-/// The plan that a policy would have made.
+/// The plan that a policy in shadow mode would have issued.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Advice(Plan);
 
 impl Advice {
-    /// Advises what the plan says.
+    /// Wraps a plan as advice.
     #[must_use]
     pub const fn new(plan: Plan) -> Self {
         Self(plan)
     }
 
-    /// What the policy would have done.
+    /// Returns the plan that the policy would have issued.
     #[must_use]
     pub const fn plan(&self) -> &Plan {
         &self.0
     }
 
-    /// The canonical bytes: what replicas sign.
+    /// Returns the canonical bytes that replicas sign.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.0.to_bytes()

@@ -1,5 +1,6 @@
-//! [`Certified`]: a document body that a quorum of the committee has signed. Whatever comes from outside is verified to
-//! become one, so code that publishes or applies an uncertified plan does not compile.
+//! [`Certified`] wraps a document that a quorum of the committee has signed. External input becomes
+//! `Certified` only through verification, so code that publishes or applies an uncertified plan does not
+//! compile.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -12,13 +13,13 @@ use quorate_types::{Committee, Digest, Envelope, EnvelopeError, Epoch, KeyId, fr
 
 /// A document that a quorum certifies.
 pub trait QuorumDocument: DeserializeOwned + Serialize {
-    /// The DSSE type.
+    /// The document's DSSE payload type.
     const TYPE: &'static str;
-    /// The cluster that the body names.
+    /// Returns the cluster ID in the document's body.
     fn cluster(&self) -> Digest;
-    /// The epoch that the body names.
+    /// Returns the epoch in the document's body.
     fn epoch(&self) -> Epoch;
-    /// The format's version that the body names.
+    /// Returns the format version in the document's body.
     fn version(&self) -> u32;
 }
 
@@ -70,47 +71,47 @@ pub struct Certified<T> {
     envelope: Envelope,
 }
 
-/// Why a document is not certified.
+/// An error from verifying a certified document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// The envelope is refused: its size, form, type or signatures.
+    /// The envelope has an invalid size, encoding, type or signature.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// A quorum signed bytes that are not such a document.
+    /// A quorum signed the body, but it is not a valid document of this type.
     #[error("the body is malformed: {0}")]
     Body(String),
-    /// It belongs to another cluster.
+    /// The document belongs to another cluster.
     #[error("the document belongs to cluster {got}, not to {expected}")]
     WrongCluster {
-        /// The cluster in the body.
+        /// The cluster ID in the document.
         got: Digest,
-        /// The cluster of the root.
+        /// The cluster ID of the trusted root.
         expected: Digest,
     },
-    /// It belongs to another epoch.
+    /// The document belongs to another epoch.
     #[error("the document belongs to epoch {got}, not to {expected}")]
     WrongEpoch {
-        /// The epoch in the body.
+        /// The epoch in the document.
         got: Epoch,
-        /// The epoch of the root.
+        /// The epoch of the trusted root.
         expected: Epoch,
     },
 }
 
 impl<T: QuorumDocument> Certified<T> {
-    /// Verifies an envelope's JSON against the committee: size, form, type, a quorum of distinct keys,
-    /// then the body itself, its cluster and its epoch.
+    /// Verifies a JSON envelope against the committee. Checks its size, encoding, type and quorum of distinct
+    /// signers, and then the body, its cluster and its epoch.
     ///
     /// # Errors
-    /// [`CertificateError`] says which check failed.
+    /// Returns a [`CertificateError`] for the check that failed.
     pub fn verify(envelope_bytes: &[u8], committee: &Committee) -> Result<Self, CertificateError> {
         Self::verify_envelope(Envelope::from_json(envelope_bytes)?, committee)
     }
 
-    /// As [`Self::verify`], for a document of any of these committees' epochs.
+    /// Verifies an envelope like [`Self::verify`], but accepts a document from any of these committees.
     ///
     /// # Errors
-    /// [`CertificateError`] says which check failed with the first of them.
+    /// Returns the [`CertificateError`] for the first committee if no committee matches.
     pub fn verify_of_any<'a>(
         envelope_bytes: &[u8],
         committees: impl Iterator<Item = &'a Committee>,
@@ -126,10 +127,10 @@ impl<T: QuorumDocument> Certified<T> {
         Err(first.unwrap_or(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }.into()))
     }
 
-    /// As [`Self::verify`], for an envelope that is already decoded.
+    /// Verifies an already decoded envelope like [`Self::verify`].
     ///
     /// # Errors
-    /// [`CertificateError`] says which check failed.
+    /// Returns a [`CertificateError`] for the check that failed.
     pub fn verify_envelope(envelope: Envelope, committee: &Committee) -> Result<Self, CertificateError> {
         let keys = committee.iter().map(|(_, key)| key);
         let signed = envelope.verify(T::TYPE, keys, committee.size().quorum())?;
@@ -150,25 +151,25 @@ impl<T: QuorumDocument> Certified<T> {
         Ok(Self { document, digest: Digest::of(&signed.body), signers: signed.signers, envelope })
     }
 
-    /// The document.
+    /// Returns the verified document.
     #[must_use]
     pub const fn document(&self) -> &T {
         &self.document
     }
 
-    /// SHA-256 of the body.
+    /// Returns the SHA-256 digest of the document's body.
     #[must_use]
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Whose signatures it carries, in the order of key identifiers.
+    /// Returns the key IDs of the signers, in ascending order.
     #[must_use]
     pub fn signers(&self) -> &[KeyId] {
         &self.signers
     }
 
-    /// The envelope it came in.
+    /// Returns the envelope that contained the document.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
@@ -244,7 +245,7 @@ mod tests {
         assert!(Certified::<Plan>::verify(&envelope, &committee()).is_err_and(is_of_another_type));
         let envelope = seal(PLAN_TYPE, plan.to_bytes(), &keys);
         assert!(Certified::<Advice>::verify(&envelope, &committee()).is_err_and(is_of_another_type));
-        // Nor do the signatures fit when the type is changed.
+        // Changing the envelope's type invalidates the signatures.
         let envelope = String::from_utf8(seal(ADVICE_TYPE, advice.to_bytes(), &keys)).expect("JSON");
         let renamed = envelope.replace(ADVICE_TYPE, PLAN_TYPE);
         assert_ne!(renamed, envelope);

@@ -1,4 +1,4 @@
-//! A finding: a symptom that analysis sees, with its evidence.
+//! Findings: symptoms that the analyze stage detected, with the supporting values.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -7,16 +7,17 @@ use strum::{IntoStaticStr, VariantArray};
 
 use quorate_types::{CycleNumber, Digest, Quantity, TargetId, UnixMillis, WindowIndex};
 
-/// The open end of an interval (rules 3): 10^20. It exceeds every threshold, and leaves expressions room to compute with it.
+/// The value that marks an open end of an interval (rules 3): 10^20. It exceeds every threshold, but is small
+/// enough for expressions to compute with.
 pub const UNBOUNDED: Quantity = Quantity::from_nanos(10_i128.pow(29));
 
-/// What the quorum can say of an indicator. While no more than f reports are wrong or missing, both ends lie between honest values
-/// (MERGE-6).
+/// The range of possible values of an indicator, merged from the replicas' reports. If at most f reports are
+/// wrong or missing, both ends are within the range of honest values (MERGE-6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Interval {
     /// The smallest value that may be true.
     pub low: Quantity,
-    /// The trimmed median: what running states of detectors advance on.
+    /// The trimmed median of the reported values. Stateful detectors update their state with it.
     pub median: Quantity,
     /// The largest value that may be true.
     pub high: Quantity,
@@ -72,7 +73,7 @@ impl Interval {
         Self { low: self.low.min(Quantity::ZERO.minus(UNBOUNDED)), ..self }
     }
 
-    /// All sums of a point of each.
+    /// Adds two intervals. The result contains every sum of one value from each.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self {
@@ -88,7 +89,7 @@ impl fmt::Display for Interval {
         if self.low == self.high {
             return write!(f, "{}", self.low);
         }
-        // A bucket starts one billionth above its lower bound, and people know it by that bound.
+        // A bucket starts one billionth above its exclusive lower bound. Display the bound itself.
         let is_exclusive = self.low.as_nanos().rem_euclid(1_000) == 1;
         let low = self.low.minus(Quantity::from_nanos(is_exclusive.into()));
         match (self.is_open_below(), self.is_open_above()) {
@@ -108,7 +109,7 @@ impl fmt::Display for Claim {
     }
 }
 
-/// What kind of symptom it is.
+/// The kind of symptom that a finding reports.
 #[derive(
     Clone,
     Copy,
@@ -124,62 +125,64 @@ impl fmt::Display for Claim {
 )]
 #[strum(serialize_all = "kebab-case")]
 pub enum Symptom {
-    /// A value is past its threshold for every choice of points in its interval.
+    /// The whole interval of a value is past its threshold.
     Threshold,
-    /// An indicator has no samples for longer than it may.
+    /// An indicator has had no samples for longer than the policy allows.
     Absence,
     /// The reading is a range, and the symptom holds for only part of it.
     Disputed,
     /// The window closed without a quorum of reports.
     Unconfirmed,
-    /// Windows passed that nobody reported.
+    /// Windows passed without a report from any replica.
     Gap,
-    /// How many slots a load asks for, by a capacity model: it is found in every window.
+    /// A capacity model's estimate of the slots that the load needs. It is produced in every window.
     Capacity,
-    /// A value that is unlike every earlier one, alone or beside the mean of the last ones.
+    /// A value is unlike every earlier one, either by itself or in combination with the mean of the recent
+    /// values.
     Novelty,
-    /// A value that level and trend did not predict.
+    /// A value differs from the Holt (level and trend) forecast.
     Holt,
-    /// A value outside of the range of all earlier ones.
+    /// A value is outside the range of all earlier values.
     Range,
-    /// A level that has moved.
+    /// The series has shifted to a new level.
     LevelShift,
-    /// An error budget that is used up too fast.
+    /// An error budget is being consumed too fast.
     BurnRate,
-    /// A limit that is reached soon.
+    /// The series is forecast to reach a limit soon.
     Limit,
-    /// Nothing is completed while work waits.
+    /// No work is completing although there is a backlog.
     Stall,
-    /// A detector found something, after so many other findings of its kind within an hour that nobody would read it.
+    /// A detector's finding was suppressed because the hourly budget for its kind is exhausted.
     Withheld,
-    /// An expression holds for every choice of points in its series' intervals.
+    /// An expression is true for all values in the intervals of its series.
     Expression,
     /// The policy's input has been disputed, unconfirmed or missing for so long that its fallback is due.
     Blind,
-    /// A target's series say otherwise than its agent.
+    /// A target's metrics contradict the state that its agent reported.
     Contradicted,
-    /// A value farther from the series' level than values usually are.
+    /// A value is unusually far from the series' level.
     Outlier,
 }
 
-/// What a finding lets one rely on.
+/// How reliable a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Certainty {
-    /// The symptom is there for every choice of points in the intervals.
+    /// The symptom holds for all values in the intervals.
     Proven,
-    /// It is there for some choices and not for others.
+    /// The symptom holds for only some values in the intervals.
     Disputed,
-    /// What would tell was not seen.
+    /// The data needed to decide is missing.
     Unseen,
-    /// It was seen, by a detector that finds too much or where an agent says otherwise.
+    /// The symptom was observed, but its detector has raised too many findings, or an agent reports
+    /// otherwise.
     Doubtful,
 }
 
 impl Symptom {
-    /// All of them.
+    /// All symptom kinds.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// What a finding of it lets one rely on.
+    /// Returns how reliable a finding with this symptom is.
     #[must_use]
     pub const fn certainty(self) -> Certainty {
         match self {
@@ -201,17 +204,17 @@ impl Symptom {
         }
     }
 
-    /// Its name in events, the database and accounts.
+    /// Returns the symptom's name as used in events, the database and explanations.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// What an agent says of its target, and by which series it is contradicted.
+/// An agent's receipt for a target, together with the series that contradict it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 pub struct Claim {
-    /// The target.
+    /// The target that the receipt is about.
     pub target: TargetId,
     /// The sequence number of the plan that the receipt is about.
     pub seq: CycleNumber,
@@ -224,23 +227,25 @@ pub struct Claim {
 /// A symptom with its interval of evidence.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Finding {
-    /// The policy whose condition it meets; `None` for findings about the loop itself or a claim.
+    /// The policy whose condition was met, or `None` for a finding about the control loop itself or about an
+    /// agent's receipt.
     pub policy: Option<String>,
-    /// What is contradicted; `None` for all other findings.
+    /// The contradicted receipt, or `None` for any other kind of finding.
     pub claim: Option<Box<Claim>>,
-    /// What it is.
+    /// The kind of symptom.
     pub symptom: Symptom,
-    /// The window in which it was seen.
+    /// The window in which the symptom was detected.
     pub window: WindowIndex,
-    /// Since when, in agreed time.
+    /// The start of the symptom, in agreed time.
     pub since: UnixMillis,
-    /// What was seen; `None` where the symptom is that nothing was.
+    /// The observed value, or `None` if the symptom is missing data.
     pub observed: Option<Interval>,
-    /// Against what: the threshold, the longest allowed silence in seconds, or the slots that an agent claims.
+    /// The reference value: the threshold, the longest allowed silence in seconds, or the slots that an agent
+    /// reported.
     pub against: Option<Quantity>,
 }
 
-/// The symptom with what was seen, against what.
+/// Formats the symptom, the observed value and the reference value.
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.symptom.as_str())?;

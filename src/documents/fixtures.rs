@@ -1,5 +1,5 @@
-//! Documents for tests: one small cluster of four replicas, four owners, three operators and one agent, whose keys are
-//! made from fixed seeds. Nothing here is compiled outside tests.
+//! Test fixtures: documents for a small cluster with four replicas, four owners, three operators and one
+//! agent. All keys come from fixed seeds. This module is compiled only for tests.
 
 use crate::{
     certified::Certified,
@@ -22,7 +22,7 @@ use quorate_types::{
     SecretKey, Shard, SignedStatement, TargetId, UnixMillis, WindowIndex, pae,
 };
 
-/// Agreed time at which the fixture's plan is issued.
+/// The agreed time at which the fixture plan is issued.
 pub(crate) const ISSUED_AT: UnixMillis = UnixMillis::new(1_000_000);
 
 pub fn replica_keys() -> Vec<SecretKey> {
@@ -33,7 +33,7 @@ pub fn owner_keys() -> Vec<SecretKey> {
     (11..=14).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
 }
 
-/// The keys of ana, who acts for owner-0, and of bea and bob, who act for owner-1.
+/// Returns the keys of ana, an operator of owner-0, and of bea and bob, operators of owner-1.
 pub fn operator_keys() -> Vec<SecretKey> {
     (31..=33).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
 }
@@ -46,7 +46,7 @@ pub fn target() -> TargetId {
     TargetId::new("extract_pool").expect("a valid name")
 }
 
-/// A policy without an action.
+/// Returns a policy without an action.
 pub fn finding_policy(name: &str) -> Policy {
     let selector = Selector { source: None, name: "queue".to_owned(), attributes: Attributes::new() };
     Policy {
@@ -59,7 +59,7 @@ pub fn finding_policy(name: &str) -> Policy {
     }
 }
 
-/// Evidence of two reports on window 7 by the replica at this place.
+/// Returns evidence that the replica at index `place` signed two different reports for window 7.
 pub fn double_report(place: u16) -> Evidence {
     let (replica, window) = (ReplicaIndex::new(place), WindowIndex::new(7));
     let signed = |missed| {
@@ -71,7 +71,7 @@ pub fn double_report(place: u16) -> Evidence {
     Evidence::contradiction(replica, signed(Missed::Nothing), signed(Missed::Anything))
 }
 
-/// An envelope's JSON with these signatures.
+/// Signs a body with each of `signers` and returns the envelope as JSON.
 pub fn seal(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
     let bytes = pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
@@ -121,7 +121,7 @@ pub fn root() -> Root {
     }
 }
 
-/// The root that follows, with the same members.
+/// Returns the root for epoch 2, with the same members as the first.
 pub fn next_root() -> Root {
     let first = root();
     let (cluster, mut replicas) = (Digest::of(&first.to_bytes()), first.replicas.clone());
@@ -140,7 +140,8 @@ pub fn roots() -> Roots {
     Roots::new(verified_root())
 }
 
-/// The root's operators, where two owners decide: all for whom one acts.
+/// Returns the root's operators with a threshold of two owners. Only two owners have operators, so both must
+/// sign.
 pub fn operators() -> Operators {
     let root = verified_root();
     let operators: Vec<Operator> = root.operators().iter().map(|(_, operator)| operator.clone()).collect();
@@ -153,7 +154,7 @@ pub fn committee() -> Committee {
     verified_root().committee().clone()
 }
 
-/// Plan 37: from 3 slots to 6, to be applied within 900 s.
+/// Returns plan 37, which changes the target from 3 to 6 slots and expires after 900 s.
 pub fn plan() -> Plan {
     Plan {
         v: 1,
@@ -189,12 +190,12 @@ pub fn certified_plan(plan: &Plan) -> Certified<Plan> {
         .expect("the fixture verifies")
 }
 
-/// A head of shard 0 that names [`plan`] as the newest, derived one second after the plan.
+/// Returns a head for shard 0 that lists [`plan`] as the newest plan, dated one second after it.
 pub fn head(number: u64, mode: Mode) -> Head {
     head_of(number, mode, &plan())
 }
 
-/// A head of shard 0 that names this plan as the newest.
+/// Returns a head for shard 0 that lists the given plan as the newest.
 pub fn head_of(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head {
         v: 1,
@@ -221,7 +222,7 @@ pub fn certified_head(head: &Head) -> Certified<Head> {
         .expect("the fixture verifies")
 }
 
-/// The agent's account of refusing [`plan`] over a precondition.
+/// Returns a receipt in which the agent refuses [`plan`] because its precondition failed.
 pub fn receipt() -> Receipt {
     Receipt {
         v: 1,

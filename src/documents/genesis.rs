@@ -1,4 +1,4 @@
-//! What a cluster starts from: its parameters, targets and policies. The first root commits to its digest.
+//! The genesis: a cluster's initial parameters, targets and policies. The first root commits to its digest.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use serde::{Deserialize, Serialize};
@@ -21,67 +21,72 @@ pub use policies::{
     MAX_WITNESSES, asked_policy, check_capacity, check_detection, check_fallback, check_over, check_witness,
 };
 
-/// The most targets a genesis may have: all shards that a shard's number can name, of 16 bits.
+/// The maximum number of targets in a genesis. It fills every shard that a 16-bit shard number can address.
 pub const MAX_TARGETS: usize = SHARD_TARGETS << 16;
-/// The most policies that a genesis may declare. A template counts once, however many instances it has.
+/// The maximum number of policies in a genesis. A template counts once, however many instances it has.
 pub const MAX_POLICIES: usize = 256;
-/// The most bytes that all policies may have together, as they are committed to: a kibibyte for each. The replicated state and
-/// every evidence bundle carry them.
+/// The maximum encoded size of all policies together: 1 KiB per policy. The replicated state and every
+/// evidence bundle contain them.
 pub const MAX_POLICIES_BYTES: usize = MAX_POLICIES * 1024;
-/// The longest name of a policy: it stands in findings, logs and the labels of metrics.
+/// The maximum length of a policy name, which appears in findings, logs and metric labels.
 pub const MAX_POLICY_NAME_BYTES: usize = 64;
-/// The most operators of a root: several for each owner of a large committee, and few enough that the stops of
-/// all of them are kept for every target.
+/// The maximum number of operators in a root. It allows several per owner in a large committee, and is small
+/// enough to store a stop from each operator for every target.
 pub const MAX_OPERATORS: usize = 64;
-/// The most sources that are bound to owners: as many as policies, because only they read whose a source is.
+/// The maximum number of sources that are bound to owners. It equals the policy limit, because only policies
+/// use a source's owner.
 pub const MAX_SOURCES: usize = MAX_POLICIES;
-/// The most windows that a conservation check adds up: each is remembered in the replicated state. Those of an hour
-/// are 360; a replay's rounding makes some more of them.
+/// The maximum number of windows that a conservation check sums over. The replicated state stores each of
+/// them. One hour is 360 windows, and rounding in a replay can add a few more.
 pub const MAX_CONSERVATION_WINDOWS: u64 = 512;
-/// The most plans an hour that a target may allow: one a second, more than any window's length gives.
+/// The upper limit of a target's `plans_per_hour`. One plan per second is more than any window length
+/// produces.
 pub const MAX_PLANS_PER_HOUR: u32 = 3600;
-/// The most tasks that one plan may tell to run again: one page of an engine's API, read before and after. More
-/// failures at once have a cause that a retry does not mend.
+/// The maximum number of tasks that one plan may retry. It is one page of an engine's API, which the agent
+/// reads before and after the retry. More simultaneous failures have a cause that a retry does not fix.
 pub const MOST_RETRIES: u32 = 100;
-/// The most series that a target names to be seen by: an engine tells of a pool's slots by some four states.
+/// The maximum number of series in a target's `seen` list. An engine reports a pool's slots in about four
+/// series, one per state.
 pub const MAX_SEEN_SERIES: usize = 8;
-/// The most labels of a target: a series is told from others by a few attributes.
+/// The maximum number of labels on a target. A few attributes are enough to identify a series.
 const MAX_LABELS: usize = 8;
-/// The longest key or value of a label: Airflow's and Kubernetes' longest names fit.
+/// The maximum length of a label's key or value. It fits the longest Airflow and Kubernetes names.
 const MAX_LABEL_BYTES: usize = 255;
-/// A head's line without the target's name: field names, a digest, a sequence number, a mode.
+/// The size of one head entry without the target's name: field names, a digest, a sequence number and a mode.
 const HEAD_LINE_BYTES: usize = 140;
-/// A head without its lines: field names, two digests, numbers.
+/// The size of a head without its entries: field names, two digests and some numbers.
 const HEAD_FRAME_BYTES: usize = 512;
-/// After how many heights there is a checkpoint, unless the genesis says otherwise: a restart and a replica that is
-/// behind then replay seconds of a busy cluster, and a checkpoint costs little of what so many blocks cost.
+/// The default number of blocks between checkpoints. A restarted or lagging replica then replays only seconds
+/// of a busy cluster's blocks, and a checkpoint costs little compared with the blocks that it covers.
 pub const CHECKPOINT_INTERVAL: u64 = 256;
-/// The longest interval: a day of blocks in a cluster with windows of ten seconds.
+/// The maximum checkpoint interval: about one day of blocks in a cluster with 10 s windows.
 const MAX_CHECKPOINT_INTERVAL: u64 = 65_536;
-/// The most names that a choice may declare: every plan carries them all.
+/// The maximum number of values of a choice target. Every plan for the target lists all of them.
 pub const MOST_CHOICES: usize = 32;
-/// The longest unit of a number, in bytes: a few words.
+/// The maximum length of a number target's unit, in bytes. It fits a few words.
 pub const MAX_UNIT_BYTES: usize = 64;
-/// The longest that a plan may stay applicable: a day-old order is no longer about what was seen.
+/// The maximum lifetime of a plan. After a day, the observations behind a plan are out of date.
 pub const LONGEST_EXPIRY: Millis = Millis::from_secs(24 * 60 * 60);
-/// How far back plans are remembered. No cooldown may be longer, because nothing would remember its start.
+/// How long the plan history is kept. A cooldown cannot be longer, because the plan that started it would
+/// already be dropped.
 pub const REMEMBERED: Millis = Millis::from_secs(3600);
 
-/// Everything that all replicas must hold equally before the first command.
+/// The initial configuration, which must be identical on all replicas before the first command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis {
-    /// By which rules all of it is meant.
+    /// The rules version under which the genesis is interpreted.
     pub rules: Rules,
-    /// Times and bounds of the control cycle.
+    /// The timings and limits of the control cycle.
     pub parameters: Parameters,
-    /// Targets, each once: first those of the founding, sorted by name, then those that were added. From rules 3 on, an added
-    /// target can also take the slot of a removed one.
+    /// The targets, without duplicates: first the initial ones, sorted by name, then those added later. From
+    /// rules 3 on, an added target can also reuse the slot of a removed one.
     pub targets: Vec<Target>,
-    /// The sources that belong to somebody, sorted by name, each once.
+    /// The sources that are bound to an owner, sorted by name and without duplicates.
     pub sources: Vec<BoundSource>,
-    /// Policies, in the order in which they are tried, with instances in the place of their templates.
+    /// The policies in evaluation order, with each template replaced by its instances.
     pub policies: Vec<Policy>,
-    /// Which of the policies are instances; [`Self::with_policies`] sets both.
+    /// The templates from which instances in `policies` were derived. [`Self::with_policies`] sets both
+    /// fields.
     pub instances: Instances,
 }
 
@@ -103,7 +108,7 @@ impl BorshDeserialize for Genesis {
 }
 
 impl Genesis {
-    /// One without policies.
+    /// Creates a genesis without policies.
     #[must_use]
     pub fn new(
         rules: Rules,
@@ -114,37 +119,38 @@ impl Genesis {
         Self { rules, parameters, targets, sources, policies: Vec::new(), instances: Instances::default() }
     }
 
-    /// The digest that the first root commits to.
+    /// Returns the digest that the first root commits to.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of_value(self)
     }
 
-    /// The digest by which a change of policies names those in force.
+    /// Returns the digest of the declared policies. A policy change uses it to identify the policies that it
+    /// replaces.
     #[must_use]
     pub fn policies_digest(&self) -> Digest {
         Digest::of_value(&self.declarations().map(|(policy, _)| policy).collect::<Vec<_>>())
     }
 
-    /// The targets that were not removed, with their places.
+    /// Iterates over the targets that have not been removed, with their indices.
     pub fn present_targets(&self) -> impl Iterator<Item = (usize, &Target)> {
         self.targets.iter().enumerate().filter(|(_, target)| target.kind != TargetKind::Removed)
     }
 
-    /// The target with this name.
+    /// Returns the target with this name.
     #[must_use]
     pub fn target(&self, id: &TargetId) -> Option<&Target> {
         self.targets.get(self.place(id)?)
     }
 
-    /// Every indicator that is read from the reports: those of the policies, in their order, then those that their
-    /// conditions read besides, in the same order.
+    /// Iterates over all indicators that are computed from reports: first each policy's main indicator, then
+    /// the additional indicators of their conditions, both in policy order.
     pub fn indicators(&self) -> impl Iterator<Item = &Indicator> {
         let own = self.policies.iter().map(|policy| &policy.indicator);
         own.chain(self.policies.iter().flat_map(|policy| policy.condition.further_indicators()))
     }
 
-    /// The sources that policies and targets name for their series.
+    /// Returns the sources that the selectors of policies and targets refer to.
     #[must_use]
     pub fn named_sources(&self) -> BTreeSet<&SourceId> {
         let read = self.declarations().flat_map(|(policy, _)| policy.selectors());
@@ -152,10 +158,10 @@ impl Genesis {
         read.chain(seen).filter_map(|selector| selector.source.as_ref()).collect()
     }
 
-    /// Checks everything that the stages of the control loop rely on.
+    /// Validates everything that the stages of the control loop rely on.
     ///
     /// # Errors
-    /// The first [`GenesisError`], in the order parameters, targets, sources, policies.
+    /// Returns the first [`GenesisError`]. Parameters are checked first, then targets, sources and policies.
     pub fn check(&self) -> Result<(), GenesisError> {
         self.parameters.check()?;
         check_targets(&self.targets, self.rules)?;
@@ -177,85 +183,85 @@ fn check_sources(sources: &[BoundSource]) -> Result<(), GenesisError> {
     Ok(())
 }
 
-/// The digest of policies in their order.
+/// Returns the digest of an ordered list of policies.
 #[must_use]
 pub fn policies_digest(policies: &[Policy]) -> Digest {
     Digest::of_value(policies)
 }
 
-/// Why a genesis is refused.
+/// An error from validating a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GenesisError {
-    /// A parameter is out of its bounds.
+    /// A parameter is out of range.
     #[error("parameters: {0}")]
     Parameters(&'static str),
-    /// There are more targets or policies than the loop can carry.
+    /// The number or size of the targets, sources or policies exceeds a limit.
     #[error("{got} {what}; at most {most} are allowed")]
     TooMany {
-        /// Targets or policies.
+        /// The name of what was counted, such as `targets` or `policies`.
         what: &'static str,
-        /// How many there are.
+        /// The actual count.
         got: usize,
-        /// The limit.
+        /// The maximum count.
         most: usize,
     },
-    /// Targets are not sorted by name, or one stands twice.
+    /// The targets are not sorted by name, or a name appears twice.
     #[error("targets must be sorted by name, each once: {later} stands after {earlier}")]
     TargetOrder {
-        /// The target that stands first.
+        /// The target that is listed first.
         earlier: TargetId,
-        /// The one after it.
+        /// The target that is listed directly after `earlier`.
         later: TargetId,
     },
-    /// A target's limits contradict each other.
+    /// A target's settings are invalid.
     #[error("target {target}: {why}")]
     Target {
-        /// Which target.
+        /// The invalid target.
         target: TargetId,
-        /// What is wrong.
+        /// A description of the problem.
         why: &'static str,
     },
-    /// The sources' owners are not written as they must be.
+    /// The list of sources and their owners is invalid.
     #[error("sources: {0}")]
     Sources(&'static str),
     /// A policy names a witness that does not exist.
     #[error("policy {policy:?}: there is no policy {witness:?} to be its witness")]
     UnknownWitness {
-        /// Which policy.
+        /// The name of the invalid policy.
         policy: String,
-        /// What it names.
+        /// The name of the missing witness policy.
         witness: String,
     },
-    /// A policy has no name, or another has it too.
+    /// A policy's name is empty, too long or not unique.
     #[error("policy {name:?}: a policy's name has 1 to 64 bytes and stands only once")]
     PolicyName {
-        /// The name.
+        /// The invalid policy name.
         name: String,
     },
     /// A policy acts on a target that does not exist.
     #[error("policy {policy:?}: there is no target {target}")]
     UnknownTarget {
-        /// Which policy.
+        /// The name of the invalid policy.
         policy: String,
-        /// What it names.
+        /// The name of the missing target.
         target: TargetId,
     },
-    /// A template does not fit some of its targets.
+    /// A template is invalid for some of the targets that it covers.
     #[error("policy {name:?} does not fit {targets}: {why}; change them, or name them in `except`")]
     Instances {
-        /// Which template.
+        /// The name of the template.
         name: String,
-        /// How many targets, and the first names.
+        /// The number of affected targets and the first few names.
         targets: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: String,
     },
-    /// A policy's condition or action cannot be.
+    /// A policy's condition or action is invalid.
     #[error("policy {name:?}: {why}")]
     Policy {
-        /// Which policy.
+        /// The name of the invalid policy.
         name: String,
-        /// What is wrong.
+        /// A description of the problem.
         why: &'static str,
     },
 }
@@ -306,7 +312,8 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     Ok(())
 }
 
-/// Since rules 2, targets that are added stand behind the others.
+/// Checks that target names are unique. Under rules 1 they must also be sorted; from rules 2 on, added
+/// targets are appended.
 fn check_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     let pair = targets.windows(2).find_map(|pair| match pair {
         [earlier, later] if earlier.id >= later.id => Some((earlier.id.clone(), later.id.clone())),
@@ -320,10 +327,10 @@ fn check_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     Err(GenesisError::TargetOrder { earlier, later })
 }
 
-/// What a target's labels must be.
+/// Validates a target's labels.
 ///
 /// # Errors
-/// What is wrong with them.
+/// Returns a message that states the requirements for labels.
 pub fn check_labels(labels: &Labels) -> Result<(), &'static str> {
     let is_text =
         |text: &String| (1..=MAX_LABEL_BYTES).contains(&text.len()) && !text.contains(char::is_control);
@@ -337,10 +344,10 @@ pub fn check_labels(labels: &Labels) -> Result<(), &'static str> {
     )
 }
 
-/// What a target's bounds must be for plans to be possible.
+/// Checks that a target's bounds are consistent and allow plans.
 ///
 /// # Errors
-/// What is wrong with them.
+/// Returns a message that states the violated requirement.
 pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
     match kind {
         TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }
@@ -382,43 +389,47 @@ pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
     }
 }
 
-/// Times and bounds of the control cycle. The defaults and their reasons: `quorate config example`.
+/// The timings and limits of the control cycle. `quorate config example` prints the defaults and explains
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Parameters {
-    /// A window's length, which is also the reports' cadence.
+    /// The length of a window. Each replica sends one report per window.
     pub window: Millis,
-    /// How long after a window's close its report waits for late samples.
+    /// How long a replica waits for late samples after a window closes, before it reports.
     pub grace: Millis,
-    /// How long after close + grace a quorum of reports waits for the missing ones.
+    /// How long after close + grace the cluster waits for the remaining reports once it has a quorum of them.
     pub settle: Millis,
-    /// How long after its close a window is final at the latest.
+    /// The maximum time from the close of a window until it is final.
     pub deadline: Millis,
-    /// How long after its issue a certified plan may still be logged.
+    /// The maximum time from issuing a plan to logging it.
     pub activation_limit: Millis,
-    /// How often every shard's head is derived anew, even when nothing changed.
+    /// The interval at which each shard gets a new head, even if nothing changed.
     pub head_slot: Millis,
-    /// When an agent calls a head stale.
+    /// How long an agent goes without a new head before it treats its head as stale.
     pub stale_after: Millis,
-    /// The longest that one reading of a series may hold.
+    /// The maximum time for which a series' last value stays valid without new samples.
     pub longest_hold: Millis,
-    /// The most series that one report may carry.
+    /// The maximum number of series in one report.
     pub series_limit: u32,
-    /// After how many heights the replicas certify their state and drop what is older than two such checkpoints.
+    /// The number of blocks between checkpoints. Replicas certify their state at each checkpoint and drop
+    /// data that is older than two checkpoints.
     pub checkpoint_interval: u64,
-    /// The largest share of all targets, in thousandths, that may be changing at once.
+    /// The maximum fraction of all targets that may be changing at once, in thousandths.
     pub changing_milli: u32,
 }
 
-/// How long late samples have since rules 2: by default Prometheus sends a sample within 5 s of its scrape.
+/// The default wait for late samples from rules 2 on. By default, Prometheus sends a sample within 5 s of
+/// scraping it.
 const GRACE: Millis = Millis::from_secs(6);
 
-/// How far a replica's clock may be from the others' since rules 2. So much of the grace is lost to late samples.
+/// The maximum clock skew between a replica and its peers from rules 2 on. Skew reduces the effective grace
+/// for late samples by the same amount.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(2);
 
 impl Parameters {
-    /// The default times of a cluster with these rules, for a window of this length.
+    /// Returns the default parameters for these rules and this window length.
     #[must_use]
     pub fn default_times(rules: Rules, window: Millis) -> Self {
         let first = Self::for_window(window);
@@ -430,13 +441,13 @@ impl Parameters {
         Self { grace, deadline, ..first }
     }
 
-    /// How far a replica's clock may be from the others' before it reports nothing.
+    /// Returns the maximum clock skew from its peers at which a replica still sends reports.
     #[must_use]
     pub fn clock_tolerance(&self, rules: Rules) -> Millis {
         if rules.caps_clock_tolerance() { self.grace.min(CLOCK_TOLERANCE) } else { self.grace }
     }
 
-    /// The default times of rules 1 for a window of this length.
+    /// Returns the default parameters of rules 1 for this window length.
     #[must_use]
     pub const fn for_window(window: Millis) -> Self {
         let millis = window.as_millis();
@@ -459,10 +470,10 @@ impl Parameters {
         }
     }
 
-    /// Checks the times against each other.
+    /// Checks that the parameters are in range and consistent with each other.
     ///
     /// # Errors
-    /// [`GenesisError::Parameters`] names the bound that does not hold.
+    /// Returns [`GenesisError::Parameters`] with the violated constraint.
     pub fn check(&self) -> Result<(), GenesisError> {
         let finality = self.grace.plus(self.settle);
         let bounds = [

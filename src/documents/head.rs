@@ -1,5 +1,5 @@
-//! A head: the quorum's signed word on which plan is the newest for each target of a shard, and when.
-//! It is an agent's proof of freshness.
+//! A head: a timestamped statement, signed by a quorum, that lists the newest plan of each target in a shard.
+//! Agents use it as proof of freshness.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Millis, Shard, Targe
 /// The DSSE type of a head.
 pub const HEAD_TYPE: &str = "application/vnd.quorate.head.v1+json";
 
-/// The most targets that share one head, so that a head fits into a document's 64 KiB.
+/// The maximum number of targets per head, which keeps a head within the 64 KiB document limit.
 pub const SHARD_TARGETS: usize = 256;
 
 /// What an agent may do with a target's newest plan.
@@ -30,49 +30,49 @@ pub const SHARD_TARGETS: usize = 256;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// Apply it.
+    /// Apply the plan.
     Act,
-    /// Apply it once operators have approved it; an earlier plan that is applied stays in force.
+    /// Apply the plan once operators have approved it. Until then, an earlier applied plan stays in effect.
     Waiting,
-    /// Apply nothing new; keep what is applied.
+    /// Apply no new plan, and keep the current state.
     Hold,
-    /// Apply nothing; the plan is withdrawn.
+    /// Do not apply the plan, because it was revoked.
     Revoked,
 }
 
-/// A target's line in a head.
+/// One target's entry in a head.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HeadEntry {
-    /// The target.
+    /// The name of the target.
     pub target: TargetId,
-    /// Its newest logged plan's sequence number; 0 when it has none.
+    /// The sequence number of the target's newest logged plan, or 0 if it has none.
     pub seq: CycleNumber,
-    /// SHA-256 of that plan's body; zeros when it has none.
+    /// The SHA-256 digest of the newest plan's body, or zeros if the target has no plan.
     pub plan: Digest,
-    /// What may be done with it.
+    /// What the agent may do with the newest plan.
     pub mode: Mode,
 }
 
-/// A head's body.
+/// The body of a head, which lists the newest plan of each target in a shard.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Head {
     /// The format's version: 1.
     pub v: u32,
-    /// The cluster.
+    /// The ID of the cluster that issued the head.
     pub cluster: Digest,
-    /// The epoch whose committee certifies it.
+    /// The epoch whose committee certifies the head.
     pub epoch: Epoch,
-    /// Which targets it speaks of.
+    /// The shard whose targets the head lists.
     pub shard: Shard,
-    /// +1 for each head of the shard.
+    /// The head's sequence number. It increases by 1 for each head of the shard.
     pub number: HeadNumber,
-    /// Agreed time.
+    /// The agreed time at which the head was derived.
     pub time: UnixMillis,
-    /// One line a target of the shard, sorted by target.
+    /// One entry for each target in the shard, sorted by target.
     pub targets: Vec<HeadEntry>,
-    /// How many plans the log holds.
+    /// The number of plans in the plan log.
     pub log_size: u64,
     /// RFC 9162 tree head over the logged plans' bodies.
     pub log_root: Digest,
@@ -80,17 +80,18 @@ pub struct Head {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[borsh(skip)]
     pub roster: Option<Digest>,
-    /// For how many milliseconds the head's number may stand still before agents treat it as stale (rules 3).
+    /// How long agents wait for a head with a higher number before they treat this one as stale, in
+    /// milliseconds (rules 3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[borsh(skip)]
     pub stale_after: Option<Millis>,
 }
 
 impl Head {
-    /// The canonical bytes: what replicas sign.
+    /// Returns the canonical bytes that replicas sign.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")

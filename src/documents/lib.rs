@@ -1,7 +1,8 @@
-//! The signed documents (root, plan, head, receipt, advice) and the certificates that make them count.
+//! The signed documents (root, plan, head, receipt, advice) and the certificates that authorize them.
 //!
-//! A root commits to a genesis, so the genesis and the policies, findings and observations that it refers to are defined here too.
-//! This crate and `quorate-execute` are enough to verify a plan. Neither performs I/O.
+//! A root commits to a genesis, so this crate also defines the genesis and the policies, findings and
+//! observations that it refers to. This crate and `quorate-execute` are enough to verify a plan. Neither
+//! performs I/O.
 
 pub mod advice;
 pub mod certified;

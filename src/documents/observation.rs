@@ -1,7 +1,7 @@
-//! What monitors see: series, one replica's summary of one window, and the signed report that carries it.
+//! The monitor's output: series, one replica's summary of one window, and the signed report that carries it.
 //!
-//! Summaries hold fixed-point values only, and everything in them is sorted, so that two replicas that saw
-//! the same samples build the same bytes in whatever order the samples came.
+//! Summaries contain only fixed-point values and sorted collections. Two replicas that received the same
+//! samples therefore produce the same bytes, in whatever order the samples arrived.
 
 pub mod buckets;
 mod ranges;
@@ -28,7 +28,7 @@ use quorate_types::{
 pub enum AttributeValue {
     /// A string.
     Text(String),
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// An integer.
     Integer(i64),
@@ -37,7 +37,8 @@ pub enum AttributeValue {
 }
 
 impl AttributeValue {
-    /// Whether people read both alike, as the number 429 and the text "429".
+    /// Returns whether both values are equal or have the same text, such as the number 429 and the string
+    /// "429".
     #[must_use]
     pub fn reads_like(&self, other: &Self) -> bool {
         self == other
@@ -56,8 +57,10 @@ impl fmt::Display for AttributeValue {
     }
 }
 
-/// Attributes, sorted by name, each name once. A replica holds the identity of each series several times, and has ten thousand: so copies
-/// share them, and they are a list, a fifth of the size of a map with the same encoding and order.
+/// A series' attributes, sorted by their unique names.
+///
+/// A replica holds several copies of each of up to 10,000 series keys, so clones share the data. They are
+/// stored as a list, which takes a fifth of the memory of a map and has the same encoding and order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
 pub struct Attributes(Arc<Sorted>);
 
@@ -66,7 +69,7 @@ type Attribute = (String, AttributeValue);
 #[derive(Debug, Default, BorshSerialize)]
 struct Sorted {
     list: Box<[Attribute]>,
-    /// Built only for programs that take attributes as a map.
+    /// A map of the attributes, built lazily for callers that dereference them as a map.
     #[borsh(skip)]
     map: OnceLock<BTreeMap<String, AttributeValue>>,
 }
@@ -104,61 +107,61 @@ impl Attributes {
         Self(Arc::new(Sorted { list: map.into_iter().collect(), map: OnceLock::new() }))
     }
 
-    /// None.
+    /// Creates an empty set of attributes.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds an attribute, or gives it another value; gives the one before.
+    /// Inserts or replaces an attribute, and returns its previous value.
     pub fn insert(&mut self, name: String, value: AttributeValue) -> Option<AttributeValue> {
         let before = self.get(&name).cloned();
         *self = self.0.list.iter().cloned().chain([(name, value)]).collect();
         before
     }
 
-    /// The value of the attribute with this name.
+    /// Returns the value of the attribute with this name.
     #[must_use]
     pub fn get<Name: Borrow<str> + ?Sized>(&self, name: &Name) -> Option<&AttributeValue> {
         let place = self.0.list.binary_search_by(|(other, _)| other.as_str().cmp(name.borrow())).ok()?;
         Some(&self.0.list[place].1)
     }
 
-    /// Whether there is one with this name.
+    /// Returns whether an attribute with this name exists.
     #[must_use]
     pub fn contains_key(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    /// Names and values.
+    /// Iterates over the names and values, sorted by name.
     pub fn iter(&self) -> <&Self as IntoIterator>::IntoIter {
         self.into_iter()
     }
 
-    /// The names.
+    /// Iterates over the attribute names, in sorted order.
     pub fn keys(&self) -> impl Iterator<Item = &String> + Clone {
         self.0.list.iter().map(|(name, _)| name)
     }
 
-    /// The values.
+    /// Iterates over the attribute values, sorted by name.
     pub fn values(&self) -> impl Iterator<Item = &AttributeValue> + Clone {
         self.0.list.iter().map(|(_, value)| value)
     }
 
-    /// How many there are.
+    /// Returns the number of attributes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.list.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no attributes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.list.is_empty()
     }
 }
 
-/// As with a map, it panics when there is no such attribute.
+/// Panics if the attribute does not exist, like indexing a map.
 impl Index<&str> for Attributes {
     type Output = AttributeValue;
 
@@ -167,7 +170,7 @@ impl Index<&str> for Attributes {
     }
 }
 
-/// Read as a map, which refuses names that are out of order.
+/// Decodes the attributes as a map, which rejects unsorted names.
 impl BorshDeserialize for Attributes {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         BTreeMap::deserialize_reader(reader).map(Self::of_map)
@@ -195,10 +198,11 @@ impl<'a> IntoIterator for &'a Attributes {
     }
 }
 
-/// The identity of a series: what it measures and where, without what changes from process to process.
+/// The identity of a series: its source, metric and attributes, excluding attributes that differ between
+/// processes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct SeriesKey {
-    /// The engine that posts it (`service.name`).
+    /// The engine that sends the series (`service.name`).
     pub source: SourceId,
     /// The metric's name.
     pub name: String,
@@ -208,12 +212,12 @@ pub struct SeriesKey {
     pub resource: Attributes,
 }
 
-/// One series in one window, as one replica saw it.
+/// One replica's summary of one series in one window.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum SeriesSummary {
-    /// A value at points in time: gauges and sums that may fall.
+    /// A gauge, or a sum that can decrease.
     Level {
-        /// The value with the newest time; the largest of those with equal time.
+        /// The value with the newest timestamp. Ties go to the largest value.
         last: Quantity,
         /// The smallest value.
         min: Quantity,
@@ -221,32 +225,35 @@ pub enum SeriesSummary {
         max: Quantity,
         /// The sum of all values, for the mean.
         sum: Quantity,
-        /// How many values there were; at least 1.
+        /// The number of samples, which is at least 1.
         samples: u64,
     },
-    /// A sum that only rises, by how much it rose.
+    /// A monotonic counter, summarized by its increase.
     Increase {
-        /// The rise over all of the series' streams.
+        /// The total increase over all of the series' streams.
         increase: Quantity,
-        /// How many data points there were. Under rules 3, 0 means that a stream's rise is unknown, so this is a lower bound.
+        /// The number of data points. Under rules 3, 0 means that one stream's increase is unknown, so
+        /// `increase` is a lower bound.
         samples: u64,
     },
-    /// A histogram or a summary, by how many values it gained, their sum, and where they lie.
+    /// A histogram or summary metric: the count, sum and distribution of its new values.
     Distribution {
-        /// How many values came.
+        /// The number of new values.
         count: u64,
-        /// The sum of the values that came.
+        /// The sum of the new values.
         sum: Quantity,
-        /// How many data points there were. Under rules 3, 0 means that a stream's new values are unknown and not included.
+        /// The number of data points. Under rules 3, 0 means that one stream's new values are unknown and not
+        /// included.
         samples: u64,
-        /// Where the values lie; empty when that is not known.
+        /// The distribution of the new values, or empty if it is unknown.
         buckets: Buckets,
     },
     /// No sample in this window, although another series of the same metric has one (rules 3).
     Awaited(Awaited),
 }
 
-/// A series that still exports, but did not in this window. A sum without it would be too small.
+/// A series that is still being exported but has no sample in this window. A sum that omitted it would be too
+/// small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Awaited {
     /// The last value of a gauge whose next sample is not due yet.
@@ -255,12 +262,13 @@ pub enum Awaited {
     OverdueLevel(Quantity),
     /// The last increase of a counter or histogram.
     Increase(Quantity),
-    /// Its value is not known, because the replica has not received one whole round of exports yet.
+    /// The value is unknown, because the replica has not yet received a full round of exports.
     Unseen,
 }
 
 impl Awaited {
-    /// The resource attribute of the key that stands for any series of its source and metric, whatever a selector asks for.
+    /// The resource attribute that marks a wildcard key. Such a key represents any series of its source and
+    /// metric, whatever attributes a selector requires.
     pub const ANY_SERIES: &str = "quorate.unseen";
 }
 
@@ -278,7 +286,7 @@ impl SeriesSummary {
     }
 }
 
-/// The shared body of a report: byte-identical at all replicas that saw the same samples.
+/// The body of a report. It is byte-identical on all replicas that received the same samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct WindowSummary {
     /// Every selected series with a sample in the window, and those that are [`Awaited`].
@@ -286,7 +294,7 @@ pub struct WindowSummary {
 }
 
 impl WindowSummary {
-    /// Returns whether the programs that have only these rules can decode it.
+    /// Returns whether a release that supports only these rules can decode the summary.
     #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         let is_exact = |summary: &SeriesSummary| matches!(summary, SeriesSummary::Distribution { buckets, .. } if buckets.is_exact());
@@ -295,52 +303,55 @@ impl WindowSummary {
     }
 }
 
-/// What a replica may have missed of a window: in a restart or a gap, or because more telemetry came than it could take.
+/// The samples that a replica may have missed in a window, because of a restart, a gap, or overload.
 ///
-/// The first two are written as a truth value is, which is what rules 1 have in their place.
+/// The first two variants encode like a `bool`, which is the type of this field under rules 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Missed {
-    /// Nothing.
+    /// No samples were missed.
     #[default]
     Nothing,
-    /// Samples of any source: the report counts for none.
+    /// Samples of any source may be missing, so the report counts for no source.
     Anything,
-    /// Something of some sources (rules 2).
+    /// Samples of only the listed sources may be missing (rules 2).
     Of(MissedSources),
 }
 
-/// Of which sources something was missed: the report counts for all others.
+/// The sources whose samples a replica may have missed. Its report counts for all other sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct MissedSources {
-    /// These, each of which the genesis or its policies name.
+    /// The affected sources among those that the genesis or its policies name.
     pub named: BTreeSet<SourceId>,
-    /// And any that they do not name: the digest of those that they name, because that changes.
+    /// Set if sources that the genesis does not name are affected too. It holds the digest of the named
+    /// sources, because that set can change.
     pub unnamed: Option<Digest>,
-    /// Of these the report has what came, but what did not come may be on its way: it says nothing of their silence (MERGE-11).
+    /// Sources whose samples may still be in flight. The report counts for the samples that arrived, but does
+    /// not show that these sources are silent (MERGE-11).
     pub unheard: Unheard,
 }
 
-/// The sources of which a report may lack samples, although it counts for those that it has.
+/// The sources whose delivery is unconfirmed. A report may lack some of their samples, but counts for the
+/// samples that it has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Unheard {
-    /// None.
+    /// No source is unconfirmed.
     #[default]
     Nobody,
-    /// These, which the genesis or its policies name, and perhaps some that they do not name.
+    /// The listed sources, which the genesis or its policies name, and possibly some unnamed sources.
     Of(BTreeSet<SourceId>),
-    /// Any.
+    /// Any source may be unconfirmed.
     Anybody,
-    /// Like `Of`, for more names than fit into a header (rules 3).
+    /// A bitmap form of `Of`, used when the names do not fit into a report header (rules 3).
     Marked {
         /// The digest of the sources that the genesis and its policies name.
         named: Digest,
-        /// One bit for each of those sources, in their order, lowest bit first.
+        /// One bit for each named source, in sorted order, least significant bit first.
         bits: Vec<u8>,
     },
 }
 
 impl Unheard {
-    /// Encodes some of the named sources so that they fit into a header.
+    /// Encodes a subset of the named sources in a form that fits into a report header.
     #[must_use]
     pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
         if fits(&sources) {
@@ -356,7 +367,8 @@ impl Unheard {
         Self::Marked { named: Digest::of_value(named), bits }
     }
 
-    /// Replaces marks with names. Marks that were made for other named sources could mean any source.
+    /// Converts a bitmap back to source names. A bitmap that was built for a different set of named sources
+    /// resolves to any source.
     #[must_use]
     pub fn resolved(&self, named: &BTreeSet<&SourceId>) -> Self {
         match self {
@@ -371,7 +383,7 @@ impl Unheard {
         }
     }
 
-    /// Whether one of these is the source, or any where it is not said.
+    /// Returns whether `source` is unconfirmed. For `None`, returns whether any source is.
     #[must_use]
     pub fn includes(&self, source: Option<&SourceId>) -> bool {
         match self {
@@ -383,7 +395,7 @@ impl Unheard {
 }
 
 impl MissedSources {
-    /// What people are told of them.
+    /// Returns a human-readable description of each thing that the report does not count for.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let unnamed = self.unnamed.map(|_| "sources that no policy names".to_owned());
@@ -405,11 +417,11 @@ impl MissedSources {
     }
 }
 
-/// The most bytes that the names of missed sources take in a report's header, which must fit into evidence. A replica that misses
-/// samples of more sources has missed anything; one that does not hear of more has heard of none.
+/// The maximum size of a list of source names in a report header, which must fit into evidence. If a list is
+/// larger, the report marks all sources as missed or unconfirmed.
 const MAX_MISSED_NAMES_BYTES: usize = 256;
 
-/// The most bytes of marks. With their digest they take the space of both lists of names.
+/// The maximum size of the source bitmap. Together with its digest, it takes the space of both name lists.
 const MAX_MARKED_BYTES: usize = 2 * MAX_MISSED_NAMES_BYTES - 32;
 
 fn fits(sources: &BTreeSet<SourceId>) -> bool {
@@ -418,7 +430,7 @@ fn fits(sources: &BTreeSet<SourceId>) -> bool {
 }
 
 impl Missed {
-    /// The shortest way to say it.
+    /// Returns the most compact representation of `sources` that fits into a report header.
     #[must_use]
     pub fn of(mut sources: MissedSources) -> Self {
         if sources == MissedSources::default() {
@@ -431,7 +443,8 @@ impl Missed {
         if missed.is_of(Rules::NEWEST) { missed } else { Self::Anything }
     }
 
-    /// Whether a report says so under these rules. To the programs of rules 1 other bytes are not a report.
+    /// Returns whether a report may contain this value under these rules. Releases that support only rules 1
+    /// cannot decode the newer variants.
     #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         match self {
@@ -455,24 +468,27 @@ impl Missed {
     }
 }
 
-/// What is one replica's own in a report. It stands outside the body, so that equal bodies stay equal.
+/// The replica-specific part of a report. It is separate from the body, so that replicas with the same
+/// samples have identical bodies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportHeader {
-    /// Who reports.
+    /// The replica that sends the report.
     pub replica: ReplicaIndex,
-    /// On which window.
+    /// The window that the report covers.
     pub window: WindowIndex,
-    /// The digest of the selection by which it was made (rules 2). Without one it has all series.
+    /// The digest of the series selection that the report used (rules 2). If it is `None`, the report
+    /// contains all series.
     pub selection: Option<Digest>,
-    /// What the replica may have missed of the window.
+    /// The samples that the replica may have missed in the window.
     pub missed: Missed,
-    /// When it was signed, by the replica's clock.
+    /// The time of signing, by the replica's clock.
     pub signed_at: UnixMillis,
     /// SHA-256 of the body's canonical bytes.
     pub body: Digest,
 }
 
-/// What stands before a selection. No [`Missed`] begins with it, so a header without one has the bytes of rules 1.
+/// The tag byte before a selection digest. No encoded [`Missed`] starts with it, so a header without a
+/// selection keeps its rules 1 encoding.
 const SELECTION_MARK: u8 = 0xff;
 
 impl BorshSerialize for ReportHeader {
@@ -502,30 +518,30 @@ impl BorshDeserialize for ReportHeader {
 /// A report's header with its replica's signature.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedReport {
-    /// The header.
+    /// The report header that was signed.
     pub header: ReportHeader,
     /// The replica's signature over the header as a statement of kind `Report`.
     pub signature: Signature,
 }
 
 impl ReportHeader {
-    /// Whether it is a report's header under these rules.
+    /// Returns whether the header is valid under these rules.
     #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         self.missed.is_of(rules) && (self.selection.is_none() || rules.reports_carry_a_selection())
     }
 
-    /// The bytes that the replica signs.
+    /// Returns the bytes that the replica signs.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn statement(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Report, domain, &body)
     }
 
-    /// The header with its signature.
+    /// Signs the header and returns it with the signature.
     #[must_use]
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedReport {
         let signature = key.sign(&self.statement(domain));
@@ -533,36 +549,37 @@ impl ReportHeader {
     }
 }
 
-/// A replica's signed time without a report: it moves agreed time on when windows wait for it.
+/// A replica's clock reading, sent without a report. It advances agreed time when pending windows are waiting
+/// for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Tick {
-    /// Who says so.
+    /// The replica that sends the tick.
     pub replica: ReplicaIndex,
-    /// Its clock.
+    /// The time of signing, by the replica's clock.
     pub signed_at: UnixMillis,
 }
 
 /// A tick with its replica's signature.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedTick {
-    /// The tick.
+    /// The tick that was signed.
     pub tick: Tick,
     /// The replica's signature over the tick as a statement of kind `Tick`.
     pub signature: Signature,
 }
 
 impl Tick {
-    /// The bytes that the replica signs.
+    /// Returns the bytes that the replica signs.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn statement(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Tick, domain, &body)
     }
 
-    /// The tick with its signature.
+    /// Signs the tick and returns it with the signature.
     #[must_use]
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedTick {
         let signature = key.sign(&self.statement(domain));

@@ -1,7 +1,8 @@
-//! A plan: the complete, absolute desired state of one target. It leaves the agent no choice.
+//! A plan: the complete, absolute desired state of one target. The agent makes no decisions about what to
+//! apply.
 //!
-//! Its canonical bytes are the JSON of [`Plan`] with the fields in the order written here, without spaces.
-//! A replica signs those bytes; nobody encodes them a second time.
+//! Its canonical bytes are the JSON of [`Plan`], with the fields in declaration order and without whitespace.
+//! Replicas sign those bytes, and they are never re-encoded.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -29,39 +30,39 @@ pub const PLAN_TYPE: &str = "application/vnd.quorate.plan.v1+json";
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum DesiredState {
-    /// A pool has so many slots.
+    /// A pool has a given number of slots.
     Slots {
-        /// How many.
+        /// The number of slots.
         slots: u32,
     },
     /// The target starts no new work.
     Paused {},
     /// The target starts new work.
     Running {},
-    /// No task that failed in this span of time is still failed: each was told to run again.
+    /// Every task that failed in the given period has been retried.
     Retried {
-        /// Tasks that failed after this moment.
+        /// The start of the period (exclusive).
         after: UnixMillis,
-        /// And not later than this one.
+        /// The end of the period (inclusive).
         until: UnixMillis,
     },
-    /// A number is so much, in the unit that its target declares.
+    /// A number target has a given value, in the unit that the target declares.
     Number {
-        /// How much.
+        /// The value, in the target's unit.
         value: u32,
     },
-    /// One of the names that the target declares is in force: a route, a version, a way to run.
+    /// One of the target's declared values is selected, such as a route, a version or an execution mode.
     Chosen {
-        /// Which.
+        /// The selected value.
         choice: ShortName,
     },
-    /// People were told of nothing yet.
+    /// No notification has been sent yet.
     Untold {},
-    /// People were told of a policy's symptom.
+    /// A notification about a policy's symptom has been sent.
     Told {
         /// The policy's name.
         policy: ShortName,
-        /// Since when the symptom lasts, which tells it from the policy's other ones.
+        /// The start time of the symptom, which distinguishes it from the policy's other occurrences.
         since: UnixMillis,
     },
 }
@@ -80,7 +81,7 @@ impl DesiredState {
         }
     }
 
-    /// What moves by steps: a pool's slots, a number's value.
+    /// Returns a pool's slot count or a number's value, or `None` for a state that is not numeric.
     #[must_use]
     pub const fn amount(self) -> Option<u32> {
         match self {
@@ -116,7 +117,7 @@ impl fmt::Display for DesiredState {
     }
 }
 
-/// What an agent does with an applied plan while no fresh head can be had.
+/// What an agent does with an applied plan while it cannot get a fresh head.
 #[derive(
     Clone,
     Copy,
@@ -133,7 +134,7 @@ impl fmt::Display for DesiredState {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum OnStale {
-    /// Keeps what is applied.
+    /// Keeps the applied state.
     #[default]
     Hold,
     /// Applies the plan's certified rollback.
@@ -144,17 +145,17 @@ pub enum OnStale {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Risk {
-    /// Easily undone and bounded by the target's limits.
+    /// The action is easy to undo and bounded by the target's limits.
     Low,
-    /// Needs care.
+    /// The action needs review by an operator.
     Medium,
-    /// Can stop production.
+    /// The action can stop production.
     High,
 }
 
 impl Risk {
-    /// The fewest operators who must approve a plan of this risk, whatever its policy says: one pair of eyes where care is
-    /// needed, two where production can stop.
+    /// Returns the minimum number of operators who must approve a plan of this risk, regardless of its
+    /// policy: none for low risk, one for medium and two for high.
     #[must_use]
     pub const fn fewest_approvals(self) -> u32 {
         match self {
@@ -165,21 +166,21 @@ impl Risk {
     }
 }
 
-/// A measured value in a document: an integer with a decimal scale and a unit beside it.
+/// A decimal number in a document, stored as an integer, a scale and a unit.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Measure {
-    /// The integer; the value is `value / 10^scale`.
+    /// The unscaled integer. The number is `value / 10^scale`.
     pub value: i64,
-    /// How many decimal places.
+    /// The number of decimal places.
     pub scale: u32,
     /// The unit; empty when the source gave none.
     pub unit: String,
 }
 
 impl Measure {
-    /// The value as an integer with the fewest decimal places that lose nothing; `None` when 64 bits do not
-    /// hold it.
+    /// Converts a quantity without loss, using the fewest decimal places. Returns `None` if the digits do not
+    /// fit into an `i64`.
     #[must_use]
     pub fn exactly(value: Quantity, unit: &str) -> Option<Self> {
         let (mut digits, mut scale) = (value.as_nanos(), Quantity::SCALE);
@@ -191,24 +192,24 @@ impl Measure {
     }
 }
 
-/// How the quorum will judge whether the plan helped.
+/// The check by which the quorum decides whether a plan helped.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Verify {
     /// The metric's name.
     pub series: String,
-    /// `at_most`, `at_least`, `present` or `ended`.
+    /// The comparison: `at_most`, `at_least`, `present` or `ended`.
     pub op: VerifyOp,
-    /// The bound.
+    /// The bound that the metric is compared with.
     pub value: Measure,
-    /// By when.
+    /// The deadline by which the check must pass.
     pub by: UnixMillis,
-    /// What follows when it does not hold.
+    /// The consequence if the check fails.
     #[serde(rename = "else")]
     pub otherwise: VerifyElse,
 }
 
-/// The direction of a verification.
+/// The comparison that a plan's verification uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VerifyOp {
@@ -216,21 +217,22 @@ pub enum VerifyOp {
     AtMost,
     /// The value must be at least the bound.
     AtLeast,
-    /// There must be a value again; the bound is 0 and says nothing.
+    /// The series must have samples again. The bound is 0 and unused.
     Present,
-    /// The policy's expression, of which this is the first series, must hold no longer; the bound is 0 and says nothing.
+    /// The policy's expression must no longer be true. `series` names its first series, and the bound is 0
+    /// and unused.
     Ended,
 }
 
-/// What follows when a plan has not helped.
+/// The consequence of a plan that did not help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VerifyElse {
-    /// A finding for operators.
+    /// A finding is raised for operators.
     Finding,
 }
 
-/// What must hold at the target before the plan is applied.
+/// The conditions that the target must meet before a plan is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Preconditions {
@@ -242,45 +244,46 @@ pub struct Preconditions {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Limits {
-    /// A pool's bounds.
+    /// The limits of a pool.
     Slots {
-        /// The fewest slots.
+        /// The minimum number of slots.
         min: u32,
-        /// The most slots.
+        /// The maximum number of slots.
         max: u32,
         /// The largest change by one plan.
         max_step: u32,
     },
-    /// A switch has none.
+    /// A switch, which has no limits.
     Switch {},
-    /// The bounds of a retry.
+    /// The limits of a retry.
     Tasks {
-        /// The most tasks that one plan may tell to run again: failed ones, and those that wait for them.
+        /// The maximum number of tasks that one plan may retry, counting both failed tasks and those that
+        /// wait for them.
         most: u32,
-        /// How long ago they may have failed, counted from the plan's issue.
+        /// The maximum age of a failure to retry, measured from when the plan was issued.
         within: Millis,
     },
-    /// A number's bounds.
+    /// The limits of a number target.
     Number {
-        /// What is counted.
+        /// The unit of the number.
         unit: String,
-        /// The least.
+        /// The minimum value.
         min: u32,
-        /// The most.
+        /// The maximum value.
         max: u32,
         /// The largest change by one plan.
         max_step: u32,
     },
-    /// What may be chosen.
+    /// The limits of a choice target.
     Choice {
-        /// The names.
+        /// The values that a plan may select.
         values: Vec<ShortName>,
     },
-    /// A notice has none.
+    /// A notice target, which has no limits.
     Notice {},
 }
 
-/// Why, from a fixed vocabulary: nothing that telemetry says is ever repeated here.
+/// The reason for a plan. It is a fixed set of values, so that no text from telemetry can appear in it.
 #[derive(
     Clone,
     Copy,
@@ -300,67 +303,67 @@ pub enum Reason {
     Threshold,
     /// A series had no samples.
     Absence,
-    /// A load asked for more or fewer slots.
+    /// A capacity model found that the load needs more or fewer slots.
     Capacity,
-    /// A detector found something in a series.
+    /// A detector raised a finding on a series.
     Detector,
-    /// An expression over several series or findings held.
+    /// An expression over several series or findings was true.
     Expression,
-    /// The policy has been blind for so long that its fallback is due.
+    /// The policy has had no reliable input for so long that its fallback is due.
     Fallback,
-    /// The target's newest plan made things worse: this one takes it back.
+    /// The target's newest plan made things worse, and this plan rolls it back.
     Rollback,
 }
 
-/// A plan's body.
+/// The body of a plan: the desired state of one target, with the conditions for applying it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The format's version: 1.
     pub v: u32,
-    /// The cluster.
+    /// The ID of the cluster that issued the plan.
     pub cluster: Digest,
-    /// The epoch whose committee certifies it.
+    /// The epoch whose committee certifies the plan.
     pub epoch: Epoch,
-    /// What it is for.
+    /// The target that the plan changes.
     pub target: TargetId,
-    /// The control cycle it was derived in.
+    /// The plan's sequence number, which is the control cycle in which it was derived.
     pub seq: CycleNumber,
     /// Digest of the body of the target's newest logged plan; zeros for the first.
     pub prev: Digest,
-    /// Agreed time of its derivation.
+    /// The agreed time at which the plan was derived.
     pub issued_at: UnixMillis,
-    /// Not to be applied earlier.
+    /// The earliest time at which the plan may be applied.
     pub not_before: UnixMillis,
-    /// Not to be applied later.
+    /// The latest time at which the plan may be applied.
     pub expires_at: UnixMillis,
-    /// The desired state.
+    /// The state that the agent must put the target in.
     pub desired: DesiredState,
-    /// What must hold first.
+    /// The conditions that the target must meet before the plan is applied.
     pub preconditions: Preconditions,
-    /// The bounds.
+    /// The target's limits, which the agent checks again.
     pub limits: Limits,
-    /// How it will be judged.
+    /// The check that decides whether the plan helped.
     pub verify: Verify,
-    /// What takes it back.
+    /// The state that undoes the plan.
     pub rollback: DesiredState,
-    /// What to do while heads are stale.
+    /// What the agent does with the applied plan while heads are stale.
     pub on_stale: OnStale,
-    /// Digest of the snapshot and findings that these bytes can be computed from.
+    /// The digest of the snapshot and findings from which the plan can be recomputed.
     pub evidence: Digest,
-    /// Digest of the policy that asked.
+    /// The digest of the policy that produced the plan.
     pub policy: Digest,
     /// The policy's risk class.
     pub risk: Risk,
-    /// Why.
+    /// The kind of event that triggered the plan.
     pub reason: Reason,
 }
 
 impl Plan {
-    /// The canonical bytes: what replicas sign and agents hash.
+    /// Returns the canonical bytes that replicas sign and agents hash.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")

@@ -1,8 +1,7 @@
-//! Policies: what operators want done about which finding. And targets with their limits: what no plan may
-//! ever do to them.
+//! Policies, which map findings to actions, and targets, whose limits no plan may exceed.
 //!
-//! These are the checked, typed forms, as the genesis commits them; reading them from TOML is the
-//! service's business, but for the words that stand there for what has no parameters.
+//! These are the validated, typed forms that the genesis commits to. The `config` crate parses them from
+//! TOML. Only the keywords for settings without parameters are defined here.
 
 pub mod expression;
 
@@ -24,18 +23,18 @@ mod template;
 
 pub use template::{ForEach, Labels, instance_name, matches, notice_name, split_instance_name};
 
-/// Which series an indicator reads: those that have all that is named here.
+/// A filter for the series that an indicator reads. A series must match every field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Selector {
-    /// The posting engine; any when absent.
+    /// The engine that sends the series, or `None` to match any source.
     pub source: Option<SourceId>,
     /// The metric's exact name.
     pub name: String,
-    /// Attributes that the series has, among its own or its resource's.
+    /// The attributes that the series must have, either on its data points or on its resource.
     pub attributes: Attributes,
 }
 
-/// What is computed from one series' summary of a window.
+/// The statistic that is computed from one series' summary of a window.
 #[derive(
     Clone,
     Copy,
@@ -54,21 +53,21 @@ pub struct Selector {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Statistic {
-    /// The newest value of a level.
+    /// The newest value of a gauge.
     Last,
-    /// The smallest value of a level.
+    /// The smallest value of a gauge.
     Min,
-    /// The largest value of a level.
+    /// The largest value of a gauge.
     Max,
-    /// The mean value of a level or of a distribution's new values.
+    /// The mean of a gauge's values or of a distribution's new values.
     Mean,
-    /// By how much a rising sum rose, or how many values a distribution gained.
+    /// The increase of a counter, or the number of new values in a distribution.
     Increase,
-    /// What half of a distribution's new values do not exceed.
+    /// The median of a distribution's new values.
     P50,
-    /// What nine tenths of them do not exceed.
+    /// The 90th percentile of a distribution's new values.
     P90,
-    /// What all but a hundredth of them do not exceed.
+    /// The 99th percentile of a distribution's new values.
     P99,
 }
 
@@ -76,13 +75,14 @@ impl Statistic {
     /// Every statistic, in order.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// Its name in policy files and in the store.
+    /// Returns the statistic's name as used in policy files and in the store.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Of a quantile, which share of the values does not exceed it, in thousandths.
+    /// Returns the quantile in thousandths, such as 900 for `P90`, or `None` if the statistic is not a
+    /// quantile.
     #[must_use]
     pub const fn quantile(self) -> Option<u64> {
         match self {
@@ -94,7 +94,7 @@ impl Statistic {
     }
 }
 
-/// How several matching series become one value, within one report.
+/// The aggregation that reduces several matching series to one value within a report.
 #[derive(
     Clone,
     Copy,
@@ -111,30 +111,31 @@ impl Statistic {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Combine {
-    /// Their sum (for means and quantiles: the one over all their values).
+    /// The sum over all matching series. A mean or quantile is instead computed over all of their values.
     #[default]
     Sum,
-    /// The smallest.
+    /// The smallest value among the matching series.
     Min,
-    /// The largest.
+    /// The largest value among the matching series.
     Max,
 }
 
-/// One number per report and window, which is then merged over the reports.
+/// A query that yields one number per report and window. The numbers are then merged across the replicas'
+/// reports.
 ///
-/// It is computed within each report first: a sum or a mean of separately merged parts could be a value
-/// that no replica saw.
+/// It is computed within each report first, because a sum or mean of separately merged series could be a
+/// value that no replica observed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Indicator {
-    /// Which series.
+    /// The filter for the series to read.
     pub selector: Selector,
-    /// What of each.
+    /// The statistic to compute for each matching series.
     pub statistic: Statistic,
-    /// And of all of them.
+    /// The aggregation over all matching series.
     pub combine: Combine,
 }
 
-/// On which side of a threshold the symptom lies.
+/// The side of a threshold on which a value is a symptom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Side {
     /// The symptom is a value at or above the threshold.
@@ -143,65 +144,67 @@ pub enum Side {
     Below,
 }
 
-/// When a policy's symptom is there.
+/// The condition under which a policy raises a finding.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Condition {
-    /// The indicator reaches `enter` and stays for `hold`; the symptom ends past `leave`.
+    /// A threshold with hysteresis. The symptom starts once the indicator has been at or past `enter` for
+    /// `hold`, and ends when it passes `leave`.
     Threshold {
-        /// On which side the symptom lies.
+        /// The side of the threshold on which a value is a symptom.
         side: Side,
-        /// Where the symptom begins.
+        /// The value at which the symptom starts.
         enter: Quantity,
-        /// Where it ends; at or on the healthy side of `enter`.
+        /// The value at which the symptom ends. It is equal to `enter` or on its healthy side.
         leave: Quantity,
-        /// How long the value must have been past `enter` without a break; zero acts at once.
+        /// How long the value must stay past `enter` continuously. Zero triggers immediately.
         hold: Millis,
     },
-    /// The indicator has no samples for this many thousandths of its learned interval (usually 1,500).
+    /// The indicator has had no samples for a multiple of its learned sampling interval.
     Absence {
-        /// Thousandths of the learned interval.
+        /// The allowed silence, in thousandths of the learned sampling interval (usually 1,500).
         after_milli_intervals: u32,
     },
-    /// What flowed in (the indicator's series) less what flowed out is not by how much the stock changed. It raises
+    /// The inflow (the indicator) minus the outflow differs from the change in stock. This check raises
     /// findings about its source and has no action.
     Conservation {
-        /// The rising sums of what flowed out.
+        /// The counters that measure the outflow.
         outflow: Selector,
-        /// The levels of what is there.
+        /// The gauges that measure the current stock.
         stock: Selector,
-        /// How much may be missing or too much.
+        /// The largest allowed discrepancy, in either direction.
         tolerance: Quantity,
-        /// Over which span all of it is added up.
+        /// The period over which the flows are summed.
         over: Millis,
     },
-    /// The indicator counts the jobs that arrive, and what is found is how many slots they ask for.
+    /// A capacity model. The indicator counts arriving jobs, and the finding is the number of slots that they
+    /// need.
     Capacity(Box<Capacity>),
-    /// A detector that learns from the indicator's values finds something in them, and has for `hold`.
+    /// A detector that learns from the indicator's values has reported an anomaly for at least `hold`.
     Detection {
-        /// What it looks for.
+        /// The detector and its parameters.
         detection: Box<Detection>,
-        /// How long it must have lasted; zero for what is found in one value.
+        /// How long the anomaly must last. It is zero for detectors that fire on a single value.
         hold: Millis,
     },
-    /// An expression holds, and has held for `hold`.
+    /// An expression has been true for at least `hold`.
     Expression {
-        /// The expression. The first series that it names is the indicator; an expression over findings alone has the
-        /// indicator of the first policy that it asks.
+        /// The expression. Its first series is the policy's indicator. An expression that reads only findings
+        /// uses the indicator of the first policy that it refers to.
         expression: Box<Expression>,
-        /// The other series, in the order of their names.
+        /// The indicators for the remaining series, in the order of the expression's names.
         others: Vec<Indicator>,
-        /// How long it must have held without a break; zero acts at once.
+        /// How long the expression must be true continuously. Zero triggers immediately.
         hold: Millis,
     },
-    /// Like `Absence`, but a counter that does not rise counts as silent too (rules 3).
+    /// Like `Absence`, but a counter that does not increase also counts as silent (rules 3).
     Inactivity {
-        /// Thousandths of the learned interval between rises.
+        /// The allowed inactivity, in thousandths of the learned interval between increases.
         after_milli_intervals: u32,
     },
 }
 
 impl Condition {
-    /// What it reads beside the policy's own indicator.
+    /// Returns the indicators that the condition reads in addition to the policy's main indicator.
     #[must_use]
     pub fn further_indicators(&self) -> Vec<&Indicator> {
         match self {
@@ -216,66 +219,67 @@ impl Condition {
     }
 }
 
-/// What a detector over a series looks for (rules ANA-U1 to ANA-U8). Policy files write those without parameters as a
-/// word.
+/// A detector and its parameters (rules ANA-U1 to ANA-U8). Policy files select a detector without parameters
+/// by its name alone.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Detection {
-    /// A value unlike every earlier one, alone or beside the mean of the last ones.
+    /// Detects a value that is unlike every earlier one, either by itself or in combination with the mean of
+    /// the recent values.
     Novelty,
-    /// A value that level and trend did not predict.
+    /// Detects a value that differs from the Holt (level and trend) forecast.
     Holt,
-    /// A value outside of the range of all earlier ones.
+    /// Detects a value outside the range of all earlier values.
     Range,
-    /// A level that has moved and stays there.
+    /// Detects a lasting shift in the series' level.
     LevelShift,
-    /// The indicator counts errors, and they use up the error budget too fast.
+    /// Detects that the errors counted by the indicator consume the error budget too fast.
     #[serde(skip)]
     BurnRate {
-        /// The share of successes that is promised: above 0 and below 1.
+        /// The service level objective, as the fraction of events that must succeed. It is above 0 and below 1.
         objective: Quantity,
-        /// How many there were of both, errors and successes.
+        /// The indicator that counts all events, both errors and successes.
         of: Indicator,
     },
-    /// A trend that reaches a limit from below.
+    /// Detects a rising trend that will reach a limit soon.
     #[serde(skip)]
     Limit {
-        /// The limit.
+        /// The value that the series must not reach.
         limit: Quantity,
-        /// How soon it is reached.
+        /// The forecast horizon within which reaching the limit is a symptom.
         within: Millis,
     },
-    /// The indicator counts what is completed, and nothing is while work waits.
+    /// Detects that the indicator counts no completions although there is a backlog.
     #[serde(skip)]
     Stall {
-        /// How much work waits.
+        /// The indicator for the amount of waiting work.
         backlog: Indicator,
     },
-    /// A value farther from the series' level than values usually are (rules 2).
+    /// Detects a value that is unusually far from the series' level (rules 2).
     Outlier,
-    /// One of these at another sensitivity than the normal one (rules 2).
+    /// A novelty or outlier detector with a non-default sensitivity (rules 2).
     #[serde(skip)]
     Tuned {
-        /// Which.
+        /// The detector to run.
         unusual: Tunable,
-        /// How readily it speaks.
+        /// How readily the detector reports a finding.
         sensitivity: Sensitivity,
     },
-    /// A level that usually moves stands still (rules 2).
+    /// Detects that a gauge that usually varies has stopped changing (rules 2).
     Frozen,
 }
 
-/// The detectors that have a sensitivity.
+/// A detector whose sensitivity is configurable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Tunable {
-    /// [`Detection::Novelty`].
+    /// The [`Detection::Novelty`] detector.
     Novelty,
-    /// [`Detection::Outlier`].
+    /// The [`Detection::Outlier`] detector.
     Outlier,
 }
 
 impl Detection {
-    /// What it reads beside the policy's own indicator.
+    /// Returns the indicator that the detector reads in addition to the policy's main indicator, if any.
     #[must_use]
     pub const fn besides(&self) -> Option<&Indicator> {
         match self {
@@ -291,7 +295,7 @@ impl Detection {
         }
     }
 
-    /// Whether it is found in one value: it is not a state that lasts.
+    /// Returns whether the detector fires on a single value rather than on a lasting state.
     #[must_use]
     pub const fn is_of_one_value(&self) -> bool {
         match self {
@@ -305,7 +309,8 @@ impl Detection {
         }
     }
 
-    /// The same at this sensitivity, if it has any. Under rules 2 `holt` and `range` are other names of `outlier`.
+    /// Returns this detector with the given sensitivity, or `None` if it is not tunable. Under rules 2,
+    /// `holt` and `range` are aliases of `outlier`.
     #[must_use]
     pub const fn tuned(&self, sensitivity: Sensitivity) -> Option<Self> {
         let unusual = match self {
@@ -322,188 +327,194 @@ impl Detection {
     }
 }
 
-/// A model of how many slots a load asks for (rules ANA-C1 to ANA-C9).
+/// The settings of a capacity model, which estimates how many slots a load needs (rules ANA-C1 to ANA-C9).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Capacity {
-    /// How long the finished jobs were worked on, in seconds, as an increase.
+    /// The increase in the total processing time of finished jobs, in seconds.
     pub work: Indicator,
-    /// How many jobs were finished, as an increase.
+    /// The increase in the number of finished jobs.
     pub completions: Indicator,
-    /// How many jobs wait.
+    /// The number of waiting jobs.
     pub backlog: Indicator,
-    /// Which share of the slots' time is to be work, in thousandths.
+    /// The desired utilization of the slots, in thousandths.
     pub utilization_milli: u32,
-    /// Within which time the backlog is to be gone.
+    /// The time within which the backlog should be drained.
     pub drain: Millis,
-    /// How long a new slot takes to work: so far ahead the load is forecast.
+    /// The startup time of a new slot. The load is forecast this far ahead.
     pub lead: Millis,
-    /// How long a change of the load takes to be believed, beyond its window.
+    /// The period over which the arrival rate is smoothed, beyond a single window.
     pub smooth: Millis,
-    /// How long the highest recommendation holds before there may be fewer slots.
+    /// How long the highest recommendation is kept before the model may scale down.
     pub keep: Millis,
 }
 
 /// How a policy's action changes its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Change {
-    /// Adds slots to a pool or so much to a number (takes it away when negative), within the target's limits.
+    /// Adds this amount to a pool's slots or a number's value, within the target's limits. A negative amount
+    /// subtracts.
     AddSlots(i32),
-    /// Gives a pool exactly so many slots, or a number this value.
+    /// Sets a pool's slots or a number's value to exactly this amount.
     SetSlots(u32),
     /// Stops the target from starting new work.
     Pause,
-    /// Lets it start new work again.
+    /// Allows the target to start new work again.
     Resume,
-    /// Tells tasks that failed since the last retry to run again.
+    /// Retries the tasks that failed since the last retry.
     Retry,
-    /// Gives a pool as many slots as the condition's capacity model found, within the target's limits.
+    /// Sets a pool's slots to the recommendation of the policy's capacity model, within the target's limits.
     Scale,
-    /// Puts one of a choice's names in force.
+    /// Selects one of a choice target's values.
     Choose(ShortName),
-    /// Tells people of the symptom, once.
+    /// Sends one notification about the symptom.
     Notify,
     /// Like `Resume`, but also if a person has paused the target (rules 3).
     ResumeManualPause,
 }
 
-/// How many operators must approve a policy's plans before agents may apply them (rules FOLD-G1 to FOLD-G6).
+/// The operator approvals that a policy's plans need before agents may apply them (rules FOLD-G1 to FOLD-G6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Approvals {
-    /// How many, each acting for another owner. Where none is needed, nothing else is said.
+    /// The number of approvals, each from an operator of a different owner. If it is 0, the other fields must
+    /// have their defaults.
     pub needed: u32,
-    /// How long they have, from the plan's issue.
+    /// The time allowed for the approvals, measured from when the plan was issued.
     pub within: Millis,
-    /// Whether one of them must act for the target's owner.
+    /// Whether one approval must come from an operator of the target's owner.
     pub of_owner: OwnersApproval,
 }
 
 impl Approvals {
-    /// Plans that agents may apply at once.
+    /// No approvals: agents may apply plans immediately.
     pub const NONE: Self = Self { needed: 0, within: Millis::ZERO, of_owner: OwnersApproval::Optional };
 }
 
-/// Whether the target's owner must be among those who approve.
+/// Whether the target's owner must be among the approvers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum OwnersApproval {
-    /// It counts as any other's.
+    /// The owner's approval counts like any other.
     #[default]
     Optional,
-    /// Without it there are never enough.
+    /// A plan is not approved without the owner's approval.
     Required,
 }
 
-/// A source of telemetry and who answers for it.
+/// A telemetry source and the owner that is responsible for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct BoundSource {
-    /// The posting engine's name.
+    /// The name of the engine that sends the telemetry.
     pub id: SourceId,
-    /// The owner that it belongs to, by its name in the root.
+    /// The name of the source's owner, as listed in the root.
     pub owner: String,
 }
 
-/// Whether a policy's plans are made or only told.
+/// Whether a policy issues plans or only reports what it would do.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// What it would do is derived and reported as advice. It never makes a plan.
+    /// The policy reports what it would do as advice, and never issues a plan.
     #[default]
     Shadow,
-    /// It makes plans.
+    /// The policy issues plans.
     Act,
 }
 
-/// Whether a policy may move its target's number in one direction.
+/// Whether a policy may change its target's value in one direction (up or down).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Way {
-    /// It may.
+    /// Changes in this direction are allowed.
     #[default]
     Open,
-    /// Operators have paused it.
+    /// Operators have paused changes in this direction.
     Paused,
 }
 
-/// In one direction, up or down: what holds a policy back that moves its target's number.
+/// The limits on a policy's changes to its target's value in one direction (up or down).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Direction {
-    /// Whether it may.
+    /// Whether changes in this direction are allowed.
     pub way: Way,
-    /// The most slots that its plans of the last 60 minutes may have moved this way.
+    /// The maximum total change in this direction by the policy's plans in the last 60 minutes.
     pub slots_per_hour: Option<u32>,
-    /// How long after any plan that moved its target the other way it waits.
+    /// How long the policy waits after any plan that moved the target in the opposite direction.
     pub after_reversal: Millis,
-    /// The least that a plan of it moves this way: less is not worth a change.
+    /// The minimum change in this direction. Smaller changes are skipped.
     pub dead_band: u32,
 }
 
 impl Direction {
-    /// Nothing holds it back.
+    /// No limits in this direction.
     pub const OPEN: Self =
         Self { way: Way::Open, slots_per_hour: None, after_reversal: Millis::ZERO, dead_band: 0 };
 }
 
-/// What is done about a plan that made things worse.
+/// The response to a plan that made things worse.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum IfWorse {
-    /// A new plan takes it back.
+    /// A new plan rolls the change back.
     #[default]
     Rollback,
-    /// It stays: taking it back would do more harm, or operators want to look first.
+    /// The change stays, because a rollback would do more harm or operators want to investigate first.
     Keep,
-    /// Like `Rollback`, but also for a pause, which otherwise stays (rules 3).
+    /// Like `Rollback`, but also rolls back a pause, which otherwise stays (rules 3).
     Resume,
 }
 
-/// What a policy's plans are judged by.
+/// The criterion that decides whether a policy's plan succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Judged {
-    /// Whether its symptom ends.
+    /// A plan succeeded if the policy's symptom ends.
     #[default]
     BySymptom,
-    /// Nothing: what it does is not meant to end what it acts on, as when it gives back what is not needed any more.
+    /// Plans are not evaluated, because the action is not meant to end the symptom. Releasing unused capacity
+    /// is an example.
     ByNothing,
 }
 
-/// Where a policy's target goes when the policy has been blind for long.
+/// The state that a policy applies to its target after a long time without reliable input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Fallback {
-    /// To which state: a change that says it whatever the present one is.
+    /// The change to apply. It must set an absolute state, independent of the current one.
     pub change: Change,
-    /// For how long the policy's input must have been disputed, unconfirmed or missing.
+    /// How long the policy's input must have been disputed, unconfirmed or missing.
     pub after: Millis,
 }
 
-/// What holds a policy back, beside its target's limits. The default is that of a new policy: in shadow.
+/// The safety limits of a policy, in addition to its target's limits. The default is shadow mode, as for a
+/// new policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Controls {
-    /// Whether it acts.
+    /// Whether the policy issues plans or runs in shadow mode.
     pub mode: Mode,
-    /// The most slots that one plan of it may add or take away, where that is less than its target allows.
+    /// The maximum number of slots that one plan may add or remove, if that is less than the target allows.
     pub max_step: Option<u32>,
-    /// At most so many plans of it in any 60 minutes of agreed time.
+    /// The maximum number of plans by this policy in any 60 minutes of agreed time.
     pub plans_per_hour: Option<u32>,
-    /// The largest share of all targets, or of its template's, in thousandths, that changes at once when it plans.
+    /// The maximum fraction of targets that may be changing at once when this policy issues a plan, in
+    /// thousandths. It refers to all targets, or to those of the policy's template.
     pub changing_milli: Option<u32>,
-    /// Where it adds slots.
+    /// The limits on adding slots.
     pub up: Direction,
-    /// Where it takes slots away.
+    /// The limits on removing slots.
     pub down: Direction,
-    /// What its plans are judged by.
+    /// The criterion that decides whether a plan succeeded.
     pub judged: Judged,
-    /// What is done about a plan of it that made things worse.
+    /// The response to a plan that made things worse.
     pub if_worse: IfWorse,
-    /// What is done when it is blind; nothing, unless it says so.
+    /// The state to apply when the policy has no reliable input. If it is `None`, the policy does nothing
+    /// then.
     pub fallback: Option<Fallback>,
-    /// Who must approve its plans.
+    /// The operator approvals that each plan needs.
     pub approvals: Approvals,
 }
 
 impl Controls {
-    /// Of a policy that acts within its target's limits alone.
+    /// Controls for an active policy that has no limits other than its target's.
     pub const ACTING: Self = Self {
         mode: Mode::Act,
         max_step: None,
@@ -518,48 +529,49 @@ impl Controls {
     };
 }
 
-/// What a policy does about its symptom.
+/// The action that a policy takes when its condition is met.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Action {
-    /// To which target.
+    /// The target to change.
     pub target: TargetId,
-    /// What.
+    /// The change to make to the target.
     pub change: Change,
-    /// No further plan of this policy so long after its last one.
+    /// The minimum time between two plans of this policy.
     pub cooldown: Millis,
     /// How long a plan may be applied after it was issued.
     pub expiry: Millis,
-    /// How much harm it can do.
+    /// How much harm the action can do if it is wrong.
     pub risk: Risk,
     /// What the agent does with an applied plan when heads grow stale.
     pub on_stale: OnStale,
-    /// How long after the application the indicator must be back at `leave` for the plan to have helped.
+    /// The time after a plan is applied within which the indicator must return to `leave` for the plan to
+    /// count as successful.
     pub verify_within: Millis,
-    /// What holds it back.
+    /// The safety limits on the action.
     pub controls: Controls,
-    /// The policies that must see something as well, by their names.
+    /// The names of other policies that must also have a finding before this one acts.
     pub witnesses: Vec<String>,
 }
 
 /// One policy. Without an action it only raises a finding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Its name, unique in the genesis.
+    /// The policy's name, which is unique in the genesis.
     pub name: String,
-    /// What it looks at.
+    /// The main value that the policy monitors.
     pub indicator: Indicator,
-    /// When it acts.
+    /// The condition under which the policy raises a finding.
     pub condition: Condition,
-    /// What it does.
+    /// The action to take when the condition is met, if any.
     pub action: Option<Action>,
-    /// Of a template: the targets for which it has instances (rules 2).
+    /// For a template, the targets for which it has instances (rules 2).
     pub for_each: Option<Box<ForEach>>,
-    /// The span over which its indicator's increases are added up, if not over one window (rules 2).
+    /// The period over which the indicator's increases are summed, or `None` for a single window (rules 2).
     pub over: Option<Millis>,
 }
 
 impl Policy {
-    /// Every selector by which it reads series.
+    /// Returns the selectors of all series that the policy reads.
     #[must_use]
     pub fn selectors(&self) -> Vec<&Selector> {
         let further = self.condition.further_indicators();
@@ -576,7 +588,7 @@ impl Policy {
         read.chain(added_up).collect()
     }
 
-    /// Returns the setting in it that needs newer rules than these, if there is one.
+    /// Returns an error message if the policy has a setting that needs newer rules than `rules`.
     #[must_use]
     pub fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
         let acts = |is: fn(&Action) -> bool| self.action.as_ref().is_some_and(is);
@@ -591,80 +603,83 @@ impl Policy {
         }
     }
 
-    /// Whether its plans are judged by whether its symptom ends.
+    /// Returns whether the policy's plans are evaluated by checking that its symptom ends.
     #[must_use]
     pub fn is_judged(&self) -> bool {
         let by_symptom = match &self.condition {
             Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. } => true,
-            // Findings are not metrics, and only metrics judge.
+            // Only metrics can verify a plan, so an expression that reads only findings cannot.
             Condition::Expression { expression, .. } => !expression.names().is_empty(),
-            // What a load asked for is not a bound to come back to: the next recommendation is the judgement.
+            // A capacity recommendation is not a bound to return to. The next recommendation corrects it.
             Condition::Capacity(_) | Condition::Conservation { .. } => false,
-            // What a detector calls usual moves with what it sees: there is no bound to come back to.
+            // A detector's baseline adapts to the series, so there is no fixed bound to return to.
             Condition::Detection { .. } => false,
         };
         self.action.as_ref().is_some_and(|action| match (action.change, action.controls.judged) {
-            // To tell people ends no symptom.
+            // A notification does not end a symptom.
             (Change::Notify, Judged::BySymptom | Judged::ByNothing) | (_, Judged::ByNothing) => false,
             (_, Judged::BySymptom) => by_symptom,
         })
     }
 }
 
-/// What a target is and the bounds of its absolute state.
+/// The kind of a target, with the limits on its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum TargetKind {
     /// A pool of worker slots.
     Pool {
-        /// Slots it has before the first plan.
+        /// The number of slots before the first plan.
         initial: u32,
-        /// The fewest slots a plan may give it.
+        /// The minimum number of slots that a plan may set.
         min: u32,
-        /// The most slots a plan may give it.
+        /// The maximum number of slots that a plan may set.
         max: u32,
-        /// The most slots one plan may add or take away.
+        /// The maximum number of slots that one plan may add or remove.
         max_step: u32,
     },
-    /// Something that runs or is paused.
+    /// A target that is either running or paused.
     Switch {
-        /// Whether it is paused before the first plan.
+        /// Whether the target is paused before the first plan.
         initially_paused: bool,
     },
-    /// Tasks that can be told to run again after they failed.
+    /// A set of tasks that can be retried after they fail.
     Tasks {
-        /// The most tasks that one plan may tell to run again: failed ones, and those that wait for them.
+        /// The maximum number of tasks that one plan may retry, counting both failed tasks and those that
+        /// wait for them.
         most: u32,
-        /// How long ago they may have failed.
+        /// The maximum age of a failure that may be retried.
         within: Millis,
     },
-    /// Any other number that plans may change: runs at once, starts a minute.
+    /// Any other number that plans may change, such as concurrent runs or starts per minute.
     Number {
-        /// What is counted.
+        /// The unit of the number.
         unit: String,
-        /// Its value before the first plan.
+        /// The value before the first plan.
         initial: u32,
-        /// The least that a plan may make it.
+        /// The minimum value that a plan may set.
         min: u32,
-        /// The most that a plan may make it.
+        /// The maximum value that a plan may set.
         max: u32,
-        /// The most by which one plan may change it.
+        /// The maximum change by one plan.
         max_step: u32,
     },
-    /// Something of which one of several names is in force: a route, a version, one after another or side by side.
+    /// A setting with one of several named values, such as a route, a version, or sequential versus parallel
+    /// execution.
     Choice {
-        /// What is in force before the first plan.
+        /// The selected value before the first plan.
         initial: ShortName,
-        /// All names, each once.
+        /// All allowed values, without duplicates.
         values: Vec<ShortName>,
     },
-    /// People who are told of symptoms.
+    /// A destination for notifications about symptoms.
     Notice,
-    /// Nothing any more. Its place stays empty, because targets keep theirs for life.
+    /// A tombstone for a removed target. It keeps the slot occupied, so that the indices of other targets do
+    /// not change.
     Removed,
 }
 
 impl TargetKind {
-    /// What a plan for it is checked against.
+    /// Returns the limits that plans for this target are checked against.
     #[must_use]
     pub fn limits(&self) -> Limits {
         match self.clone() {
@@ -677,7 +692,7 @@ impl TargetKind {
         }
     }
 
-    /// The state before the first plan.
+    /// Returns the target's state before the first plan.
     #[must_use]
     pub const fn first_state(&self) -> DesiredState {
         match self {
@@ -691,7 +706,8 @@ impl TargetKind {
         }
     }
 
-    /// Whether such a target can be in this state, within its bounds or not.
+    /// Returns whether `state` is the right kind of state for this target. Does not check the target's
+    /// limits.
     #[must_use]
     pub const fn can_be(&self, state: DesiredState) -> bool {
         match state {
@@ -705,26 +721,27 @@ impl TargetKind {
     }
 }
 
-/// A target with its limits: the invariants that `plan::check` holds every plan against.
+/// A target and its limits, which `plan::check` enforces on every plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its name.
+    /// The target's name.
     pub id: TargetId,
-    /// What it is.
+    /// The kind of target and the limits on its state.
     pub kind: TargetKind,
-    /// No plan so long after the last one for this target, whichever policy asks.
+    /// The minimum time between two plans for this target, across all policies.
     pub cooldown: Millis,
-    /// At most so many plans in any 60 minutes of agreed time.
+    /// The maximum number of plans for this target in any 60 minutes of agreed time.
     pub plans_per_hour: u32,
-    /// The owner that the target belongs to, by its name in the root: its operators bind agents' keys and lift
-    /// anybody's stop.
+    /// The name of the target's owner, as listed in the root. The owner's operators can bind agent keys to
+    /// the target and lift any operator's stop.
     pub owner: String,
-    /// The first key that is bound to the target: whose receipts count.
+    /// The initial agent key bound to the target. Only receipts from bound keys are accepted.
     pub agent: PublicKey,
-    /// The series that add up to a pool's slots, so that what its agent says can be compared with them; empty when none do.
+    /// The series whose sum is the pool's slot count, used to cross-check the agent's receipts. It is empty
+    /// if there are none.
     pub seen: Vec<Selector>,
-    /// What templates fill in for it (rules 2).
+    /// The values for the placeholders in templates (rules 2).
     pub labels: Labels,
-    /// In shadow, every policy only advises for it (rules 2).
+    /// The target's mode. In shadow mode, all policies produce only advice for it (rules 2).
     pub mode: Mode,
 }

@@ -5,32 +5,33 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::{finding::Interval, genesis::Genesis, policy::Policy};
 use quorate_types::UnixMillis;
 
-/// What the merged reports say of one indicator in the window.
+/// The value of one indicator in one window, merged from the replicas' reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Reading {
-    /// A value, new in this window.
+    /// A value from samples in this window.
     Fresh(Interval),
-    /// No new samples, but the last value still holds: its age is within the learned interval.
+    /// There are no new samples, but the last value is still valid because its age is within the learned
+    /// sampling interval.
     Held {
         /// The last value.
         value: Interval,
-        /// The close of its window, in event time.
+        /// The close of the window that produced the value, in event time.
         since: UnixMillis,
     },
-    /// No samples, for longer than a value holds, or none ever.
+    /// The last value has expired, or the series never had samples.
     NoSamples {
-        /// Since when it is silent, in event time: the close of the last window with samples, or of a later one about which
-        /// nothing is sure; `None` when there never were any.
+        /// The start of the silence, in event time, or `None` if there never were samples. It is the close of
+        /// the last window with samples, or of a later window whose contents are uncertain.
         since: Option<UnixMillis>,
-        /// The learned interval between samples, in milliseconds; 0 when none was learned yet.
+        /// The learned interval between samples, in milliseconds, or 0 if none has been learned yet.
         learned_interval_ms: u64,
     },
-    /// Too few reports count to say anything.
+    /// There are too few usable reports to determine a value.
     Unknown,
 }
 
 impl Reading {
-    /// The value, new or held.
+    /// Returns the fresh or held value, if there is one.
     #[must_use]
     pub const fn value(&self) -> Option<Interval> {
         match self {
@@ -39,14 +40,16 @@ impl Reading {
         }
     }
 
-    /// Since when the series has been silent, and for how many microseconds it may be, if by this point of event time it has been
-    /// for as long. It may be for so many thousandths of its learned interval (rules ANA-A1 to ANA-A3).
+    /// Checks whether the series has been silent for `milli_intervals` thousandths of its learned interval at
+    /// event time `at` (rules ANA-A1 to ANA-A3). If so, returns the start of the silence and the allowed
+    /// silence in microseconds.
     #[must_use]
     pub fn absent_after(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
         match *self {
-            // ANA-A2: from 1 on, an interval was learned.
+            // ANA-A2: an interval of at least 1 ms means that one has been learned.
             Self::NoSamples { since: Some(since), learned_interval_ms: learned @ 1.. } => {
-                // In microseconds, so that thousandths of an interval are whole; 128 bits hold any product of both.
+                // Use microseconds, so that thousandths of an interval are integers. The product always fits
+                // into 128 bits.
                 let silent_us = u128::from(at.since(since).as_millis()) * 1000;
                 let allowed_us = u128::from(learned) * u128::from(milli_intervals);
                 (silent_us >= allowed_us).then_some((since, allowed_us))
@@ -57,7 +60,8 @@ impl Reading {
 }
 
 impl Genesis {
-    /// Of the readings of all indicators, a policy's own and those that its condition reads besides.
+    /// Extracts one policy's readings from the readings of all indicators: first its main indicator, then the
+    /// additional ones of its condition.
     #[must_use]
     pub fn readings_of(&self, policy: usize, readings: &[Reading]) -> Vec<Reading> {
         let further = |policy: &Policy| policy.condition.further_indicators().len();

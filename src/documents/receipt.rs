@@ -1,4 +1,4 @@
-//! A receipt: an agent's signed account of what it did with a plan.
+//! A receipt: an agent's signed record of what it did with a plan.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -12,30 +12,30 @@ use quorate_types::{
 /// The DSSE type of a receipt.
 pub const RECEIPT_TYPE: &str = "application/vnd.quorate.receipt.v1+json";
 
-/// What became of the plan at the target.
+/// The result of an agent's attempt to apply a plan.
 #[derive(
     Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize, IntoStaticStr,
 )]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 #[strum(serialize_all = "snake_case")]
 pub enum Outcome {
-    /// The target was changed and reads back as desired.
+    /// The target was changed, and reading it back returned the desired state.
     Applied {},
-    /// The target already was as desired.
+    /// The target was already in the desired state.
     Noop {},
-    /// Nothing was changed.
+    /// The agent refused the plan and changed nothing.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         why: Refusal,
     },
-    /// The change is no longer in force: it was taken back, or somebody else has moved the target since.
+    /// The change is no longer in effect. It was rolled back, or the target was changed externally.
     Reverted {},
-    /// A part of the change was made before the target refused the rest, and what was done stays done.
+    /// The target accepted part of the change and rejected the rest. The applied part is not rolled back.
     Partial {},
 }
 
 impl Outcome {
-    /// Its name in JSON, in the store and as a label.
+    /// Returns the outcome's name as used in JSON, the store and metric labels.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.into()
@@ -66,48 +66,50 @@ pub enum Refusal {
     Precondition,
     /// The target could not be read or changed.
     TargetFailed,
-    /// The plan breaks the bounds it carries.
+    /// The plan violates its own limits.
     Limits,
-    /// The quorum signed two things under one number. The agent leaves the target as it is, whatever became of
-    /// the plan before, and acts no more.
+    /// The quorum signed two different documents with the same number. The agent leaves the target unchanged,
+    /// whatever the plan's earlier outcome, and stops acting.
     Contradiction,
 }
 
 impl Refusal {
-    /// Its name in JSON, in the store and as a label.
+    /// Returns the refusal's name as used in JSON, the store and metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// A receipt's body.
+/// The body of a receipt, in which an agent records what it did with a plan.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Receipt {
     /// The format's version: 1.
     pub v: u32,
-    /// The cluster.
+    /// The ID of the cluster that issued the plan.
     pub cluster: Digest,
-    /// The target.
+    /// The target of the plan.
     pub target: TargetId,
     /// The plan's sequence number.
     pub seq: CycleNumber,
     /// SHA-256 of the plan's body.
     pub plan: Digest,
-    /// What became of it.
+    /// The result of applying the plan.
     pub outcome: Outcome,
-    /// The target's state before.
+    /// The target's state before the agent acted.
     pub before: DesiredState,
-    /// The target's state after.
+    /// The target's state after the agent acted.
     pub after: DesiredState,
-    /// The agent's clock.
+    /// The time of the receipt, by the agent's clock.
     pub at: UnixMillis,
-    /// +1 for each receipt of the agent; the fold logs each once.
+    /// A counter that increases by 1 for each receipt of the agent. The fold uses it to log each receipt only
+    /// once.
     pub counter: u64,
-    /// How many documents the agent refused since its last receipt because they failed verification.
+    /// The number of documents that failed the agent's verification since its last receipt.
     pub refused_documents: u64,
-    /// How many receipts the agent ever gave up because replicas did not take them in time; left out when it is zero.
+    /// The total number of receipts that the agent dropped because replicas did not accept them in time. It
+    /// is omitted if zero.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lost_receipts: u64,
 }
@@ -118,17 +120,17 @@ const fn is_zero(number: &u64) -> bool {
 }
 
 impl Receipt {
-    /// The bytes that the agent signs.
+    /// Returns the bytes that the agent signs.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
     }
 }
 
-/// A receipt whose agent's signature has been checked. Its only constructor verifies.
+/// A receipt with a valid agent signature. It can be constructed only by verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedReceipt {
     receipt: Receipt,
@@ -136,10 +138,10 @@ pub struct VerifiedReceipt {
     envelope: Envelope,
 }
 
-/// Why a receipt is refused.
+/// An error from verifying a receipt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiptError {
-    /// The envelope is refused: its size, form, type or signature.
+    /// The envelope has an invalid size, encoding, type or signature.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
     /// More than one agent signed.
@@ -148,30 +150,31 @@ pub enum ReceiptError {
     /// The agent signed bytes that are not a receipt.
     #[error("the body is malformed: {0}")]
     Body(String),
-    /// It belongs to another cluster.
+    /// The receipt belongs to another cluster.
     #[error("the receipt belongs to cluster {got}, not to {expected}")]
     WrongCluster {
-        /// The cluster in the body.
+        /// The cluster ID in the receipt.
         got: Digest,
-        /// This cluster.
+        /// The ID of this cluster.
         expected: Digest,
     },
 }
 
 impl VerifiedReceipt {
-    /// Verifies the receipt of the agent with this key, as [`Self::verify_of_any`] does.
+    /// Verifies a receipt like [`Self::verify_of_any`], for a single agent key.
     ///
     /// # Errors
-    /// [`ReceiptError`] says which check failed.
+    /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify(envelope_bytes: &[u8], agent: &PublicKey, cluster: Digest) -> Result<Self, ReceiptError> {
         Self::verify_of_any(envelope_bytes, [agent], cluster)
     }
 
-    /// Verifies an envelope's JSON: size, form, type, one signature by one of these keys, then the body and its
-    /// cluster. The caller finds the keys that are bound to the target under [`claimed_target`].
+    /// Verifies a receipt's JSON envelope. Checks its size, encoding and type, that exactly one of `agents`
+    /// signed it, and then the body and its cluster. Use [`claimed_target`] to look up the keys that are
+    /// bound to the target.
     ///
     /// # Errors
-    /// [`ReceiptError`] says which check failed.
+    /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify_of_any<'a>(
         envelope_bytes: &[u8],
         agents: impl IntoIterator<Item = &'a PublicKey>,
@@ -189,35 +192,36 @@ impl VerifiedReceipt {
         Ok(Self { receipt, signer, envelope })
     }
 
-    /// What the agent says.
+    /// Returns the receipt's body.
     #[must_use]
     pub const fn receipt(&self) -> &Receipt {
         &self.receipt
     }
 
-    /// Whose key signed it.
+    /// Returns the ID of the key that signed the receipt.
     #[must_use]
     pub const fn signer(&self) -> KeyId {
         self.signer
     }
 
-    /// SHA-256 of its body: the same under every key that signs it.
+    /// Returns the SHA-256 digest of the receipt's body. It does not depend on the signing key.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(self.envelope.unverified_body())
     }
 
-    /// The envelope it came in.
+    /// Returns the envelope that contained the receipt.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
     }
 }
 
-/// The target that an envelope claims to be about, by which its agent's key is found. Nothing is verified.
+/// Returns the target named in a receipt's envelope without verifying it, so that the caller can look up the
+/// agent's keys.
 ///
 /// # Errors
-/// [`ReceiptError::Envelope`] and [`ReceiptError::Body`] when the bytes are not a receipt at all.
+/// Returns [`ReceiptError::Envelope`] or [`ReceiptError::Body`] if the bytes are not a receipt.
 pub fn claimed_target(envelope_bytes: &[u8]) -> Result<TargetId, ReceiptError> {
     let envelope = Envelope::from_json(envelope_bytes)?;
     Ok(parse(envelope.unverified_body())?.target)

@@ -1,6 +1,8 @@
-//! The root: who the replicas, the owners and the operators of an epoch are. It is the agents' trust anchor.
+//! The root: the signed document that lists the replicas, owners and operators of an epoch. It is the agents'
+//! trust anchor.
 //!
-//! What operators ask for is not here. Invariant: one key has one role, and everybody belongs to an owner.
+//! Operator requests are defined elsewhere. Invariant: each key has one role, and every replica and operator
+//! belongs to an owner.
 
 mod following;
 mod parameters;
@@ -25,7 +27,8 @@ pub use recovery::Recovery;
 /// The DSSE type of a root.
 pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";
 
-/// The longest name of an operator, in bytes: it stands in plans' accounts, logs and status lines.
+/// The maximum length of an operator's name, in bytes. The name appears in plan details, logs and status
+/// lines.
 const MAX_OPERATOR_NAME_BYTES: usize = 64;
 
 /// A replica in a root.
@@ -36,9 +39,10 @@ pub struct RootReplica {
     pub keyid: Digest,
     /// The raw public key, 64 lower-case hexadecimal characters.
     pub ed25519: Digest,
-    /// Which owner runs it.
+    /// The name of the owner that runs the replica.
     pub owner: String,
-    /// Where the others reach it, as `host:port`. The first root has none: there the replicas' own files say it.
+    /// The `host:port` at which peers reach the replica. It is absent in the first root, where the replicas'
+    /// configuration files provide it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
 }
@@ -53,7 +57,7 @@ pub struct RootOwner {
     pub ed25519: Digest,
 }
 
-/// An operator in a root: a person or a duty whose signed requests count.
+/// An operator in a root: a person or role that may sign requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RootOperator {
@@ -61,11 +65,11 @@ pub struct RootOperator {
     pub name: String,
     /// The raw public key, 64 lower-case hexadecimal characters.
     pub ed25519: Digest,
-    /// For which owner it acts.
+    /// The name of the owner that the operator acts for.
     pub owner: String,
 }
 
-/// A root's body.
+/// The body of a root, which lists the replicas, owners and operators of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Root {
@@ -73,35 +77,38 @@ pub struct Root {
     pub v: u32,
     /// SHA-256 of the first root's body; zeros in the first root itself, which cannot hold its own digest.
     pub cluster: Digest,
-    /// The epoch that it begins.
+    /// The epoch that this root starts.
     pub epoch: Epoch,
     /// The committee, in order.
     pub replicas: Vec<RootReplica>,
-    /// The owners.
+    /// The owners, who sign roots.
     pub owners: Vec<RootOwner>,
-    /// The operators.
+    /// The operators, who sign requests on behalf of the owners.
     pub operators: Vec<RootOperator>,
     /// How many owners must sign a root.
     pub owner_threshold: u32,
-    /// Digest of the genesis: parameters, targets with their invariants, and first policies.
+    /// The digest of the genesis: the parameters, the targets with their limits, and the initial policies.
     pub genesis: Digest,
-    /// Not to be trusted later.
+    /// The time after which the root must not be trusted.
     pub not_after: UnixMillis,
     /// SHA-256 of the previous root's body; zeros in the first.
     pub prev: Digest,
-    /// By which [rules](crate::rules) its epoch goes. The first root has none: there the genesis says it.
+    /// The [rules](crate::rules) version of the epoch. It is absent in the first root, where the genesis
+    /// provides it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules: Option<u32>,
-    /// By which protocol its committee agrees.
+    /// The consensus protocol of the epoch's committee.
     #[serde(default, skip_serializing_if = "is_usual")]
     pub protocol: Protocol,
-    /// What it changes of the parameters.
+    /// The parameters that this root changes.
     #[serde(default, skip_serializing_if = "EpochParameters::is_empty")]
     pub parameters: EpochParameters,
-    /// Where the epoch begins, when the one before it has lost its quorum; otherwise its replicas certify that.
+    /// The state from which the epoch starts if the previous epoch lost its quorum. Otherwise it is absent,
+    /// and the previous committee certifies that state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
-    /// Whether it begins its epoch only once the threat level recommends its protocol (rule COND-T3).
+    /// Whether this is a standby root, which starts its epoch only when the threat level recommends its
+    /// protocol (rule COND-T3).
     #[serde(default, with = "on_off", skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
@@ -111,19 +118,20 @@ fn is_usual(protocol: &Protocol) -> bool {
 }
 
 impl Root {
-    /// The bytes that owners sign.
+    /// Returns the bytes that owners sign.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
     }
 
-    /// Adds an owner's signature to those that an earlier envelope of the same root has.
+    /// Signs the root as an owner, keeping the signatures from an `earlier` envelope of the same root.
     ///
     /// # Errors
-    /// [`RootError`] when the key is not an owner's, or the envelope is not of this root or has a wrong signature.
+    /// Returns [`RootError`] if the key is not an owner's, or if `earlier` is for a different root or has an
+    /// invalid signature.
     pub fn sign(&self, earlier: Option<&Envelope>, key: &SecretKey) -> Result<Envelope, RootError> {
         self.sign_as_one_of(&self.first_owners()?, earlier, key)
     }
@@ -151,7 +159,7 @@ impl Root {
         Ok(Envelope::new(ROOT_TYPE, body, signatures))
     }
 
-    /// The owners whose signatures in this envelope verify, in the root's order.
+    /// Returns the names of the owners with a valid signature in this envelope, in the root's order.
     pub fn signed_by<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
         let signed = pae(ROOT_TYPE, envelope.unverified_body());
         let has_signed = move |owner: &&RootOwner| {
@@ -164,17 +172,18 @@ impl Root {
         self.owners.iter().filter(has_signed).map(|owner| owner.name.as_str())
     }
 
-    /// Checks a first root before anybody signs it, and the genesis that it commits to: all that a verified one must be.
+    /// Validates an unsigned first root and the genesis that it commits to. Runs every check of verification
+    /// except the signatures.
     ///
     /// # Errors
-    /// [`UnsignedRootError`] names the first thing that is wrong.
+    /// Returns an [`UnsignedRootError`] for the first problem.
     pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
         let (keys, operators) = self.members(&self.first_owners()?)?;
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
         Ok(self.check_genesis(&operators, genesis)?)
     }
 
-    /// The owners' keys of a first root.
+    /// Checks that this is a well-formed first root, and returns its owners' keys.
     fn first_owners(&self) -> Result<Vec<PublicKey>, RootError> {
         let refused = |why: &str| Err(RootError::Body(why.to_owned()));
         if self.v != 1 || self.epoch != Epoch::new(1) {
@@ -196,7 +205,7 @@ impl Root {
         self.owner_keys()
     }
 
-    /// The owners' keys, with a possible threshold.
+    /// Returns the owners' keys, after checking that `owner_threshold` is in range.
     fn owner_keys(&self) -> Result<Vec<PublicKey>, RootError> {
         let owners = admit(self.owners.iter().map(|owner| (owner.name.as_str(), owner.ed25519)))?;
         if !(1..=owners.len()).contains(&(self.owner_threshold as usize)) {
@@ -207,7 +216,8 @@ impl Root {
         Ok(owners)
     }
 
-    /// The replicas' keys and the operators, each in one role and of an owner.
+    /// Returns the replicas' keys and the operators, after checking that each key has one role and belongs to
+    /// an owner.
     fn members(&self, owners: &[PublicKey]) -> Result<(Vec<PublicKey>, Operators), RootError> {
         let keys = admit(self.replicas.iter().map(|replica| (replica.owner.as_str(), replica.ed25519)))?;
         let named = self.operators.iter().map(|operator| (operator.name.as_str(), operator.ed25519));
@@ -232,7 +242,8 @@ impl Root {
         operators.check_approvals(genesis, &genesis.policies)
     }
 
-    /// Everybody to whom something of the genesis belongs is an owner, and no agent has a key of another role.
+    /// Checks that every target and source belongs to an owner in this root, and that no agent key has
+    /// another role.
     fn check_targets(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         let owners: Vec<&str> = self.owners.iter().map(|owner| owner.name.as_str()).collect();
         let taken: BTreeSet<Digest> = (self.owners.iter().map(|owner| owner.ed25519))
@@ -260,29 +271,30 @@ impl Root {
     }
 }
 
-/// An operator whose key is admitted.
+/// An operator with a validated public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operator {
     /// The operator's name.
     pub name: String,
-    /// The key that signs its requests.
+    /// The key that signs the operator's requests.
     pub key: PublicKey,
-    /// For which owner it acts.
+    /// The name of the owner that the operator acts for.
     pub owner: String,
 }
 
-/// The operators of an epoch, by their keys, and the keys of the owners for whom they act.
+/// The operators of an epoch, indexed by key ID, together with the owners' keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Operators {
     operators: BTreeMap<KeyId, Operator>,
     owners: BTreeMap<KeyId, PublicKey>,
     owners_needed: usize,
-    /// Who runs each replica, by place.
+    /// The name of each replica's owner, by replica index.
     replica_owners: Vec<String>,
 }
 
 impl Operators {
-    /// These operators, who act for the owners with these keys, so many of whom decide.
+    /// Creates the set from the operators, the owners' keys, and the number of owners required for a
+    /// decision.
     #[must_use]
     pub fn new(
         operators: impl IntoIterator<Item = Operator>,
@@ -298,28 +310,30 @@ impl Operators {
         }
     }
 
-    /// The same, where these owners run the replicas, in the order of their places.
+    /// Sets the owner of each replica, in committee order.
     #[must_use]
     pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
         Self { replica_owners: owners.into_iter().collect(), ..self }
     }
 
-    /// Who runs a replica.
+    /// Returns the name of the owner that runs a replica.
     #[must_use]
     pub fn owner_of(&self, replica: ReplicaIndex) -> Option<&str> {
         self.replica_owners.get(replica.as_usize()).map(String::as_str)
     }
 
-    /// For how many different owners operators must have signed what was first the owners' own to decide.
+    /// Returns the number of distinct owners whose operators must sign a change to something that the owners
+    /// originally signed.
     #[must_use]
     pub const fn owners_needed(&self) -> usize {
         self.owners_needed
     }
 
-    /// Whether operators of enough owners can approve the plans of these policies for the genesis' targets.
+    /// Checks that enough owners have operators to approve the plans of these policies for the genesis'
+    /// targets.
     ///
     /// # Errors
-    /// [`GenesisMismatch::TooFewOperators`] names the first policy whose plans nobody could ever approve.
+    /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.
     pub fn check_approvals(&self, genesis: &Genesis, policies: &[Policy]) -> Result<(), GenesisMismatch> {
         let acting: BTreeSet<&str> =
             self.operators.values().map(|operator| operator.owner.as_str()).collect();
@@ -346,24 +360,24 @@ impl Operators {
         Ok(())
     }
 
-    /// The operator with this key.
+    /// Returns the operator with this key ID.
     #[must_use]
     pub fn by_key(&self, key: KeyId) -> Option<&Operator> {
         self.operators.get(&key)
     }
 
-    /// All of them, in the order of their keys' identifiers.
+    /// Iterates over all operators, sorted by key ID.
     pub fn iter(&self) -> impl Iterator<Item = (KeyId, &Operator)> {
         self.operators.iter().map(|(id, operator)| (*id, operator))
     }
 
-    /// Whether the key is an operator's or an owner's.
+    /// Returns whether the key belongs to an operator or an owner.
     #[must_use]
     pub fn has_role(&self, key: &PublicKey) -> bool {
         self.by_key(key.id()).is_some() || self.is_owner(key.id())
     }
 
-    /// Whether it is an owner's key, with which roots are signed.
+    /// Returns whether the key belongs to an owner, and so may sign roots.
     #[must_use]
     pub fn is_owner(&self, key: KeyId) -> bool {
         self.owners.contains_key(&key)
@@ -379,77 +393,77 @@ pub struct VerifiedRoot {
     envelope: Envelope,
 }
 
-/// Why a root is refused.
+/// An error from validating, signing or verifying a root.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RootError {
-    /// The envelope is refused.
+    /// The envelope has an invalid size, encoding, type or signature.
     #[error("root: {0}")]
     Envelope(#[from] EnvelopeError),
-    /// The body is not a root.
+    /// The body is not a valid root.
     #[error("root: the body is malformed: {0}")]
     Body(String),
-    /// A key is not admissible.
+    /// A public key in the root is invalid.
     #[error("root: the key of {who}: {error}")]
     Key {
-        /// Whose key.
+        /// The name of the owner or operator that the key is listed for.
         who: String,
-        /// Why not.
+        /// The reason that the key is invalid.
         error: KeyError,
     },
-    /// The committee is not possible.
+    /// The replicas do not form a valid committee.
     #[error("root: {0}")]
     Committee(#[from] CommitteeError),
-    /// Only owners sign roots.
+    /// The signing key does not belong to an owner.
     #[error("the key is not one of the root's owners'")]
     NotAnOwner,
-    /// It does not follow the root that is known.
+    /// The root is not for the epoch after the current one.
     #[error("root: it is for epoch {got}, but only a root for epoch {expected} can come next")]
     NotTheNextEpoch {
-        /// Its epoch.
+        /// The epoch in the root.
         got: Epoch,
-        /// The next.
+        /// The epoch after the current one.
         expected: Epoch,
     },
-    /// It was made for another cluster, or after another root.
+    /// The root names a different cluster, previous root or genesis.
     #[error("root: it follows another root than the one before it; a new root must be proposed again")]
     OtherPredecessor,
-    /// It is not the one that the root of this epoch names as the one before.
+    /// The root is not the predecessor that the root of the given epoch names.
     #[error("root: it is not the one before the root of epoch {0}")]
     NotThePredecessor(Epoch),
-    /// Too few of the owners who decide have signed.
+    /// Fewer owners have signed than the threshold requires.
     #[error("root: {got} of {whose} owners have signed, and {needed} must")]
     TooFewOwners {
-        /// Those of which root.
+        /// The set of owners that is below its threshold: the current root's or the next root's.
         whose: &'static str,
-        /// How many have.
+        /// The number of owners that have signed.
         got: usize,
-        /// How many must.
+        /// The number of owners that must sign.
         needed: usize,
     },
-    /// What was signed before has other bytes.
+    /// The existing signatures are for a root with different contents.
     #[error(
         "the signatures so far are for another root: the draft has changed since, so all owners must sign anew"
     )]
     OtherRoot,
 }
 
-/// Why a root is not worth signing.
+/// An error from validating a root before it is signed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsignedRootError {
-    /// The root itself.
+    /// The root itself is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The genesis does not fit it.
+    /// The genesis does not match the root.
     #[error("the genesis: {0}")]
     Genesis(#[from] GenesisMismatch),
 }
 
 impl VerifiedRoot {
-    /// Verifies the first root of a cluster, which is trusted because it was handed over by hand: its own
-    /// owners must have signed it, at least their threshold.
+    /// Verifies a cluster's first root, which is trusted because it was distributed out of band. At least
+    /// `owner_threshold` of its own owners must have signed it.
     ///
     /// # Errors
-    /// [`RootError`] says what is wrong.
+    /// Returns a [`RootError`] for the check that failed.
     pub fn first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
@@ -462,74 +476,76 @@ impl VerifiedRoot {
         Ok(Self { root, committee, operators, envelope })
     }
 
-    /// The root's body.
+    /// Returns the root's body.
     #[must_use]
     pub const fn root(&self) -> &Root {
         &self.root
     }
 
-    /// The committee that the root appoints.
+    /// Returns the committee that the root defines.
     #[must_use]
     pub const fn committee(&self) -> &Committee {
         &self.committee
     }
 
-    /// The operators that the root names.
+    /// Returns the operators that the root lists.
     #[must_use]
     pub const fn operators(&self) -> &Operators {
         &self.operators
     }
 
-    /// The envelope it came in.
+    /// Returns the envelope that contained the root.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
     }
 
-    /// The same root, whose epoch begins there.
+    /// Sets the state from which the root's epoch starts.
     #[must_use]
     pub fn beginning_at(self, origin: Origin) -> Self {
         Self { committee: self.committee.beginning_at(origin), ..self }
     }
 
-    /// Checks a genesis against the root: it is the one that the root commits to, every target and every bound source
-    /// belongs to an owner of the root, no agent has a key of another role, and there are operators enough to approve.
+    /// Checks a genesis against the root. The digest must match, every target and bound source must belong to
+    /// one of the root's owners, no agent key may have another role, and there must be enough operators to
+    /// approve plans.
     ///
     /// # Errors
-    /// [`GenesisMismatch`] names the first thing that does not fit.
+    /// Returns a [`GenesisMismatch`] for the first failed check.
     pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_genesis(&self.operators, genesis)
     }
 
-    /// As [`Self::check_genesis`], for what is in force after changes.
+    /// Checks the current configuration like [`Self::check_genesis`], but skips the digest because operators
+    /// may have changed it.
     ///
     /// # Errors
-    /// [`GenesisMismatch`] names the first thing that does not fit.
+    /// Returns a [`GenesisMismatch`] for the first failed check.
     pub fn check_in_force(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_targets(genesis)?;
         self.operators.check_approvals(genesis, &genesis.policies)
     }
 }
 
-/// How a genesis does not fit its root.
+/// An inconsistency between a genesis and its root.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GenesisMismatch {
-    /// It is another genesis.
+    /// The genesis is not the one that the root commits to.
     #[error("its digest is {got}, but the root commits to {expected}; use the file that was signed")]
     Digest {
-        /// Its digest.
+        /// The digest of the given genesis.
         got: Digest,
-        /// The root's.
+        /// The genesis digest in the root.
         expected: Digest,
     },
-    /// A target belongs to nobody in the root.
+    /// A target or source names an owner that is not in the root.
     #[error("{what} belongs to {owner:?}, which is not an owner of the root; its owners are: {known}")]
     UnknownOwner {
-        /// Which target or source.
+        /// The target or source with the unknown owner.
         what: String,
-        /// The owner that it names.
+        /// The unknown owner's name.
         owner: String,
-        /// The owners of the root.
+        /// The names of the root's owners, separated by commas.
         known: String,
     },
     /// There are too few operators to approve a policy's plans.
@@ -537,24 +553,25 @@ pub enum GenesisMismatch {
         "policy {policy:?} needs approvals of {needed} owners' operators{owner}, and the root's operators act for: {known}"
     )]
     TooFewOperators {
-        /// Which policy.
+        /// The name of the policy.
         policy: String,
-        /// How many must approve.
+        /// The number of approvals that the policy requires.
         needed: u32,
-        /// Whose must be among them, if anybody's.
+        /// A message fragment that names the owner whose approval is required, or empty if there is none.
         owner: String,
         /// The owners who have an operator.
         known: String,
     },
-    /// An agent's key has another role.
+    /// An agent's key also belongs to a replica, an owner or an operator.
     #[error("target {target}: its agent has the key of a replica, an owner or an operator; give it its own")]
     AgentKeyTaken {
-        /// Which target.
+        /// The target whose agent key is reused.
         target: TargetId,
     },
 }
 
-/// One key has one role, one name is one owner, and every replica is run by an owner of this root.
+/// Checks that each key has one role, that owner names are unique, and that every replica belongs to an owner
+/// in this root.
 fn check_roles(
     root: &Root,
     owners: &[PublicKey],
@@ -581,7 +598,7 @@ fn check_roles(
     Ok(())
 }
 
-/// Operators have distinct, plain names, and each acts for an owner of this root.
+/// Checks that operators have unique, valid names, and that each acts for an owner in this root.
 fn check_operators(root: &Root) -> Result<(), RootError> {
     let refused = |what: String| Err(RootError::Body(what));
     if root.operators.len() > MAX_OPERATORS {

@@ -1,6 +1,7 @@
 //! A roster: the owners, agent keys and labels of one shard's targets.
 //!
-//! It does not fit into a head, so a head carries its digest and agents fetch it. It has no signatures of its own.
+//! It does not fit into a head, so a head carries its digest and agents fetch it separately. The roster
+//! itself is not signed.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,10 +9,10 @@ use std::collections::BTreeMap;
 use crate::plan::{DesiredState, Limits};
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
-/// The most bytes of a roster: 256 targets, each with the longest labels and the most keys.
+/// The maximum size of a roster, in bytes. It fits 256 targets with the longest labels and the most keys.
 pub const MAX_ROSTER_BYTES: usize = 4 * 1024 * 1024;
 
-/// What agents need to know about the targets of one shard, apart from their plans.
+/// The information that agents need about the targets of one shard, apart from their plans.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Roster {
@@ -19,7 +20,7 @@ pub struct Roster {
     pub v: u32,
     /// The cluster's `stale_after`, for agents whose heads do not carry it.
     pub stale_after: Millis,
-    /// The shard's targets, without those that were removed.
+    /// The shard's targets, excluding removed ones.
     pub targets: BTreeMap<TargetId, RosterEntry>,
 }
 
@@ -27,15 +28,15 @@ pub struct Roster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RosterEntry {
-    /// Its owner's name in the root.
+    /// The name of the target's owner, as listed in the root.
     pub owner: String,
-    /// The agent keys that are bound to it.
+    /// The IDs of the agent keys that are bound to the target.
     pub agents: Vec<KeyId>,
-    /// Its names in its engine and its series.
+    /// The target's labels, which identify it in its engine and its series.
     pub labels: BTreeMap<String, String>,
-    /// Its kind and bounds.
+    /// The target's kind and limits.
     pub limits: Limits,
-    /// The state that the policy file declares.
+    /// The target's initial state, as declared in the policy file.
     pub initial: DesiredState,
 }
 
@@ -43,13 +44,13 @@ impl Roster {
     /// Returns the canonical bytes, which replicas serve.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
     }
 
-    /// Returns the digest by which a head names it.
+    /// Returns the digest by which a head refers to this roster.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(&self.to_bytes())

@@ -1,26 +1,28 @@
-//! The rules by which a cluster folds, analyses and plans, by their number.
+//! The rules: the numbered version of the logic that a cluster uses to fold, analyse and plan.
 //!
-//! A cluster keeps its rules until a root brings newer ones (FOLD-N7): programs of different age that run in one cluster, or read its
-//! journal and its evidence, must make the same of the same bytes. So what a sample means, and what a detector or a policy
-//! makes of it, asks for the rules in force wherever they differ. Invariant: under rules 1 every byte that is signed,
-//! hashed or stored is the one that their first programs write.
+//! A cluster keeps its rules until a root selects newer ones (FOLD-N7). Different releases that run in one
+//! cluster, or read its journal and evidence, must interpret the same bytes in the same way. So wherever
+//! versions differ in how a sample, a detector or a policy is interpreted, the code checks the current rules.
+//! Invariant: under rules 1, every byte that is signed, hashed or stored matches what the first releases
+//! wrote.
 //!
-//! Each difference in behaviour is a method of [`Rules`], such as [`Rules::reports_carry_a_selection`]. Other modules call
-//! these methods and never name a version, so new rules inherit every capability of the rules before them.
+//! Each difference in behaviour is a method of [`Rules`], such as [`Rules::reports_carry_a_selection`]. Other
+//! modules call these methods and never name a version, so new rules inherit every capability of the rules
+//! before them.
 //!
 //! # What may change
 //!
-//! The encodings of parameters, targets, sources and policies are those of rules 1, and golden tests hold them. Later rules may add
-//! variants at the end of an enum, which [`Genesis::check`](crate::genesis::Genesis::check) must refuse under rules 1, and
-//! whatever they like behind their own number.
+//! Parameters, targets, sources and policies keep their rules 1 encodings, which golden tests pin. Later
+//! rules may append enum variants, which [`Genesis::check`](crate::genesis::Genesis::check) must reject under
+//! rules 1. They may also add anything to an encoding that is prefixed with their version number.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::fmt;
 
-/// The rules of a cluster.
+/// The version of a cluster's decision logic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rules {
-    /// Those of clusters whose genesis has no number.
+    /// The original rules, used by clusters whose genesis has no rules number.
     #[default]
     One,
     /// The rules that added fleets, selections and conduct.
@@ -29,11 +31,12 @@ pub enum Rules {
     Three,
 }
 
-/// The prefix of a number. An unnumbered genesis starts with its window length, which is never zero.
+/// The prefix that marks a rules number in an encoding. An unnumbered genesis starts with its window length,
+/// which is never zero.
 const NEVER_UNNUMBERED: [u8; 8] = [0; 8];
 
 impl Rules {
-    /// What new clusters are founded with.
+    /// The rules that new clusters are created with.
     pub const NEWEST: Self = Self::Three;
 
     /// The rules to assume when an encoding or a response has no number.
@@ -42,7 +45,7 @@ impl Rules {
     /// The rules by which a selection matches series. They are fixed, so that an upgrade cannot change what a selection contains.
     pub const OLDEST_WITH_SELECTION: Self = Self::Two;
 
-    /// Their number.
+    /// Returns the version number.
     #[must_use]
     pub const fn number(self) -> u32 {
         match self {
@@ -52,7 +55,7 @@ impl Rules {
         }
     }
 
-    /// The rules with this number, if this program knows them.
+    /// Returns the rules with this version number, or `None` if this release does not support them.
     #[must_use]
     pub const fn numbered(number: u32) -> Option<Self> {
         match number {
@@ -63,10 +66,11 @@ impl Rules {
         }
     }
 
-    /// Returns the format version of the fold's encoded state, which must be distinct for each version of the rules.
+    /// Returns the format version of the fold's encoded state, which must be distinct for each version of the
+    /// rules.
     ///
-    /// Tests of `cycle` and `knowledge` pin the digests of sample states: when one changes, so must this number.
-    /// The formats of rules 1 and 2 are released and never change.
+    /// Tests in `cycle` and `knowledge` pin the digests of sample states. If a digest changes, this number
+    /// must change too. The formats of rules 1 and 2 are released and never change.
     #[doc(hidden)]
     pub const fn state_version(self) -> u32 {
         match self {
@@ -76,7 +80,8 @@ impl Rules {
         }
     }
 
-    /// Reads the number that something begins with, if it has one, and gives the reader of what follows.
+    /// Reads the rules number at the start of an encoding, defaulting to rules 1 if there is none. Also
+    /// returns a reader for the remaining bytes.
     #[doc(hidden)]
     pub fn read<R: io::Read>(reader: &mut R) -> io::Result<(Self, impl io::Read)> {
         let first = <[u8; 8]>::deserialize_reader(reader)?;
@@ -121,7 +126,8 @@ capabilities! {
 
     /// The genesis and evidence bundles start with eight zero bytes and the rules' number, and policy files state it.
     is_numbered since 2;
-    /// Consensus may send outlines and write checksums to its journal, which the oldest releases cannot read.
+    /// Consensus may send proposal outlines, which refer to batches by name, and write checksums to its
+    /// journal. The oldest releases cannot read either.
     allows_outlines_and_checksums since 2;
     /// PBFT sends non-binding suspicions before a view change, which earlier releases cannot read (PBFT-V7).
     suspects_before_view_changes since 3;
@@ -136,36 +142,40 @@ capabilities! {
     reads_prometheus_metadata since 2;
     /// Remote write drops the labels that distinguish a pair of Prometheus servers, so both feed one series (REMOTE-6).
     drops_prometheus_replica_labels since 2;
-    /// A counter that falls slightly has not restarted. Otherwise every fall is a restart.
+    /// A small decrease of a counter is not treated as a counter reset. Under earlier rules, every decrease
+    /// is.
     tolerates_small_counter_drops since 2;
-    /// The default grace is long enough for Prometheus to send a sample, instead of a fraction of the window.
+    /// The default grace is long enough for Prometheus to send a sample. Under earlier rules, it is a
+    /// fraction of the window.
     has_fixed_default_grace since 2;
-    /// The tolerated clock skew has an upper limit. Otherwise it is the whole grace.
+    /// The tolerated clock skew has an upper limit. Under earlier rules, it is the whole grace period.
     caps_clock_tolerance since 2;
     /// The statistic that a policy reads decides the type of a remote-write metric that has no metadata (REMOTE-7).
     policies_decide_metric_types since 3;
 
     // Reports
 
-    /// A report names the sources it missed samples of and counts for all others. Otherwise any miss voids it.
+    /// A report lists the sources whose samples it missed, and counts for all others. Under earlier rules,
+    /// any missed sample voids the report.
     reports_name_missed_sources since 2;
     /// A report names the sources that a relay has not confirmed, instead of treating them as silent (MERGE-11).
     reports_name_unconfirmed_sources since 2;
-    /// A sample refused for too many samples or sources counts as missed.
+    /// A sample that is rejected by the limit on samples or sources counts as missed.
     counts_overflow_as_missed since 2;
     /// A report carries only a selection of the series, and the state stores the recent selections (MERGE-12).
     reports_carry_a_selection since 2;
-    /// Sources that policies name get space in a report first. Otherwise all sources take turns.
+    /// Sources that policies name get space in a report first. Under earlier rules, all sources take turns.
     reports_put_named_sources_first since 2;
-    /// Sources share a full report by number of series as well as by bytes.
+    /// When a report is full, each source's quota limits its number of series as well as its bytes.
     report_quotas_count_series since 2;
     /// A selector matches attributes of different types that print alike, such as `429` and `"429"` (MERGE-10).
     selectors_compare_as_text since 2;
-    /// A value from a report that may lack samples is a bound, and the report always counts for what it has (MERGE-14).
+    /// A value from a report that may lack samples is treated as a bound, and the report always counts for
+    /// the samples that it has (MERGE-14).
     partial_values_are_bounds since 3;
     /// Reports keep a histogram's explicit bounds, minimum and maximum, and a quantile is its bucket's range (MERGE-15).
     quantiles_are_intervals since 3;
-    /// A report lists the series of a metric that export in other windows, so that they count in its sums (MERGE-17).
+    /// A report lists a metric's series that export in other windows, so that sums include them (MERGE-17).
     reports_await_series since 3;
     /// Lineage follows OpenLineage's naming conventions, accepts late events, and joins the runs of one statement.
     joins_lineage_names_and_runs since 3;
@@ -178,32 +188,37 @@ capabilities! {
     has_tunable_detectors since 2;
     /// Each source and each detector instance has its own hourly budget for a kind of finding, instead of all sharing one.
     budgets_findings_per_source since 2;
-    /// Hold times run up to the last measurement, so a held value does not extend them (ANA-T2).
+    /// Hold times are measured up to the last sample, so a value that is carried forward does not extend them
+    /// (ANA-T2).
     holds_by_measured_time since 2;
     /// A capacity model learns no rate from its first samples, and drops the rate when arrivals stop (ANA-C2, ANA-C9).
     tracks_last_arrival since 2;
     /// A capacity model forecasts at most twice the current rate (ANA-C3).
     caps_forecast_rise since 2;
-    /// A capacity model asks for at least one slot while jobs wait (ANA-C8).
+    /// A capacity model recommends at least one slot while jobs are waiting (ANA-C8).
     keeps_a_slot_for_backlog since 2;
     /// A capacity model keeps what it learned when its settings change but its series do not (ANA-W7).
     keeps_retuned_capacity_models since 2;
-    /// A symptom starts or ends only when the whole interval says so. Otherwise the median decides (ANA-T1, ANA-X3).
+    /// A symptom starts or ends only when the whole interval crosses the threshold. Under earlier rules, the
+    /// median decides (ANA-T1, ANA-X3).
     symptoms_follow_the_whole_interval since 3;
     /// Policies may use `inactive` (FOLD-R8).
     has_inactivity_condition since 3;
-    /// After a window of which nothing is known, an absence is found again only once the silence is long enough again (ANA-A5).
+    /// After a window with unknown data, the silence must again last for the full period before an absence is
+    /// reported (ANA-A5).
     absence_is_proven_again since 3;
 
     // Targets
 
     /// Agents report their targets' states, and planning respects manual changes (FOLD-S1 to FOLD-S6).
     observes_targets since 3;
-    /// A plan that no agent answers counts as changing until it is put on hold, and its target backs off (FOLD-S7, FOLD-S8).
+    /// A plan without a receipt counts as changing until it is put on hold, and its target backs off
+    /// (FOLD-S7, FOLD-S8).
     withdraws_unanswered_plans since 3;
     /// A template stops when its plans fail or are undone on several targets (FOLD-S9).
     halts_templates since 3;
-    /// A pause is not judged worse for events, and is rolled back only if its policy says so (FOLD-E11, PLAN-15).
+    /// A pause by a policy that counts events is never judged to have made things worse, and a pause is
+    /// rolled back only if its policy requests it (FOLD-E11, PLAN-15).
     protects_pauses since 3;
     /// Heads carry `stale_after` and the digest of their shard's roster (FOLD-H4).
     heads_carry_rosters since 3;
@@ -224,11 +239,11 @@ capabilities! {
     refuses_duplicate_plans_first since 2;
     /// A block yields at most one head per shard, instead of one for each change (FOLD-H3).
     derives_heads_per_block since 2;
-    /// Evidence of a proposal on a false certificate names the signature that is false (FOLD-V5).
+    /// Evidence of a proposal with an invalid certificate identifies the invalid signature (FOLD-V5).
     evidence_names_the_false_signature since 2;
     /// Replicas sign conduct statements, the state stores their conduct, and operators can send conduct requests.
     tracks_conduct since 2;
-    /// A root that keeps the rules in force can be ordered without a quorum of replicas accepting it first.
+    /// A root that does not change the rules can be ordered without a quorum of replicas accepting it first.
     orders_roots_without_acceptance since 2;
     /// The next root may change the parameters.
     roots_change_parameters since 2;
@@ -240,7 +255,7 @@ capabilities! {
     requires_upgraded_agents since 3;
 }
 
-/// What a numbered encoding begins with: nothing under rules 1.
+/// Writes the rules number as the prefix of an encoding. Writes nothing under rules 1.
 impl BorshSerialize for Rules {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         if self.is_numbered() { (NEVER_UNNUMBERED, self.number()).serialize(writer) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! A state report: an agent's signed list of the states in which it found its targets.
+//! A state report: an agent's signed list of the observed states of its targets.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -12,55 +12,57 @@ use quorate_types::{
 /// The DSSE type of a state report.
 pub const STATE_REPORT_TYPE: &str = "application/vnd.quorate.state-report.v1+json";
 
-/// The most targets in one report, so that it fits into a document's 64 KiB.
+/// The maximum number of targets in one report, which keeps it within the 64 KiB document limit.
 pub const MAX_REPORTED_TARGETS: usize = 192;
 
-/// For how long after its signing a report counts. A replica could otherwise keep one and order it much later.
+/// How long a report stays valid after it is signed. Without this limit, a replica could hold a report and
+/// submit it much later.
 pub const STATE_REPORT_LIFETIME: Millis = Millis::from_secs(120);
 
-/// What an agent found when it looked at a target.
+/// The result of an agent reading a target's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Found {
     /// The target was in this state.
     State(DesiredState),
-    /// The agent serves the target and has no state to report: tasks and notices have none, and a receipt has the newest one.
+    /// The agent serves the target but has no state to report. Task and notice targets have no state, or a
+    /// receipt already contains the newest one.
     Served,
     /// The agent could not read the target.
     Unreadable,
 }
 
-/// One look at a target.
+/// One observation of a target's state by an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Observation {
     /// The sequence number of the target's newest plan in the agent's head, or 0.
     pub seq: CycleNumber,
-    /// When the read began, by the agent's clock.
+    /// The time at which the read started, by the agent's clock.
     pub at: UnixMillis,
-    /// The result.
+    /// The result of reading the target.
     pub found: Found,
 }
 
-/// A state report's body.
+/// The body of a state report, which lists the observed states of an agent's targets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StateReport {
     /// The format's version: 1.
     pub v: u32,
-    /// The cluster.
+    /// The ID of the cluster that the report is for.
     pub cluster: Digest,
-    /// When it was signed, by the agent's clock.
+    /// The time of signing, by the agent's clock.
     pub at: UnixMillis,
     /// At most [`MAX_REPORTED_TARGETS`] observations.
     pub targets: BTreeMap<TargetId, Observation>,
 }
 
 impl StateReport {
-    /// Signs it.
+    /// Signs the report and returns its envelope.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
@@ -78,10 +80,10 @@ pub struct VerifiedStateReport {
 }
 
 impl VerifiedStateReport {
-    /// Verifies an envelope's JSON. `agents` returns the keys that are bound to a target.
+    /// Verifies a state report's JSON envelope. `agents` returns the keys that are bound to a target.
     ///
     /// # Errors
-    /// [`ReceiptError`] says which check failed.
+    /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify<'a, K: Iterator<Item = &'a PublicKey>>(
         envelope: &[u8],
         agents: impl Fn(&TargetId) -> Option<K>,
@@ -113,13 +115,13 @@ impl VerifiedStateReport {
         &self.report
     }
 
-    /// Returns the key that signed it.
+    /// Returns the ID of the key that signed the report.
     #[must_use]
     pub const fn signer(&self) -> KeyId {
         self.signer
     }
 
-    /// Returns the envelope that it came in.
+    /// Returns the envelope that contained the report.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope

@@ -1,4 +1,4 @@
-//! The committee of an epoch: who the replicas are and how many of them decide.
+//! The committee of an epoch: its replicas' public keys and its quorum size.
 
 use borsh::BorshSerialize;
 
@@ -11,7 +11,7 @@ use crate::{
     statement::Domain,
 };
 
-/// The most replicas a committee may have.
+/// The maximum number of replicas in a committee.
 pub const MAX_REPLICAS: usize = CommitteeSize::MAX as usize;
 
 /// The replicas of one epoch, in the order of the root document.
@@ -26,40 +26,40 @@ pub struct Committee {
     origin: Option<Origin>,
 }
 
-/// Where an epoch after the first begins: at the state in which the epoch before it ended.
+/// The starting point of an epoch after the first: the final state of the previous epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize)]
 pub struct Origin {
-    /// The last height of the epoch before.
+    /// The last block height of the previous epoch.
     pub height: Height,
-    /// By how much heights and cycles go on above that state's own, because what had those numbers may be lost. It is zero unless the
-    /// epoch before lost its quorum.
+    /// The offset added to that state's height and cycle number, so that the numbers of lost blocks and plans
+    /// are not reused. It is zero unless the previous epoch lost its quorum.
     pub leap: u64,
-    /// The root over the state's chunks.
+    /// The Merkle root of the state's chunks.
     pub root: Digest,
-    /// How many chunks it has.
+    /// The number of chunks in the state.
     pub chunks: u32,
-    /// How many bytes all chunks have together.
+    /// The total size of the chunks, in bytes.
     pub bytes: u64,
 }
 
-/// Why a list of keys is not a committee.
+/// An error from building a committee from a list of keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommitteeError {
-    /// There are too few or too many.
+    /// The number of replicas is out of range.
     #[error(transparent)]
     Size(#[from] CommitteeSizeError),
-    /// One key would vote twice.
+    /// Two replicas have the same key, which would give that key two votes.
     #[error("replicas {first} and {second} have the same key")]
     DuplicateKey {
-        /// The earlier place.
+        /// The index of the first replica with the key.
         first: ReplicaIndex,
-        /// The later place.
+        /// The index of the second replica with the key.
         second: ReplicaIndex,
     },
 }
 
 impl Origin {
-    /// The height of the epoch's genesis.
+    /// Returns the height of the epoch's genesis block.
     #[must_use]
     pub const fn begins_at(&self) -> Height {
         Height::new(self.height.number().saturating_add(self.leap))
@@ -67,10 +67,10 @@ impl Origin {
 }
 
 impl Committee {
-    /// A committee of these keys.
+    /// Creates a committee from the replicas' public keys.
     ///
     /// # Errors
-    /// [`CommitteeError`] when the size is out of bounds or a key stands twice.
+    /// Returns [`CommitteeError`] if the number of keys is out of range or a key appears twice.
     pub fn new(cluster: Digest, epoch: Epoch, members: Vec<PublicKey>) -> Result<Self, CommitteeError> {
         let size = CommitteeSize::new(members.len())?;
         let places = (0..CommitteeSize::MAX).map(ReplicaIndex::new);
@@ -85,96 +85,99 @@ impl Committee {
         Ok(Self { cluster, root: cluster, epoch, size, members, protocol: Protocol::default(), origin: None })
     }
 
-    /// The same committee, which the root with this digest appoints.
+    /// Sets the digest of the root document that defines this committee.
     #[must_use]
     pub fn appointed_by(self, root: Digest) -> Self {
         Self { root, ..self }
     }
 
-    /// The same committee, which agrees by this protocol.
+    /// Sets the committee's consensus protocol.
     #[must_use]
     pub fn agreeing_by(self, protocol: Protocol) -> Self {
         Self { protocol, ..self }
     }
 
-    /// The same committee, whose epoch begins there.
+    /// Sets the state from which the committee's epoch starts.
     #[must_use]
     pub fn beginning_at(self, origin: Origin) -> Self {
         Self { origin: Some(origin), ..self }
     }
 
-    /// Where its epoch begins; `None` for the first one, and where nobody needs to know it.
+    /// Returns the state from which the epoch starts. Returns `None` for the first epoch, and if the origin
+    /// was not set because the caller does not need it.
     #[must_use]
     pub const fn origin(&self) -> Option<&Origin> {
         self.origin.as_ref()
     }
 
-    /// SHA-256 of the first root's body.
+    /// Returns the cluster ID, which is the SHA-256 digest of the first root's body.
     #[must_use]
     pub const fn cluster(&self) -> Digest {
         self.cluster
     }
 
-    /// SHA-256 of the body of the root that appoints it; that of the first one is the cluster.
+    /// Returns the SHA-256 digest of the body of the root that defines this committee. In the first epoch,
+    /// this equals the cluster ID.
     #[must_use]
     pub const fn root(&self) -> Digest {
         self.root
     }
 
-    /// The epoch that this committee decides in.
+    /// Returns the committee's epoch.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// How many replicas there are and how many decide.
+    /// Returns the committee's size, which determines the quorum and the number of tolerated faults.
     #[must_use]
     pub const fn size(&self) -> CommitteeSize {
         self.size
     }
 
-    /// By which protocol it agrees.
+    /// Returns the committee's consensus protocol.
     #[must_use]
     pub const fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// The domain of what its replicas sign to agree.
+    /// Returns the signing domain of the committee's consensus messages.
     #[must_use]
     pub const fn consensus_domain(&self) -> Domain {
         self.domain(self.protocol.number())
     }
 
-    /// The domain of statements signed for this committee under a consensus protocol (0: none).
+    /// Returns the committee's signing domain for a consensus protocol number. Use 0 for statements that are
+    /// not consensus messages.
     #[must_use]
     pub const fn domain(&self, protocol: u8) -> Domain {
         Domain { cluster: self.cluster, epoch: self.epoch, protocol }
     }
 
-    /// The key of a replica, or `None` when the place is outside the committee.
+    /// Returns a replica's public key, or `None` if the index is outside the committee.
     #[must_use]
     pub fn key(&self, replica: ReplicaIndex) -> Option<&PublicKey> {
         self.members.get(replica.as_usize())
     }
 
-    /// The place of a key's owner.
+    /// Returns the index of the replica with this public key.
     #[must_use]
     pub fn place_of(&self, key: &PublicKey) -> Option<ReplicaIndex> {
         self.iter().find(|(_, member)| *member == key).map(|(place, _)| place)
     }
 
-    /// The place of the replica with this key identifier.
+    /// Returns the index of the replica with this key ID.
     #[must_use]
     pub fn place_of_id(&self, id: KeyId) -> Option<ReplicaIndex> {
         self.iter().find(|(_, member)| member.id() == id).map(|(place, _)| place)
     }
 
-    /// All replicas with their keys, in order.
+    /// Iterates over the replicas' indices and public keys, in order.
     pub fn iter(&self) -> impl Iterator<Item = (ReplicaIndex, &PublicKey)> {
         (0..CommitteeSize::MAX).map(ReplicaIndex::new).zip(&self.members)
     }
 
-    /// All places, in order.
+    /// Iterates over the replicas' indices, in order.
     pub fn replicas(&self) -> impl Iterator<Item = ReplicaIndex> + use<> {
         (0..CommitteeSize::MAX).map(ReplicaIndex::new).take(self.members.len())
     }

@@ -1,6 +1,8 @@
-//! What one replica has counted of its peers' behaviour. Consensus counts, the control cycle signs, the fold merges.
+//! One replica's counts of its peers' behaviour. Consensus collects the counts, the control cycle signs them,
+//! and the fold merges them.
 //!
-//! It is one replica's word and proves nothing. Invariant: no count is zero, so equal counts have equal bytes.
+//! The counts are one replica's claim and prove nothing. Invariant: zero counts are not stored, so equal
+//! counts have equal encodings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -9,7 +11,7 @@ use strum::{IntoStaticStr, VariantArray};
 
 use crate::ids::ReplicaIndex;
 
-/// What is counted of a peer. The order is part of the signed bytes.
+/// A kind of peer behaviour that a replica counts. The order of the variants is part of the signed encoding.
 #[derive(
     Clone,
     Copy,
@@ -28,42 +30,43 @@ use crate::ids::ReplicaIndex;
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ConductCounter {
-    /// Its messages, except those with commands.
+    /// Messages from the peer, excluding command batches.
     Messages,
-    /// Its messages with commands: their number follows its clients.
+    /// Command batches from the peer. Their number depends on the peer's client load.
     Batches,
-    /// How often its proposal was awaited.
+    /// The number of times that the observer waited for a proposal from the peer.
     ProposalsAwaited,
-    /// How often the timer ended first.
+    /// The number of times that the wait for the peer's proposal timed out.
     ProposalsWithheld,
-    /// How often it came in the second half of the timer.
+    /// Proposals from the peer that arrived in the second half of the timeout.
     ProposalsLate,
-    /// How often its vote was awaited.
+    /// The number of times that the observer waited for a vote from the peer.
     VotesAwaited,
-    /// How often it did not come.
+    /// Expected votes from the peer that never arrived.
     VotesWithheld,
-    /// How often it came in the second half of the timer.
+    /// Votes from the peer that arrived in the second half of the timeout.
     VotesLate,
-    /// How many milliseconds its votes came after the observer's own, together.
+    /// The total delay of the peer's votes relative to the observer's own votes, in milliseconds.
     VoteDelayMs,
-    /// Its endorsements of something that the observer did not derive.
+    /// Endorsements in which the peer signed a document that the observer did not derive.
     OtherEndorsements,
-    /// Its messages with a signature or certificate that does not verify.
+    /// Messages from the peer with an invalid signature or certificate.
     RefusedSignatures,
-    /// Its proposals that break a rule.
+    /// Proposals from the peer that violate a protocol rule.
     RefusedProposals,
-    /// Its messages that contradict an earlier one.
+    /// Messages from the peer that contradict one of its earlier messages.
     RefusedContradictions,
-    /// Its chunks and batches that are false or out of bounds.
+    /// State chunks and batches from the peer that are invalid or exceed a limit.
     RefusedData,
-    /// Its messages that do not decode, or belong to another protocol.
+    /// Messages from the peer that cannot be decoded or belong to another protocol.
     RefusedMalformed,
-    /// Its messages that came too early, unasked or without room, which honest ones do too.
+    /// Messages from the peer that arrived too early, unsolicited, or while a buffer was full. Honest peers
+    /// cause these too.
     RefusedUntimely,
 }
 
 impl ConductCounter {
-    /// The refusals that no honest replica causes.
+    /// The counters for rejected messages that an honest replica never sends.
     pub const UNSOUND: [Self; 5] = [
         Self::RefusedSignatures,
         Self::RefusedProposals,
@@ -78,13 +81,13 @@ impl ConductCounter {
 pub struct ConductCounts(BTreeMap<(ReplicaIndex, ConductCounter), u64>);
 
 impl ConductCounts {
-    /// One count.
+    /// Returns one counter's value for a peer.
     #[must_use]
     pub fn get(&self, peer: ReplicaIndex, counter: ConductCounter) -> u64 {
         self.0.get(&(peer, counter)).copied().unwrap_or(0)
     }
 
-    /// Raises one count.
+    /// Adds `amount` to one counter of a peer.
     pub fn add(&mut self, peer: ReplicaIndex, counter: ConductCounter, amount: u64) {
         if amount > 0 {
             let count = self.0.entry((peer, counter)).or_default();
@@ -92,12 +95,12 @@ impl ConductCounts {
         }
     }
 
-    /// All counts, by peer.
+    /// Iterates over all non-zero counts, ordered by peer.
     pub fn iter(&self) -> impl Iterator<Item = (ReplicaIndex, ConductCounter, u64)> + '_ {
         self.0.iter().map(|((peer, counter), count)| (*peer, *counter, *count))
     }
 
-    /// What was counted since these earlier totals; `None` if any count has fallen.
+    /// Returns the increase of each count since `earlier`, or `None` if any count has decreased.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Option<Self> {
         let rise = |(peer, counter, count): (_, _, u64)| (peer, counter, count - earlier.get(peer, counter));

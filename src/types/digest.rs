@@ -1,4 +1,4 @@
-//! SHA-256 digests and the incremental hasher that makes them.
+//! SHA-256 digests and an incremental hasher.
 
 use base16ct::HexDisplay;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -25,19 +25,20 @@ use std::{fmt, str::FromStr};
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// The digest of nothing that exists: the parent of genesis, the predecessor of a first plan.
+    /// The all-zero placeholder digest, used as the parent of the genesis block and the predecessor of a
+    /// target's first plan.
     pub const ZERO: Self = Self([0; 32]);
 
-    /// SHA-256 of the bytes.
+    /// Computes the SHA-256 digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self(sha2::Sha256::digest(bytes).into())
     }
 
-    /// SHA-256 of the value's canonical (borsh) bytes.
+    /// Computes the SHA-256 digest of the value's canonical (Borsh) encoding.
     ///
     /// # Panics
-    /// Never for the crate's own types: writing to memory does not fail.
+    /// Never panics for quorate's own types, because writing to memory cannot fail.
     #[must_use]
     pub fn of_value<T: BorshSerialize + ?Sized>(value: &T) -> Self {
         let mut hasher = Hasher::default();
@@ -51,14 +52,14 @@ impl Digest {
         Self(bytes)
     }
 
-    /// The first 16 bytes as numbers, for tables.
+    /// Returns the first 16 bytes as two integers, for use in hash tables.
     #[doc(hidden)]
     pub fn first_words(&self) -> [u64; 2] {
         let (words, _) = self.0.as_chunks();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
     }
 
-    /// The 32 bytes.
+    /// Returns the digest's 32 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -67,7 +68,7 @@ impl Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // In one piece: every head has 256 of them.
+        // Write all characters in one call, because a head contains up to 256 digests.
         f.write_str(base16ct::lower::encode_str(&self.0, &mut [0; 64])?)
     }
 }
@@ -78,7 +79,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// Text that is not 64 lower-case hexadecimal characters.
+/// An error from parsing a digest that is not 64 lower-case hexadecimal characters.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a digest is 64 lower-case hexadecimal characters")]
 pub struct ParseDigestError;
@@ -109,17 +110,18 @@ impl From<Digest> for String {
     }
 }
 
-/// SHA-256 fed piece by piece. It is a writer, so canonical bytes are hashed without being kept.
+/// An incremental SHA-256 hasher. It implements `Write`, so a value can be hashed without buffering its
+/// encoding.
 #[derive(Clone, Debug, Default)]
 pub struct Hasher(sha2::Sha256);
 
 impl Hasher {
-    /// Feeds bytes.
+    /// Adds `bytes` to the hashed input.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The digest of all that was fed.
+    /// Returns the digest of all input so far.
     #[must_use]
     pub fn finish(self) -> Digest {
         Digest(self.0.finalize().into())

@@ -1,9 +1,10 @@
-//! The one envelope in which documents leave the quorum, and the one function that verifies it.
+//! The DSSE envelope that wraps every signed document, and the only function that verifies it.
 //!
-//! A document is a DSSE envelope: `{"payload", "payloadType", "signatures": [{"keyid", "sig"}]}` in JSON,
-//! where each signature is over [`pae`] of the type and the body. Decoding is strict: unknown or repeated
-//! fields, non-canonical base64, unsorted or repeated key identifiers and more signatures than the verifier
-//! knows keys are refused. The keys and the threshold come from the caller, never from the envelope.
+//! An envelope is the JSON object `{"payload", "payloadType", "signatures": [{"keyid",
+//! "sig"}]}`. Each signature covers the [`pae`] encoding of the type and the body. Decoding and verification
+//! are strict. They reject unknown or duplicate fields, non-canonical base64, unsorted or duplicate key IDs,
+//! and more signatures than the verifier has keys. The keys and the threshold come from the caller, never
+//! from the envelope.
 
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
@@ -13,14 +14,14 @@ use crate::{
     strict_json::from_strict_json,
 };
 
-/// The most bytes a document's body may have.
+/// The maximum size of a document's body, in bytes.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024;
 
-/// The most bytes an envelope's JSON may have: base64 of the body, a hundred signatures of some 180 bytes,
-/// and the field names.
+/// The maximum size of an envelope's JSON, in bytes. It allows for the body in base64, 100 signatures of
+/// about 180 bytes each, and the field names.
 pub const MAX_ENVELOPE_BYTES: usize = MAX_DOCUMENT_BYTES / 3 * 4 + 32 * 1024;
 
-/// DSSE's pre-authentication encoding: `DSSEv1 SP len(type) SP type SP len(body) SP body`.
+/// Returns DSSE's pre-authentication encoding (PAE): `DSSEv1 SP len(type) SP type SP len(body) SP body`.
 #[must_use]
 pub fn pae(document_type: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = format!("DSSEv1 {} {document_type} {} ", document_type.len(), body.len()).into_bytes();
@@ -28,9 +29,10 @@ pub fn pae(document_type: &str, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A decoded envelope. Nothing in it is trusted until [`Envelope::verify`] has passed.
+/// A decoded envelope. Its contents are untrusted until [`Envelope::verify`] succeeds.
 ///
-/// Inside larger JSON it reads and writes itself; only [`from_strict_json`] makes that reading strict.
+/// It implements serde's traits so that it can be embedded in other JSON. That decoding is strict only
+/// through [`from_strict_json`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(
     feature = "schema",
@@ -44,54 +46,54 @@ pub struct Envelope {
     signatures: Vec<(KeyId, Signature)>,
 }
 
-/// Why an envelope is refused.
+/// An error from decoding or verifying an envelope.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
-    /// It is larger than any document may be.
+    /// The envelope or its body exceeds the size limit.
     #[error("the document has {got} bytes; at most {most} are allowed")]
     TooLarge {
-        /// Its size.
+        /// The actual size, in bytes.
         got: usize,
-        /// The limit.
+        /// The maximum size, in bytes.
         most: usize,
     },
-    /// It is not the JSON of an envelope.
+    /// The bytes are not a valid JSON envelope.
     #[error("the envelope is malformed: {0}")]
     Malformed(String),
-    /// It carries another kind of document.
+    /// The envelope contains a different document type than the caller expected.
     #[error("the document is of type {got:?}, not {expected:?}")]
     WrongType {
         /// The type in the envelope.
         got: String,
-        /// The type that was asked for.
+        /// The type that the caller expected.
         expected: String,
     },
-    /// A signature claims a key that the verifier does not know.
+    /// A signature names a key that is not among the allowed signers.
     #[error("key {0} is not one of the keys that may sign this document")]
     UnknownKey(KeyId),
     /// A signature does not verify.
     #[error("the signature by key {0} does not verify")]
     BadSignature(KeyId),
-    /// Too few of the known keys signed.
+    /// Fewer allowed keys signed than the threshold requires.
     #[error("{got} of at least {needed} signatures")]
     TooFewSignatures {
-        /// How many distinct known keys signed.
+        /// The number of distinct allowed keys that signed.
         got: usize,
-        /// The threshold.
+        /// The number of signatures required.
         needed: usize,
     },
 }
 
-/// What a verified envelope says: its exact body and who signed it.
+/// The result of verifying an envelope: its exact body and its signers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
     /// The exact bytes that were signed.
     pub body: Vec<u8>,
-    /// Whose keys signed them, in the order of the key identifiers.
+    /// The IDs of the signing keys, in ascending order.
     pub signers: Vec<KeyId>,
 }
 
-/// Why the fields of an envelope's JSON make no envelope.
+/// An error from converting an envelope's JSON fields into an [`Envelope`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct WireError(String);
@@ -102,10 +104,10 @@ struct WireError(String);
 struct WireEnvelope {
     /// The document in base64.
     payload: String,
-    /// What kind of document it is.
+    /// The media type of the document.
     #[serde(rename = "payloadType")]
     payload_type: String,
-    /// In the order of their keys.
+    /// The signatures, sorted by key ID.
     signatures: Vec<WireSignature>,
 }
 
@@ -113,14 +115,15 @@ struct WireEnvelope {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "Signature"))]
 #[serde(deny_unknown_fields)]
 struct WireSignature {
-    /// SHA-256 of the public key.
+    /// The SHA-256 digest of the signer's public key.
     keyid: String,
-    /// In base64.
+    /// The Ed25519 signature in base64.
     sig: String,
 }
 
 impl Envelope {
-    /// An envelope of a body and signatures over its [`pae`]; they are put in the order of key identifiers.
+    /// Creates an envelope from a body and signatures over its [`pae`] encoding. Sorts the signatures by key
+    /// ID.
     #[must_use]
     pub fn new(document_type: &str, body: Vec<u8>, mut signatures: Vec<(KeyId, Signature)>) -> Self {
         signatures.sort_unstable();
@@ -131,46 +134,46 @@ impl Envelope {
     /// Decodes an envelope strictly.
     ///
     /// # Errors
-    /// [`EnvelopeError::TooLarge`] and [`EnvelopeError::Malformed`].
+    /// Returns [`EnvelopeError::TooLarge`] or [`EnvelopeError::Malformed`].
     pub fn from_json(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         limit(bytes.len(), MAX_ENVELOPE_BYTES)?;
         from_strict_json(bytes).map_err(|error| EnvelopeError::Malformed(error.to_string()))
     }
 
-    /// Decodes as strictly an envelope of any size, which the caller has bounded.
+    /// Decodes an envelope strictly, but without the size limit. The caller must limit the size.
     #[doc(hidden)]
     pub fn from_large_json(bytes: &[u8]) -> Option<Self> {
         from_strict_json::<WireEnvelope>(bytes).ok()?.decode(bytes.len()).ok()
     }
 
-    /// The envelope as JSON.
+    /// Encodes the envelope as JSON.
     ///
     /// # Panics
-    /// Never: strings are always valid JSON.
+    /// Never panics, because strings always serialize to JSON.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings are valid JSON")
     }
 
-    /// The body, not yet verified.
+    /// Returns the body without verifying any signature.
     #[must_use]
     pub fn unverified_body(&self) -> &[u8] {
         &self.body
     }
 
-    /// The claimed signatures, in the order of key identifiers.
+    /// Returns the unverified signatures, sorted by key ID.
     #[must_use]
     pub fn signatures(&self) -> &[(KeyId, Signature)] {
         &self.signatures
     }
 
-    /// Checks that at least `threshold` of these distinct keys signed exactly this body as this type.
+    /// Checks that at least `threshold` distinct keys from `keys` signed this body with this document type.
     ///
-    /// One signature by an unknown key or one that does not verify refuses the whole envelope: an honest
-    /// sender has no reason to include it.
+    /// A single invalid signature, or one by an unknown key, rejects the whole envelope. An honest sender has
+    /// no reason to include one.
     ///
     /// # Errors
-    /// Every [`EnvelopeError`] but those of decoding.
+    /// Returns any [`EnvelopeError`] except the decoding errors.
     pub fn verify<'a>(
         &self,
         document_type: &str,

@@ -1,5 +1,5 @@
-//! Identifiers and counters as newtypes. None converts from a bare integer by accident, and counters say
-//! which arithmetic may end: `next` panics only past 2^64 steps, which no run reaches.
+//! Newtypes for identifiers and counters. None converts implicitly from an integer. A counter's `next`
+//! saturates at `u64::MAX`, which no run reaches.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -17,28 +17,29 @@ macro_rules! counter {
         pub struct $name(u64);
 
         impl $name {
-            /// The counter's start.
+            /// The counter's initial value.
             pub const ZERO: Self = Self(0);
 
-            /// Wraps a number that is known to be of this kind.
+            /// Wraps a raw counter value.
             #[must_use]
             pub const fn new(number: u64) -> Self {
                 Self(number)
             }
 
-            /// The number itself.
+            /// Returns the raw counter value.
             #[must_use]
             pub const fn number(self) -> u64 {
                 self.0
             }
 
-            /// The following value; saturates at the type's end, where equality stops all progress safely.
+            /// Returns the next value. Saturates at `u64::MAX`, where the repeated value safely stops all
+            /// progress.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
             }
 
-            /// The value before, or `None` at zero.
+            /// Returns the previous value, or `None` at zero.
             #[must_use]
             pub const fn previous(self) -> Option<Self> {
                 match self.0.checked_sub(1) {
@@ -69,16 +70,16 @@ counter!(
     Height
 );
 counter!(
-    /// The number of a control cycle: one replicated counter, +1 for each finalised window, never reset.
-    /// It is a plan's sequence number; gaps are normal.
+    /// The number of a control cycle. This replicated counter increases by 1 for each finalised window and is
+    /// never reset. It also serves as a plan's sequence number, so gaps between plans are normal.
     CycleNumber
 );
 counter!(
-    /// The number of a head within its shard: +1 for each head the fold derives.
+    /// The sequence number of a head within its shard. It increases by 1 for each new head.
     HeadNumber
 );
 
-/// A replica's place in its epoch's committee, counted from 0 in the order of the root document.
+/// A replica's zero-based index in its epoch's committee, in the order of the root document.
 #[derive(
     Clone,
     Copy,
@@ -101,25 +102,25 @@ counter!(
 #[serde(into = "String", try_from = "String")]
 pub struct ReplicaIndex(u16);
 
-/// A text that does not name a replica.
+/// An error from parsing a replica name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a replica's name, such as r2")]
 pub struct InvalidReplicaName(String);
 
 impl ReplicaIndex {
-    /// Wraps a place in the committee. Whether that place exists is the committee's to say.
+    /// Wraps a committee index. Does not check that the committee has a replica at that index.
     #[must_use]
     pub const fn new(place: u16) -> Self {
         Self(place)
     }
 
-    /// The place as a number.
+    /// Returns the index as a `u16`.
     #[must_use]
     pub const fn place(self) -> u16 {
         self.0
     }
 
-    /// The place as an index into the committee's list.
+    /// Returns the index as a `usize`, for indexing the committee's member list.
     #[must_use]
     pub const fn as_usize(self) -> usize {
         self.0 as usize
@@ -182,7 +183,7 @@ impl Shard {
         Self(number)
     }
 
-    /// The shard's number.
+    /// Returns the shard's number.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0
@@ -195,7 +196,7 @@ impl fmt::Display for Shard {
     }
 }
 
-/// A name that may not stand here, with the reason.
+/// An error for a target or source name that is empty, too long, or has an invalid character.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {name:?} is not valid: 1 to 128 characters of a-z A-Z 0-9 . _ - / : are allowed")]
 pub struct InvalidName {
@@ -205,7 +206,7 @@ pub struct InvalidName {
 
 const MAX_NAME_BYTES: usize = 128;
 
-/// What [`checked_name`] lets pass, for the API's description.
+/// The pattern that [`checked_name`] accepts, for the OpenAPI schema.
 #[cfg(feature = "schema")]
 const NAME_PATTERN: &str = "^[a-zA-Z0-9._/:-]{1,128}$";
 
@@ -227,15 +228,15 @@ macro_rules! name {
         pub struct $name(String);
 
         impl $name {
-            /// Checks the name: 1 to 128 characters of `a-z A-Z 0-9 . _ - / :`.
+            /// Validates a name. It must have 1 to 128 characters from `a-z A-Z 0-9 . _ - / :`.
             ///
             /// # Errors
-            /// [`InvalidName`] when it is empty, too long, or has another character.
+            /// Returns [`InvalidName`] if the name is empty, too long, or contains any other character.
             pub fn new(name: impl Into<String>) -> Result<Self, InvalidName> {
                 checked_name($what, name.into()).map(Self)
             }
 
-            /// The name itself.
+            /// Returns the name as a string slice.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -277,18 +278,18 @@ macro_rules! name {
 }
 
 name!(
-    /// Something that a plan may change: a pool, a DAG, a worker group.
+    /// The name of a target: something that a plan may change, such as a pool, a DAG or a worker group.
     TargetId,
     "target"
 );
 name!(
-    /// A workflow engine that posts telemetry.
+    /// The name of a source: a workflow engine that sends telemetry.
     SourceId,
     "source"
 );
 
 impl TargetId {
-    /// A name for a file that no other target has: `+` stands for `/`, and `=` for a leading dot.
+    /// Returns a file name that is unique to this target. Replaces `/` with `+` and a leading dot with `=`.
     #[must_use]
     pub fn file_name(&self) -> String {
         let name = self.0.replace('/', "+");

@@ -1,6 +1,8 @@
-//! Ed25519 keys and signatures under one rule: keys are admitted only when canonical and not of small
-//! order, and every signature is checked by `verify_strict` alone, never in batches. Batch and single
-//! verification disagree on crafted signatures, and then one agent would accept what another refuses.
+//! Ed25519 keys and signatures.
+//!
+//! A public key is accepted only if it is canonical and not of small order. Every signature is checked
+//! individually with `verify_strict`, never in a batch. Batch and single verification disagree on crafted
+//! signatures, so one agent could otherwise accept what another rejects.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use ed25519_dalek::Signer as _;
@@ -11,35 +13,35 @@ use crate::digest::Digest;
 /// `keyid` of a public key: SHA-256 of its 32 raw bytes, written in lower-case hexadecimal.
 pub type KeyId = Digest;
 
-/// A public key that may take part: canonical, on the curve, not of small order.
+/// A validated Ed25519 public key: canonically encoded, on the curve, and not of small order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey(ed25519_dalek::VerifyingKey);
 
-/// Why bytes are not an admissible public key.
+/// An error from decoding a public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The bytes do not encode a point of the curve.
     #[error("the public key is not a point of the curve")]
     NotAPoint,
-    /// The bytes are a second encoding of a point.
+    /// The bytes are a non-canonical encoding of a point.
     #[error("the public key is not in its canonical encoding")]
     NotCanonical,
-    /// The point has a small order: signatures under it bind nothing.
+    /// The point has small order, so signatures under this key can be forged.
     #[error("the public key has a small order")]
     Weak,
-    /// A key has 32 bytes.
+    /// The key is not 32 bytes long.
     #[error("a key has 32 bytes")]
     WrongLength,
 }
 
 impl PublicKey {
-    /// Admits a key from its 32 raw bytes.
+    /// Decodes and validates a public key from its 32 raw bytes.
     ///
     /// # Errors
-    /// [`KeyError`] says which rule the bytes break.
+    /// Returns a [`KeyError`] for the check that failed.
     pub fn from_bytes(bytes: &[u8; 32]) -> Result<Self, KeyError> {
         let key = ed25519_dalek::VerifyingKey::from_bytes(bytes).map_err(|_| KeyError::NotAPoint)?;
-        // Decoding accepts a y coordinate above the field's prime; encoding the point again does not.
+        // Decoding accepts a y coordinate above the field prime. Re-encoding the point detects that.
         if key.to_edwards().compress().as_bytes() != bytes {
             return Err(KeyError::NotCanonical);
         }
@@ -49,22 +51,22 @@ impl PublicKey {
         Ok(Self(key))
     }
 
-    /// The 32 raw bytes.
+    /// Returns the key's 32 raw bytes.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; 32] {
         self.0.to_bytes()
     }
 
-    /// The key's identifier in documents.
+    /// Returns the key ID that identifies this key in documents.
     #[must_use]
     pub fn id(&self) -> KeyId {
         Digest::of(self.0.as_bytes())
     }
 
-    /// Checks a signature over exactly these bytes, by `verify_strict`.
+    /// Verifies a signature over `bytes` with `verify_strict`.
     ///
     /// # Errors
-    /// [`SignatureError`] when the signature is not this key's over these bytes, or is malleable.
+    /// Returns [`SignatureError`] if this key did not sign these bytes, or if the signature is malleable.
     pub fn verify(&self, bytes: &[u8], signature: &Signature) -> Result<(), SignatureError> {
         let verify =
             || self.0.verify_strict(bytes, &ed25519_dalek::Signature::from_bytes(&signature.0)).is_ok();
@@ -107,24 +109,24 @@ impl BorshDeserialize for PublicKey {
     }
 }
 
-/// A secret key. Its bytes are wiped when it is dropped, and it does not print itself.
+/// An Ed25519 secret key. It is zeroized on drop, and its `Debug` output omits the secret.
 #[derive(Clone)]
 pub struct SecretKey(ed25519_dalek::SigningKey);
 
 impl SecretKey {
-    /// The key that these 32 bytes of secret randomness are the seed of.
+    /// Creates a key from a seed of 32 secret random bytes.
     #[must_use]
     pub fn from_seed(seed: &[u8; 32]) -> Self {
         Self(ed25519_dalek::SigningKey::from_bytes(seed))
     }
 
-    /// The 32 bytes of the seed, to be written to a file that only its owner reads.
+    /// Returns the 32-byte seed. Store it only in a file that no other user can read.
     #[must_use]
     pub fn to_seed(&self) -> [u8; 32] {
         self.0.to_bytes()
     }
 
-    /// The public half.
+    /// Returns the corresponding public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         PublicKey(self.0.verifying_key())
@@ -147,7 +149,7 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// 64 bytes that claim to be an Ed25519 signature; only [`PublicKey::verify`] says whether they are.
+/// An unverified 64-byte Ed25519 signature. Check it with [`PublicKey::verify`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Signature([u8; 64]);
 
@@ -158,7 +160,7 @@ impl Signature {
         Self(bytes)
     }
 
-    /// The 64 bytes.
+    /// Returns the signature's 64 bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 64] {
         &self.0
@@ -204,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_key_in_a_second_encoding_is_refused() {
-        // y = 2^255 - 19 + 1, a second encoding of the point with y = 1.
+        // y = 2^255 - 19 + 1, a non-canonical encoding of the point with y = 1.
         let mut bytes = [0xff; 32];
         bytes[0] = 0xee;
         bytes[31] = 0x7f;

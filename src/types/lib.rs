@@ -1,8 +1,8 @@
-//! The words that every other module shares: identifiers, counters, agreed time, quorum arithmetic,
-//! keys, signatures and the envelope in which documents leave the quorum.
+//! Basic types that all other crates share: identifiers, counters, time, quorum arithmetic, keys, signatures
+//! and the envelope for signed documents.
 //!
-//! This module imports nothing of the crate. It holds no protocol and no policy, and it never reads a
-//! clock, a file or a random number. Invariant: a value of one of these types is valid by construction.
+//! This crate depends on no other quorate crate. It contains no protocol or policy logic, and never reads a
+//! clock, a file or a random number. Invariant: every value of these types is valid by construction.
 
 mod committee;
 mod conduct_counts;

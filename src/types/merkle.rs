@@ -1,20 +1,22 @@
-//! Merkle trees as of RFC 9162: the head of a growing list, and proofs that one item stands in a list.
+//! Merkle trees as specified in RFC 9162: the tree head of an append-only list, and inclusion proofs.
 //!
-//! It is not the list itself: a [`MerkleTree`] holds only the roots of the complete subtrees, at most 64 of
-//! them, and a [`ProofTree`] hashes only. Invariant: the root equals the Merkle Tree Hash of RFC 9162, section 2.1.1, over all items.
+//! The items are not stored. A [`MerkleTree`] holds only the roots of the complete subtrees (at most 64), and
+//! a [`ProofTree`] holds only hashes. Invariant: the root equals the Merkle Tree Hash (RFC 9162, section
+//! 2.1.1) of all items.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 
 use crate::digest::{Digest, Hasher};
 
-/// A leaf's hash begins with this byte and a node's with the other, so that neither passes for the other.
+/// The hash prefix of a leaf. Inner nodes use a different prefix, so that one cannot be mistaken for the
+/// other.
 const LEAF: &[u8] = &[0];
 const NODE: &[u8] = &[1];
 
-/// The longest path of a proof: a list has fewer than 2^64 items.
+/// The maximum length of a proof path. A list has fewer than 2^64 items.
 const MAX_PATH: u32 = 64;
 
-/// The head of a growing Merkle tree.
+/// An append-only Merkle tree that stores only what it needs to compute its root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct MerkleTree {
     size: u64,
@@ -23,27 +25,28 @@ pub struct MerkleTree {
 }
 
 impl MerkleTree {
-    /// Whether there is a subtree for each bit of the size: not of all bytes that decode.
+    /// Returns whether there is one subtree for each set bit of the size. Decoding does not check this.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.subtrees.len() == self.size.count_ones() as usize
     }
 
-    /// How many items the list has.
+    /// Returns the number of items in the tree.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// Adds an item at the end.
+    /// Appends an item.
     pub fn append(&mut self, item: &[u8]) {
         self.append_leaf(leaf_hash(item));
     }
 
-    /// Adds an item at the end, by its [`leaf_hash`].
+    /// Appends an item, given its [`leaf_hash`].
     pub fn append_leaf(&mut self, leaf: Digest) {
         let mut root = leaf;
-        // Each trailing one of the size is a complete subtree that the new one completes to the next size.
+        // Each trailing 1 bit of the size is a complete subtree that merges with the new one into a subtree
+        // of twice the size.
         for _ in 0..self.size.trailing_ones() {
             if let Some(left) = self.subtrees.pop() {
                 root = node(&left, &root);
@@ -53,7 +56,7 @@ impl MerkleTree {
         self.size = self.size.saturating_add(1);
     }
 
-    /// The tree head; of an empty list it is the hash of nothing.
+    /// Returns the Merkle root. The root of an empty tree is the hash of the empty string.
     #[must_use]
     pub fn root(&self) -> Digest {
         let from_the_right = self.subtrees.iter().rev().copied();
@@ -61,27 +64,27 @@ impl MerkleTree {
     }
 }
 
-/// The hash by which an item stands in the tree.
+/// Returns the leaf hash of an item.
 #[must_use]
 pub fn leaf_hash(item: &[u8]) -> Digest {
     hash(LEAF, &[item])
 }
 
-/// A proof that an item stands at a place of a list (RFC 9162, section 2.1.3): the roots of the subtrees beside
-/// its way to the root, the nearest first.
+/// A proof that an item is at a given index of a list (RFC 9162, section 2.1.3). It holds the sibling hashes
+/// on the path from the leaf to the root, lowest first.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize)]
 pub struct InclusionProof(Vec<Digest>);
 
 impl InclusionProof {
-    /// The proof for the item at this place of a list, by the list's leaf hashes; `None` when there is none. Callers that need
-    /// several keep a [`ProofTree`].
+    /// Builds the proof for the leaf at index `place`, or returns `None` if the index is out of range. To
+    /// build several proofs, use a [`ProofTree`].
     #[must_use]
     pub fn of(leaves: &[Digest], place: usize) -> Option<Self> {
         ProofTree::of(leaves.to_vec()).proof(place)
     }
 
-    /// Whether it proves that an item of this leaf hash stands at this place of a list of so many items with this
-    /// root (RFC 9162, section 2.1.3.2).
+    /// Returns whether this proves that `leaf` is at index `place` in a tree with `items` leaves and this
+    /// `root` (RFC 9162, section 2.1.3.2).
     #[must_use]
     pub fn proves(&self, leaf: Digest, place: u64, items: u64, root: Digest) -> bool {
         if place >= items {
@@ -96,7 +99,7 @@ impl InclusionProof {
             if place % 2 == 1 || place == last {
                 hash = node(beside, &hash);
                 if place % 2 == 0 {
-                    // It is the last item, whose way skips the levels where nothing stands beside it.
+                    // This is the rightmost node, so skip the levels at which it has no sibling.
                     let skipped = place.trailing_zeros();
                     (place, last) = (place >> skipped, last >> skipped);
                 }
@@ -109,16 +112,17 @@ impl InclusionProof {
     }
 }
 
-/// All nodes of a list's tree, for proofs: one takes as many steps as the tree has levels, not as the list has items.
+/// A Merkle tree that stores all of its nodes, so that building a proof takes logarithmic rather than linear
+/// time.
 #[derive(Clone, Debug)]
 pub struct ProofTree {
-    /// The leaf hashes, then the nodes above them, up to the root. A last node without one beside it stands in the next
-    /// level as it is.
+    /// The tree's levels, from the leaf hashes up to the root. A last node without a sibling is copied to the
+    /// next level unchanged.
     levels: Vec<Vec<Digest>>,
 }
 
 impl ProofTree {
-    /// The tree over these leaf hashes.
+    /// Builds the tree from its leaf hashes.
     #[must_use]
     pub fn of(leaves: Vec<Digest>) -> Self {
         let mut levels = Vec::new();
@@ -135,7 +139,7 @@ impl ProofTree {
         Self { levels }
     }
 
-    /// The proof for the item at this place; `None` when there is none.
+    /// Returns the proof for the leaf at index `place`, or `None` if the index is out of range.
     #[must_use]
     pub fn proof(&self, place: usize) -> Option<InclusionProof> {
         let mut place = Some(place).filter(|place| *place < self.levels[0].len())?;
@@ -176,7 +180,7 @@ fn hash(prefix: &[u8], parts: &[&[u8]]) -> Digest {
 mod tests {
     use super::{Digest, InclusionProof, LEAF, MerkleTree, NODE, hash, leaf_hash};
 
-    /// The definition of RFC 9162, section 2.1.1, word for word.
+    /// Computes the Merkle Tree Hash exactly as RFC 9162, section 2.1.1, defines it.
     fn merkle_tree_hash(items: &[Vec<u8>]) -> Digest {
         match items {
             [] => Digest::of(&[]),

@@ -1,8 +1,9 @@
-//! A truth value in a signed document, whose JSON has no booleans: `"on"` or `"off"`. For `#[serde(with = "on_off")]`.
+//! Serializes a `bool` as `"on"` or `"off"`, because the JSON of signed documents has no booleans. Use it
+//! with `#[serde(with = "on_off")]`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// How it is written.
+/// A boolean written as `on` or `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]

@@ -1,10 +1,10 @@
-//! The protocols by which a committee comes to agree. What they do is `consensus`' to say.
+//! Identifiers of the consensus protocols. The `consensus` crate implements them.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
-/// By which protocol a committee agrees.
+/// The consensus protocol that a committee runs.
 #[derive(
     Clone,
     Copy,
@@ -21,26 +21,27 @@ use strum::{IntoStaticStr, VariantArray};
 )]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Protocol {
-    /// HotStuff-2: a block is decided in two phases.
+    /// HotStuff-2, which commits a block in two phases.
     #[default]
     #[serde(rename = "hotstuff-2")]
     #[strum(serialize = "hotstuff-2")]
     HotStuff2,
-    /// Chained HotStuff: in three.
+    /// Chained HotStuff, which commits a block in three phases.
     #[serde(rename = "chained-hotstuff")]
     #[strum(serialize = "chained-hotstuff")]
     ChainedHotStuff,
-    /// PBFT: by a leader that stays, in two rounds of votes for each block.
+    /// PBFT, which has a stable leader and two rounds of votes for each block.
     #[serde(rename = "pbft")]
     #[strum(serialize = "pbft")]
     Pbft,
 }
 
 impl Protocol {
-    /// All of them.
+    /// All consensus protocols.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// Its number in the domain of signed statements. 0 stands for none.
+    /// Returns the protocol's number in the signing domain. 0 is reserved for statements that belong to no
+    /// protocol.
     #[must_use]
     pub const fn number(self) -> u8 {
         match self {
@@ -50,13 +51,13 @@ impl Protocol {
         }
     }
 
-    /// The name by which it is chosen.
+    /// Returns the name that selects this protocol, such as `hotstuff-2`.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.into()
     }
 
-    /// The one of that name.
+    /// Returns the protocol with this name, if there is one.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|known| known.name() == name)

@@ -1,24 +1,24 @@
-//! Measured values in fixed point, so that adding them up gives the same bits in any order and on any
-//! machine. Nothing past the telemetry door holds a floating-point number.
+//! Fixed-point measurements, whose sum is bit-identical in any order and on any machine. Floating-point
+//! values are converted at the ingest endpoint.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{fmt, str::FromStr};
 
-/// A measured value: a whole number of billionths (10^-9) in 128 bits, so its range is about ±1.7e29.
+/// A fixed-point measurement, stored as a 128-bit count of billionths (10^-9). Its range is about ±1.7e29.
 ///
-/// Sums saturate at the range's ends; divisions round toward zero. Values whose size is below 10^-9 are 0.
+/// Addition saturates, and division rounds toward zero. Values with a magnitude below 10^-9 are 0.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize,
 )]
 pub struct Quantity(i128);
 
-/// Why a value is not a quantity.
+/// An error from converting a float or a string to a [`Quantity`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
-    /// It is infinite or not a number.
+    /// The value is infinite or NaN.
     #[error("the value is not finite")]
     NotFinite,
-    /// It is too large.
+    /// The value is outside ±1e29.
     #[error("the value is outside ±1e29")]
     OutOfRange,
     /// The text is not a decimal number.
@@ -27,18 +27,18 @@ pub enum QuantityError {
 }
 
 impl Quantity {
-    /// Nothing.
+    /// The value 0.
     pub const ZERO: Self = Self(0);
-    /// One.
+    /// The value 1.
     pub const ONE: Self = Self(Self::UNIT);
-    /// How many decimal places the unit has.
+    /// The number of decimal places that a quantity stores.
     pub const SCALE: u32 = 9;
     const UNIT: i128 = 1_000_000_000;
 
-    /// Rounds a finite floating-point value to the nearest billionth, halves away from zero.
+    /// Rounds a finite float to the nearest billionth. Ties round away from zero.
     ///
     /// # Errors
-    /// [`QuantityError`] when the value is not finite or outside ±1e29.
+    /// Returns [`QuantityError`] if the value is not finite or is outside ±1e29.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "the range is checked first, and the scaled value is a whole number"
@@ -50,62 +50,63 @@ impl Quantity {
         if value.abs() > 1e29 {
             return Err(QuantityError::OutOfRange);
         }
-        // The whole part is exact in 128 bits; only the fraction is scaled, so large values lose nothing.
+        // The integer part converts exactly to 128 bits. Only the fraction is scaled as a float, so large
+        // values lose no precision.
         let whole = value.trunc();
         let fraction = ((value - whole) * 1e9).round();
         Ok(Self(whole as i128 * Self::UNIT + fraction as i128))
     }
 
-    /// A whole number.
+    /// Converts a signed integer to a quantity.
     #[must_use]
     pub const fn from_i64(value: i64) -> Self {
         Self(value as i128 * Self::UNIT)
     }
 
-    /// A whole number without a sign.
+    /// Converts an unsigned integer to a quantity.
     #[must_use]
     pub const fn from_u64(value: u64) -> Self {
         Self(value as i128 * Self::UNIT)
     }
 
-    /// A number of billionths.
+    /// Creates a quantity from a count of billionths.
     #[must_use]
     pub const fn from_nanos(nanos: i128) -> Self {
         Self(nanos)
     }
 
-    /// The number of billionths.
+    /// Returns the value as a count of billionths.
     #[must_use]
     pub const fn as_nanos(self) -> i128 {
         self.0
     }
 
-    /// The nearest floating-point value, for people and dashboards.
+    /// Returns the nearest float, for display and dashboards.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a display value")]
     pub fn to_f64(self) -> f64 {
         self.0 as f64 / 1e9
     }
 
-    /// The whole part as an integer when the value is whole and fits.
+    /// Returns the value as an `i64`, or `None` if it has a fractional part or does not fit.
     #[must_use]
     pub fn to_i64(self) -> Option<i64> {
         (self.0 % Self::UNIT == 0).then(|| i64::try_from(self.0 / Self::UNIT).ok()).flatten()
     }
 
-    /// The sum; saturates.
+    /// Adds two quantities, saturating on overflow.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// The difference; saturates.
+    /// Subtracts `other`, saturating on overflow.
     #[must_use]
     pub const fn minus(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))
     }
 
-    /// The value divided by a count, rounded toward zero; `None` for a count of zero.
+    /// Divides by `count`, rounding toward zero. Returns `None` if `count` is zero.
     #[must_use]
     pub const fn divided_by(self, count: u64) -> Option<Self> {
         match self.0.checked_div(count as i128) {
@@ -114,7 +115,7 @@ impl Quantity {
         }
     }
 
-    /// The value multiplied by a whole number; saturates.
+    /// Multiplies by an integer, saturating on overflow.
     #[must_use]
     pub const fn times(self, factor: i64) -> Self {
         Self(self.0.saturating_mul(factor as i128))

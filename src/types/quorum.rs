@@ -1,15 +1,15 @@
-//! Quorum arithmetic, in one checked type. Nothing else in the project computes a fault bound or a quorum.
+//! Quorum arithmetic. All fault bounds and quorum sizes in the project are computed here.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::io;
 
 use crate::ids::{ReplicaIndex, View};
 
-/// The size of a committee and all that follows from it.
+/// A validated committee size, from which the fault bound and the quorum size are derived.
 ///
-/// With n replicas, `f = floor((n-1)/3)` of them may be Byzantine and a quorum is `floor((n+f)/2)+1`, so
-/// that two quorums always share an honest replica and an honest quorum exists. That is `2f+1` only when
-/// `n = 3f+1`: for n = 5 and n = 6 a quorum is 4.
+/// With n replicas, `f = floor((n-1)/3)` may be Byzantine and a quorum is `floor((n+f)/2)+1`. Any two quorums
+/// then share an honest replica, and the honest replicas alone form a quorum. The quorum is `2f+1` only when
+/// `n = 3f+1`: for n = 5 and n = 6 it is 4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
 pub struct CommitteeSize(u16);
 
@@ -20,7 +20,7 @@ impl BorshDeserialize for CommitteeSize {
     }
 }
 
-/// A number of replicas that no committee can have.
+/// An error for a committee size that is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a committee has 1 to {max} replicas, not {got}", max = CommitteeSize::MAX)]
 pub struct CommitteeSizeError {
@@ -28,13 +28,13 @@ pub struct CommitteeSizeError {
 }
 
 impl CommitteeSize {
-    /// The largest committee: beyond it, all-to-all votes cost more than the agreement is worth.
+    /// The maximum committee size. Above it, all-to-all voting becomes too expensive.
     pub const MAX: u16 = 100;
 
-    /// Checks the number of replicas.
+    /// Validates the number of replicas.
     ///
     /// # Errors
-    /// [`CommitteeSizeError`] for none and for more than [`Self::MAX`].
+    /// Returns [`CommitteeSizeError`] if it is zero or greater than [`Self::MAX`].
     pub fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
         match u16::try_from(replicas) {
             Ok(n) if (1..=Self::MAX).contains(&n) => Ok(Self(n)),
@@ -42,46 +42,47 @@ impl CommitteeSize {
         }
     }
 
-    /// n: how many replicas there are.
+    /// Returns n, the number of replicas.
     #[must_use]
     pub const fn replicas(self) -> usize {
         self.0 as usize
     }
 
-    /// All places, in order.
+    /// Iterates over all replica indices, in order.
     pub fn places(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
         (0..self.0).map(ReplicaIndex::new)
     }
 
-    /// f: how many of them may be Byzantine without harm.
+    /// Returns f, the number of Byzantine replicas that the committee tolerates.
     #[must_use]
     pub const fn faults(self) -> usize {
         (self.replicas() - 1) / 3
     }
 
-    /// How many distinct replicas decide.
+    /// Returns the number of distinct replicas that form a quorum.
     #[must_use]
     pub const fn quorum(self) -> usize {
         (self.replicas() + self.faults()) / 2 + 1
     }
 
-    /// Who leads a view: each in turn.
+    /// Returns the leader of a view. Leaders rotate round-robin.
     ///
     /// # Panics
-    /// Never: a place is below the number of replicas.
+    /// Never panics, because the index is below the number of replicas.
     #[must_use]
     pub fn leader(self, view: View) -> ReplicaIndex {
         let place = view.number() % u64::from(self.0);
         ReplicaIndex::new(u16::try_from(place).expect("a committee has at most a hundred places"))
     }
 
-    /// f + 1: how many distinct replicas include an honest one.
+    /// Returns f + 1, the smallest number of replicas that must include an honest one.
     #[must_use]
     pub const fn one_honest(self) -> usize {
         self.faults() + 1
     }
 
-    /// 2f + 1: how many distinct replicas have an honest majority, so that their median is an honest value.
+    /// Returns 2f + 1, the smallest number of replicas that must have an honest majority. Their median is
+    /// therefore within the range of honest values.
     #[must_use]
     pub const fn honest_majority(self) -> usize {
         2 * self.faults() + 1

@@ -1,10 +1,10 @@
-//! How readily a detector speaks. What that is in numbers is the detector's to say.
+//! Sensitivity levels of anomaly detectors. Each detector maps a level to its own thresholds.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
-/// How readily a detector speaks.
+/// How readily an anomaly detector reports a finding.
 #[derive(
     Clone,
     Copy,
@@ -23,12 +23,12 @@ use strum::{IntoStaticStr, VariantArray};
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Sensitivity {
-    /// For noisy series: fewer false alarms.
+    /// Raises fewer false alarms. Use it for noisy series.
     Low,
-    /// As the published figures are.
+    /// The default, at which the published accuracy figures were measured.
     #[default]
     Normal,
-    /// For quiet series, and where a missed incident is worse than a false alarm.
+    /// Raises more findings. Use it for quiet series, or if a missed incident is worse than a false alarm.
     High,
 }
 

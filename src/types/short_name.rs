@@ -1,14 +1,15 @@
-//! A short name that is copied like a number: what a plan's states name. It says nothing of what it names. Invariant: it has
-//! 1 to 64 characters of `a-z A-Z 0-9 . _ - / :`.
+//! A short, fixed-size name that implements `Copy`, used in a plan's desired states. The type is independent
+//! of what is named. Invariant: it has 1 to 64 characters from `a-z A-Z 0-9 . _ - / :`.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The most characters: those of a SHA-256 digest, which versions are named by.
+/// The maximum length of a name. It fits a hexadecimal SHA-256 digest, which is a common way to name a
+/// version.
 const MAX_BYTES: usize = 64;
 
-/// The name of a choice or of a policy. What follows its characters is zeros, so that names are ordered as texts are.
+/// The name of a choice or of a policy. It is padded with zero bytes, so names sort like strings.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(
     feature = "schema",
@@ -19,16 +20,16 @@ const MAX_BYTES: usize = 64;
 #[serde(try_from = "String", into = "String")]
 pub struct ShortName([u8; MAX_BYTES]);
 
-/// A text that is not a short name.
+/// An error for a [`ShortName`] that is empty, too long, or has an invalid character.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the name {0:?} is not valid: 1 to 64 characters of a-z A-Z 0-9 . _ - / : are allowed")]
 pub struct InvalidShortName(String);
 
 impl ShortName {
-    /// Checks the name.
+    /// Validates a name. It must have 1 to 64 characters from `a-z A-Z 0-9 . _ - / :`.
     ///
     /// # Errors
-    /// [`InvalidShortName`] when it is empty, too long, or has another character.
+    /// Returns [`InvalidShortName`] if the name is empty, too long, or contains any other character.
     pub fn new(name: &str) -> Result<Self, InvalidShortName> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:".contains(&byte);
         if !(1..=MAX_BYTES).contains(&name.len()) || !name.bytes().all(allowed) {
@@ -39,10 +40,10 @@ impl ShortName {
         Ok(Self(bytes))
     }
 
-    /// The name itself.
+    /// Returns the name as a string slice.
     ///
     /// # Panics
-    /// Never: its characters are ASCII.
+    /// Never panics, because the name is ASCII.
     #[must_use]
     pub fn as_str(&self) -> &str {
         let length = self.0.iter().position(|byte| *byte == 0).unwrap_or(MAX_BYTES);

@@ -1,54 +1,56 @@
-//! Evidence as it travels: the exact bytes that a replica signed, which together show that it broke a rule.
+//! The wire format of evidence: signed statements that together prove that a replica violated the protocol.
 //!
-//! It carries and judges nothing: whoever holds it verifies it. Invariant: what a receiver needs for its judgement
-//! is covered by the signatures inside; there is no claim beside them.
+//! This module verifies nothing, so each receiver must verify the evidence itself. Invariant: the included
+//! signatures cover everything that a receiver needs to judge it. Evidence contains no unsigned claims.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{ids::ReplicaIndex, keys::Signature};
 
-/// Bytes of [`crate::statement_bytes`] with a signature over exactly them.
+/// The output of [`crate::statement_bytes`], with a signature over it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct SignedStatement {
-    /// What was signed.
+    /// The exact bytes that were signed.
     pub bytes: Vec<u8>,
-    /// The signature.
+    /// The signature over `bytes`.
     pub signature: Signature,
 }
 
-/// The most bytes that a proposal's certificates in evidence may have: in a committee of a hundred some 22,000.
+/// The maximum size of a proposal's certificates in evidence, in bytes. A committee of 100 replicas needs
+/// about 22,000.
 pub const MAX_CERTIFICATES_BYTES: usize = 48 * 1024;
 
-/// What shows that a replica broke a rule. Nothing in it is trusted until it was verified.
+/// Proof that a replica violated the protocol. It is untrusted until it has been verified.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Evidence {
-    /// Two statements of which an honest replica signs one.
+    /// Equivocation: two conflicting statements, of which an honest replica would sign at most one.
     Contradiction {
-        /// Who signed both.
+        /// The replica that signed both statements.
         offender: ReplicaIndex,
-        /// The statements, in the order of their bytes.
+        /// The two statements, sorted by their bytes.
         statements: [SignedStatement; 2],
     },
     /// A proposal whose signature covers a certificate that does not verify.
     InvalidCertificate {
-        /// Who signed it.
+        /// The replica that signed the proposal.
         offender: ReplicaIndex,
         /// The proposal's statement, which holds the certificates' digest.
         proposal: SignedStatement,
-        /// The certificates: the justification and, if there is one, the timeout certificate.
+        /// The encoded certificates: the proposal's justification and, if there is one, its timeout
+        /// certificate.
         certificates: Vec<u8>,
     },
 }
 
 impl Evidence {
-    /// The evidence of two statements, in whatever order they were seen.
+    /// Creates evidence from two conflicting statements. The result does not depend on their order.
     #[must_use]
     pub fn contradiction(offender: ReplicaIndex, one: SignedStatement, other: SignedStatement) -> Self {
         let statements = if one <= other { [one, other] } else { [other, one] };
         Self::Contradiction { offender, statements }
     }
 
-    /// Whom it is against.
+    /// Returns the replica that the evidence accuses.
     #[must_use]
     pub const fn offender(&self) -> ReplicaIndex {
         match self {

@@ -1,14 +1,14 @@
 //! Domain separation: the exact bytes that a replica signs for consensus and for reports.
 //!
-//! The bytes are `"quorate/1" 0x00`, the kind, the cluster, the epoch, the protocol, and the body with its
-//! length. Nothing that a receiver uses stays outside. Documents use [`crate::pae`] instead, whose bytes
-//! begin with `DSSEv1` and so can never be equal to these.
+//! The bytes are `"quorate/1" 0x00`, the kind, the cluster, the epoch, the protocol, and the length-prefixed
+//! body. They cover everything that a receiver uses. Documents use [`crate::pae`] instead, whose output
+//! starts with `DSSEv1` and so can never collide with a statement.
 
 use borsh::BorshSerialize;
 
 use crate::{digest::Digest, ids::Epoch};
 
-/// What kind of statement is signed. The numbers are part of the signed bytes and never change.
+/// The kind of a signed statement. The numbers are part of the signed bytes and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum StatementKind {
@@ -20,26 +20,28 @@ pub enum StatementKind {
     Timeout = 3,
     /// A monitor's report on one window.
     Report = 4,
-    /// A signed time without a report.
+    /// A signed clock reading without a report.
     Tick = 5,
     /// A checkpoint: the state after a committed block.
     Checkpoint = 6,
-    /// What a replica endorses for one subject, by digest: two of them contradict each other without any document.
+    /// A replica's endorsement of a document digest for one subject. Two conflicting endorsements prove
+    /// equivocation without the documents.
     Endorsement = 7,
-    /// PBFT: a block that the primary proposed for a height is here.
+    /// PBFT prepare: the replica has received the block that the primary proposed for a height.
     Prepare = 8,
-    /// PBFT: a quorum has prepared a block.
+    /// PBFT commit: a quorum has prepared a block.
     Commit = 9,
-    /// PBFT: what a replica knows of the heights above the newest decided one, when it wants another primary.
+    /// PBFT view change: a request for a new primary, with the replica's state for the heights above the last
+    /// decided one.
     ViewChange = 10,
-    /// PBFT: by whose view changes a view begins.
+    /// PBFT new view: the view-change messages that justify starting a view.
     NewView = 11,
-    /// What a replica has counted of its peers up to one window.
+    /// A replica's counts of its peers' behaviour, up to a given window.
     Conduct = 12,
 }
 
 impl StatementKind {
-    /// The kind with this number.
+    /// Returns the kind with this number, if there is one.
     #[must_use]
     pub const fn numbered(number: u8) -> Option<Self> {
         match number {
@@ -60,21 +62,22 @@ impl StatementKind {
     }
 }
 
-/// Where a statement belongs: a signature made for one cluster, epoch or protocol is void in any other.
+/// The signing domain of a statement. A signature made for one cluster, epoch or protocol is invalid in any
+/// other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize)]
 pub struct Domain {
-    /// SHA-256 of the first root's body.
+    /// The cluster ID: the SHA-256 digest of the first root's body.
     pub cluster: Digest,
-    /// The epoch.
+    /// The epoch in which the statement is valid.
     pub epoch: Epoch,
-    /// The consensus protocol's number; 0 where the statement is not a consensus message.
+    /// The consensus protocol's number, or 0 if the statement is not a consensus message.
     pub protocol: u8,
 }
 
-/// What every statement begins with: the product and the version of this encoding.
+/// The prefix of every statement: the product name and the encoding version.
 const PREFIX: &[u8] = b"quorate/1\0";
 
-/// The bytes to sign for a statement.
+/// Returns the bytes to sign for a statement.
 #[must_use]
 pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX.len() + 1 + 32 + 8 + 1 + 8 + body.len());
@@ -88,19 +91,19 @@ pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec
     bytes
 }
 
-/// A statement that was read back from the bytes that were signed.
+/// A statement parsed from its signed bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Statement<'a> {
-    /// What kind.
+    /// The kind of statement.
     pub kind: StatementKind,
-    /// Where it belongs.
+    /// The cluster, epoch and protocol that the statement was signed for.
     pub domain: Domain,
-    /// What it says.
+    /// The encoded content of the statement.
     pub body: &'a [u8],
 }
 
 impl<'a> Statement<'a> {
-    /// Reads what [`statement_bytes`] wrote; `None` for any other bytes.
+    /// Parses the output of [`statement_bytes`]. Returns `None` for any other input.
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let (kind, rest) = bytes.strip_prefix(PREFIX)?.split_first()?;

@@ -1,9 +1,10 @@
-//! The one reader of JSON that others wrote and signed: integers, strings, arrays and objects only.
+//! The strict parser for all signed JSON from other parties. It accepts only integers, strings, arrays and
+//! objects.
 //!
-//! It is stricter than the derived readers, which take an array for a struct and ignore what a tagged enum
-//! does not name. Whitespace and the order of fields are free, because signatures cover the bytes and not
-//! the value. Invariant: what it returns writes back to the very value that was read, so nothing in the
-//! bytes is left without a meaning.
+//! It is stricter than serde's derived deserializers, which accept an array for a struct and ignore unknown
+//! fields of a tagged enum. Whitespace and field order may vary, because signatures cover the bytes rather
+//! than the value. Invariant: the result serializes back to the JSON value that was parsed, so no part of the
+//! input is ignored.
 
 use serde::{
     Deserialize, Serialize,
@@ -12,16 +13,16 @@ use serde::{
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// Why bytes are not the JSON of a document.
+/// An error from strictly parsing a document's JSON.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct StrictJsonError(String);
 
-/// Reads a value strictly.
+/// Parses a value from JSON strictly.
 ///
 /// # Errors
-/// [`StrictJsonError`] for floats, booleans, nulls, repeated, unknown and missing fields, for an array in
-/// the place of an object, and for anything after the value.
+/// Returns [`StrictJsonError`] for floats, booleans and nulls, for duplicate, unknown or missing fields, for
+/// an array instead of an object, and for trailing data.
 pub fn from_strict_json<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, StrictJsonError> {
     let refused = |error: serde_json::Error| StrictJsonError(error.to_string());
     let Plain(read) = serde_json::from_slice(bytes).map_err(refused)?;
@@ -34,7 +35,7 @@ pub fn from_strict_json<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result
     }
 }
 
-/// A JSON value of integers, strings, arrays and objects without repeated names.
+/// A JSON value that contains only integers, strings, arrays and objects without duplicate keys.
 struct Plain(Value);
 
 impl<'de> Deserialize<'de> for Plain {
@@ -45,7 +46,7 @@ impl<'de> Deserialize<'de> for Plain {
 
 struct PlainVisitor;
 
-// A visitor refuses what it has no method for: booleans, floats and null.
+// A visitor rejects every type that it has no method for: here booleans, floats and null.
 impl<'de> de::Visitor<'de> for PlainVisitor {
     type Value = Value;
 

@@ -1,4 +1,5 @@
-//! Points and spans of time in whole milliseconds. Points come from arguments; nothing here reads a clock.
+//! Timestamps and durations in whole milliseconds. Callers supply timestamps; this module never reads a
+//! clock.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ use std::fmt;
 pub struct UnixMillis(u64);
 
 impl UnixMillis {
-    /// 1970-01-01 UTC.
+    /// The Unix epoch, 1970-01-01 UTC.
     pub const ZERO: Self = Self(0);
 
     /// Wraps milliseconds since 1970-01-01 UTC.
@@ -38,25 +39,25 @@ impl UnixMillis {
         Self(millis)
     }
 
-    /// Milliseconds since 1970-01-01 UTC.
+    /// Returns the number of milliseconds since 1970-01-01 UTC.
     #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
-    /// The point `span` later.
+    /// Returns this timestamp plus a duration.
     #[must_use]
     pub const fn plus(self, span: Millis) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 
-    /// The point `span` earlier.
+    /// Returns this timestamp minus a duration.
     #[must_use]
     pub const fn minus(self, span: Millis) -> Self {
         Self(self.0.saturating_sub(span.0))
     }
 
-    /// How long after `earlier` this point is; zero when it is not after it.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is not before this timestamp.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
@@ -69,7 +70,7 @@ impl fmt::Display for UnixMillis {
     }
 }
 
-/// A span of time in milliseconds. Arithmetic saturates.
+/// A duration in milliseconds. Arithmetic saturates.
 #[derive(
     Clone,
     Copy,
@@ -94,44 +95,44 @@ impl fmt::Display for UnixMillis {
 pub struct Millis(u64);
 
 impl Millis {
-    /// No time.
+    /// The zero duration.
     pub const ZERO: Self = Self(0);
 
-    /// Wraps milliseconds.
+    /// Creates a duration from milliseconds.
     #[must_use]
     pub const fn new(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Wraps whole seconds.
+    /// Creates a duration from whole seconds.
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
         Self(seconds.saturating_mul(1000))
     }
 
-    /// The number of milliseconds.
+    /// Returns the duration in milliseconds.
     #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0
     }
 
-    /// The sum of two spans.
+    /// Returns the sum of two durations.
     #[must_use]
     pub const fn plus(self, other: Self) -> Self {
         Self(self.0.saturating_add(other.0))
     }
 
-    /// The span that many times over.
+    /// Returns the duration multiplied by `factor`.
     #[must_use]
     pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
     }
 }
 
-/// The units of spans with their milliseconds, largest first.
+/// The duration units and their lengths in milliseconds, largest first.
 pub const SPAN_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// A span of time in the largest unit that writes it as a whole number.
+/// Formats a duration in the largest unit that gives a whole number, such as `90s` or `2m`.
 #[must_use]
 pub fn span_text(span: Millis) -> String {
     let millis = span.as_millis();
@@ -173,41 +174,42 @@ impl WindowIndex {
         Self(index)
     }
 
-    /// The window that holds this point in time.
+    /// Returns the window that contains `time`.
     ///
     /// # Panics
-    /// When the length is zero; parameters are checked before they reach a window.
+    /// Panics if `length` is zero. Parameter validation rejects that window length earlier.
     #[must_use]
     pub const fn containing(time: UnixMillis, length: Millis) -> Self {
         Self(time.0 / length.0)
     }
 
-    /// The window's number.
+    /// Returns the window's number.
     #[must_use]
     pub const fn index(self) -> u64 {
         self.0
     }
 
-    /// The first point in time inside the window.
+    /// Returns the window's start time (inclusive).
     #[must_use]
     pub const fn start(self, length: Millis) -> UnixMillis {
         UnixMillis(self.0.saturating_mul(length.0))
     }
 
-    /// The first point in time after the window.
+    /// Returns the window's end time (exclusive).
     #[must_use]
     pub const fn close(self, length: Millis) -> UnixMillis {
         UnixMillis(self.0.saturating_add(1).saturating_mul(length.0))
     }
 
-    /// The window of another length in which this one ends.
+    /// Converts from window length `before` to length `now`. Returns the new window that contains this
+    /// window's last millisecond.
     #[must_use]
     pub fn resized(self, before: Millis, now: Millis) -> Self {
         let last = self.close(before).as_millis().saturating_sub(1);
         Self::containing(UnixMillis::new(last), now)
     }
 
-    /// The following window.
+    /// Returns the next window.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

@@ -1,6 +1,6 @@
-//! Points in time as people write them. Programs get milliseconds instead.
+//! Formats timestamps as human-readable UTC dates. Machine-readable output uses milliseconds instead.
 //!
-//! It reads no clock and knows no time zone but UTC. Invariant: what it writes sorts by time.
+//! This module reads no clock and supports only UTC. Invariant: the formatted strings sort chronologically.
 
 use jiff::{Timestamp, tz::Offset};
 use std::fmt;
@@ -10,12 +10,12 @@ use crate::UnixMillis;
 /// The period of the Gregorian calendar: 400 years, or 146,097 days.
 const ERA_MILLIS: u64 = 146_097 * 86_400_000;
 
-/// A point in time as a date and a time of day.
+/// A timestamp that displays as a UTC date and time.
 #[derive(Clone, Copy, Debug)]
 pub struct Utc(pub UnixMillis);
 
 impl Utc {
-    /// As APIs take it: RFC 3339 with milliseconds.
+    /// Formats the timestamp as RFC 3339 with milliseconds, for external APIs.
     #[must_use]
     pub fn rfc_3339(self) -> String {
         self.to_string().trim_end_matches(" UTC").replacen(' ', "T", 1) + "Z"
@@ -24,7 +24,8 @@ impl Utc {
 
 impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // jiff ends at the year 9999, but a document can carry any `u64`. Whole eras change only the year.
+        // jiff supports years up to 9999, but a document can contain any `u64`. Whole 400-year eras change
+        // only the year.
         let (eras, rest) = (self.0.as_millis() / ERA_MILLIS, self.0.as_millis() % ERA_MILLIS);
         let rest = Timestamp::from_millisecond(rest.cast_signed()).expect("it is before the year 2370");
         let time = Offset::UTC.to_datetime(rest);

@@ -1,23 +1,25 @@
-//! Signatures that this thread has made or verified lately, for the simulator alone: in one process dozens of replicas verify
-//! the very same ones, and nearly all of its time went there.
+//! A thread-local cache of recently created or verified signatures, used only by the simulator. Dozens of
+//! simulated replicas verify the same signatures in one process, which took nearly all of its CPU time.
 //!
-//! Invariant: what is remembered is what [`PublicKey::verify`](crate::PublicKey::verify) says of the same key, bytes and signature,
-//! and that depends on nothing else: what a key has signed verifies.
+//! Invariant: a cached result equals the result of [`PublicKey::verify`](crate::PublicKey::verify), which
+//! depends only on the key, the bytes and the signature. A signature that a key has just created is always
+//! valid.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
-/// So many are kept, then none: a statement reaches all replicas within far fewer.
+/// The number of entries at which the cache is cleared. A statement reaches all replicas within far fewer
+/// signatures.
 const MOST: usize = 1 << 14;
 
-/// By signature and key, because two signatures nearly always differ in the first byte: the bytes, and whether it is the key's over
-/// them.
+/// A map from (signature, key) to the signed bytes and the verification result. The signature comes first
+/// because two signatures almost always differ in their first byte.
 type Answers = BTreeMap<([u8; 64], [u8; 32]), (Box<[u8]>, bool)>;
 
 thread_local! {
     static ANSWERS: RefCell<Answers> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// What `verify` says, asked only once for the same inputs.
+/// Returns the cached result for these inputs, or calls `verify` and caches its result.
 pub(crate) fn once(key: [u8; 32], bytes: &[u8], signature: [u8; 64], verify: impl FnOnce() -> bool) -> bool {
     let known = ANSWERS.with_borrow(|answers| {
         let (of, answer) = answers.get(&(signature, key))?;
@@ -30,7 +32,7 @@ pub(crate) fn once(key: [u8; 32], bytes: &[u8], signature: [u8; 64], verify: imp
     })
 }
 
-/// Keeps that the signature is the key's over these bytes, or that it is not.
+/// Caches whether `signature` is a valid signature by `key` over `bytes`.
 pub(crate) fn remember(key: [u8; 32], bytes: &[u8], signature: [u8; 64], answer: bool) {
     ANSWERS.with_borrow_mut(|answers| {
         if answers.len() >= MOST {

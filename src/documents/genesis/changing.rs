@@ -1,24 +1,25 @@
-//! The blast radius: which targets are changing, of all and of each template's, and whether one more may (PLAN-22, FOLD-P6).
+//! Limits the blast radius. Tracks which targets are changing, overall and per template, and checks whether
+//! one more may change (PLAN-22, FOLD-P6).
 //!
-//! It does not say what makes a target changing. Invariant: no question takes a pass over the targets.
+//! The caller decides what counts as changing. Invariant: no query scans all targets.
 
 use std::collections::BTreeSet;
 
 use super::Genesis;
 use crate::policy::Policy;
 
-/// The targets of one genesis that are changing.
+/// The set of targets that have a change in flight, for one genesis.
 #[derive(Clone, Debug)]
 pub struct Changing {
     places: BTreeSet<usize>,
-    /// How many of each template's targets are among them.
+    /// The number of changing targets for each template.
     by_template: Vec<usize>,
-    /// How many targets there are.
+    /// The total number of targets, excluding removed ones.
     present: usize,
 }
 
 impl Changing {
-    /// The targets at these places.
+    /// Creates the set from the indices of the changing targets.
     pub fn new(genesis: &Genesis, places: impl IntoIterator<Item = usize>) -> Self {
         let (by_template, present) = (vec![0; genesis.templates().len()], genesis.present_targets().count());
         let mut changing = Self { places: BTreeSet::new(), by_template, present };
@@ -26,7 +27,7 @@ impl Changing {
         changing
     }
 
-    /// Notes whether the target at this place is changing.
+    /// Records whether the target at index `place` is changing.
     pub fn set(&mut self, genesis: &Genesis, place: usize, is_changing: bool) {
         let is_news = if is_changing { self.places.insert(place) } else { self.places.remove(&place) };
         let name = |place: &usize| &genesis.targets[*place].id;
@@ -37,7 +38,8 @@ impl Changing {
         }
     }
 
-    /// If the policy's plan for the target at this place would be one too many: how many others are changing, and how many may.
+    /// Checks whether a plan by `policy` for the target at index `place` would exceed a `changing_at_once`
+    /// limit. If so, returns the number of other changing targets and the limit.
     #[must_use]
     pub fn too_many(&self, genesis: &Genesis, policy: &Policy, place: usize) -> Option<(usize, usize)> {
         let all = (self.places.len(), self.present);

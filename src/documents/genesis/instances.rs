@@ -1,7 +1,8 @@
-//! From the policies that operators declare to those that run: each template gives way to its instances, in the order of their
-//! targets' names.
+//! Expands the declared policies into the policies that run. Each template is replaced by its instances,
+//! sorted by target name.
 //!
-//! Only declared policies are signed and stored. Invariant: the instances follow from them and the targets alone.
+//! Only declared policies are signed and stored. Invariant: the instances depend only on the declared
+//! policies and the targets.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -9,18 +10,19 @@ use super::{Genesis, GenesisError, MAX_POLICIES};
 use crate::policy::{Policy, Target, TargetKind, split_instance_name};
 use quorate_types::TargetId;
 
-/// The most instances of all templates together: four for each of 5,000 targets. Each is looked at in every window.
+/// The maximum number of instances over all templates: four for each of 5,000 targets. Every instance is
+/// evaluated in every window.
 pub const MAX_INSTANCES: usize = 20_000;
-/// The most bytes of all instances together, which every replica holds in memory.
+/// The maximum encoded size of all instances together. Every replica keeps them in memory.
 const MAX_INSTANCES_BYTES: usize = MAX_INSTANCES * 1024;
-/// How many names a message gives before it counts the rest.
+/// The number of names that a message lists before it summarizes the rest as a count.
 const NAMES_TOLD: usize = 5;
 
-/// Where a genesis' instances come from. The default is that of a genesis without templates.
+/// An index from a genesis' templates to their instances. The default value has no templates.
 #[derive(Clone, Debug, Default, Eq)]
 pub struct Instances {
     templates: Vec<Template>,
-    /// The targets' places in the order of their names. Without it, targets are found more slowly.
+    /// The target indices, sorted by target name. If it is empty, lookups use a slower search.
     by_name: Vec<usize>,
 }
 
@@ -30,19 +32,20 @@ impl PartialEq for Instances {
     }
 }
 
-/// A policy with `for_each`, and what it covers.
+/// A policy with `for_each`, together with its instances and their targets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template {
     /// The policy as it was declared.
     pub policy: Policy,
-    /// The places of its instances among the policies.
+    /// The index range of the template's instances in the genesis' policies.
     pub places: Range<usize>,
-    /// The place of each instance's target.
+    /// The index of each instance's target.
     pub targets: Vec<usize>,
 }
 
 impl Template {
-    /// Refuses it for the first of these faults, with all targets that have the same one.
+    /// Returns an error for the first of `faults`, listing all targets that have the same problem. Returns
+    /// `Ok` if `faults` is empty.
     pub(super) fn refuse(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
         let Some((_, why)) = faults.first() else { return Ok(()) };
         let alike: Vec<_> = faults.iter().filter(|(_, other)| other == why).map(|(id, _)| id).collect();
@@ -52,7 +55,7 @@ impl Template {
     }
 }
 
-/// The first few names, and how many more there are.
+/// Formats the first five names, followed by a count of the rest.
 pub fn some_names(names: impl IntoIterator<Item = impl ToString>) -> String {
     let mut names = names.into_iter();
     let first: Vec<String> = names.by_ref().take(NAMES_TOLD).map(|name| name.to_string()).collect();
@@ -63,7 +66,7 @@ pub fn some_names(names: impl IntoIterator<Item = impl ToString>) -> String {
 }
 
 impl Genesis {
-    /// The same without any policy.
+    /// Returns this genesis with all policies removed.
     #[must_use]
     pub fn without_policies(self) -> Self {
         let mut by_name: Vec<usize> = (0..self.targets.len()).collect();
@@ -71,10 +74,12 @@ impl Genesis {
         Self { policies: Vec::new(), instances: Instances { templates: Vec::new(), by_name }, ..self }
     }
 
-    /// The same with these declared policies, and their instances for its targets. [`Self::check`] judges the result.
+    /// Replaces the policies with `declared` and expands the templates for the current targets. Validate the
+    /// result with [`Self::check`].
     ///
     /// # Errors
-    /// [`GenesisError`] when there would be too many, or a target lacks a label that a template needs.
+    /// Returns [`GenesisError`] if there are too many policies or instances, or a target lacks a label that a
+    /// template needs.
     pub fn with_policies(self, declared: &[Policy]) -> Result<Self, GenesisError> {
         let at_most = |what, got, most| {
             if got > most { Err(GenesisError::TooMany { what, got, most }) } else { Ok(()) }
@@ -115,13 +120,13 @@ impl Genesis {
         Ok(genesis)
     }
 
-    /// The policies as operators declared them: templates in the place of their instances.
+    /// Returns the policies as operators declared them, with templates instead of their instances.
     #[must_use]
     pub fn declared(&self) -> Vec<Policy> {
         self.declarations().map(|(policy, _)| policy.clone()).collect()
     }
 
-    /// Each declared policy, with the places of the policies that it gives.
+    /// Iterates over the declared policies, each with the index range of the policies that it expands to.
     pub fn declarations(&self) -> impl Iterator<Item = (&Policy, Range<usize>)> {
         let (mut templates, mut next) = (self.templates().iter().peekable(), 0);
         std::iter::from_fn(move || {
@@ -134,13 +139,13 @@ impl Genesis {
         })
     }
 
-    /// The policies with `for_each`.
+    /// Returns the templates, which are the policies with `for_each`.
     #[must_use]
     pub fn templates(&self) -> &[Template] {
         &self.instances.templates
     }
 
-    /// The template of which this policy is an instance.
+    /// Returns the template that this policy is an instance of, if any.
     #[must_use]
     pub fn set_of(&self, policy: &Policy) -> Option<&Template> {
         self.template_of(&policy.name)
@@ -151,13 +156,13 @@ impl Genesis {
         self.templates().iter().find(|template| template.policy.name == name)
     }
 
-    /// The policy or instance with this name.
+    /// Returns the policy or instance with this name.
     #[must_use]
     pub fn policy(&self, name: &str) -> Option<&Policy> {
         self.policies.get(self.policy_place(name)?)
     }
 
-    /// The place of the policy or instance with this name.
+    /// Returns the index of the policy or instance with this name.
     #[must_use]
     pub fn policy_place(&self, name: &str) -> Option<usize> {
         let places = match self.template_of(name) {
@@ -168,7 +173,7 @@ impl Genesis {
         Some(places.start + among.binary_search_by(|policy| policy.name.as_str().cmp(name)).ok()?)
     }
 
-    /// The place of the target with this name, which it keeps for life.
+    /// Returns the index of the target with this name. A target's index never changes.
     #[must_use]
     pub fn place(&self, id: &TargetId) -> Option<usize> {
         let by_name = &self.instances.by_name;
@@ -176,7 +181,7 @@ impl Genesis {
             by_name[by_name.binary_search_by_key(&id, |place| &self.targets[*place].id).ok()?]
         } else {
             let sorted = self.targets.binary_search_by_key(&id, |target| &target.id).ok();
-            // Targets that were added later stand behind the others.
+            // Targets that were added later are appended, so the list may be unsorted.
             sorted.or_else(|| self.targets.iter().position(|target| target.id == *id))?
         };
         (self.targets[place].kind != TargetKind::Removed).then_some(place)

@@ -1,4 +1,4 @@
-//! What the policies of a genesis must be.
+//! Validation of the policies in a genesis.
 
 use super::{
     Genesis, GenesisError, LONGEST_EXPIRY, MAX_CONSERVATION_WINDOWS, MAX_OPERATORS, MAX_POLICIES,
@@ -14,18 +14,19 @@ use crate::{
 };
 use quorate_types::{Millis, Quantity, Sensitivity, ShortName};
 
-/// The most witnesses of one policy: each further one only keeps it from acting.
+/// The maximum number of witnesses of one policy. Each additional witness only makes the policy less likely
+/// to act.
 pub const MAX_WITNESSES: usize = 8;
-/// The longest time within which a limit can be near: no line through the recent past says more.
+/// The maximum horizon of a limit forecast. A trend fitted to recent values cannot predict further ahead.
 const LONGEST_FORECAST: Millis = Millis::from_secs(30 * 24 * 3600);
-/// The longest span of a count: what runs monthly has run once by then.
+/// The maximum `over` period of a count. It is long enough to include one run of a monthly job.
 const LONGEST_SPAN: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
-    /// Checks its policies and their instances.
+    /// Validates the declared policies and their instances.
     ///
     /// # Errors
-    /// The first [`GenesisError`].
+    /// Returns the first [`GenesisError`].
     pub fn check_policies(&self) -> Result<(), GenesisError> {
         let policies = &self.declared();
         let bytes = borsh::object_length(policies).unwrap_or(usize::MAX);
@@ -40,7 +41,8 @@ impl Genesis {
         self.templates().iter().try_for_each(|template| self.check_instances(template))
     }
 
-    /// What differs between the instances of a template: their targets' limits, and their siblings.
+    /// Validates what differs between a template's instances: their targets' limits and the other instances
+    /// that they depend on.
     fn check_instances(&self, template: &Template) -> Result<(), GenesisError> {
         let fault = |instance: &Policy| {
             if let Some(missing) = instance.relies_on().find(|name| self.policy(name).is_none()) {
@@ -60,7 +62,7 @@ impl Genesis {
 }
 
 impl Action {
-    /// The target's `max_step`, if the action would move it farther.
+    /// Returns the target's `max_step` if the action's step exceeds it.
     #[must_use]
     pub fn oversteps(&self, kind: &TargetKind) -> Option<u32> {
         let (TargetKind::Pool { max_step, .. } | TargetKind::Number { max_step, .. }) = *kind else {
@@ -72,7 +74,8 @@ impl Action {
 }
 
 impl Change {
-    /// The target with the widest limits to which it applies: a template must fit that, even while it has no instance.
+    /// Returns the most permissive target kind that this change applies to. A template must be valid for it,
+    /// even if the template has no instances.
     #[must_use]
     pub fn widest_target(self, fallback: Option<Self>) -> TargetKind {
         match self {
@@ -92,10 +95,10 @@ impl Change {
     }
 }
 
-/// What a count over a span needs.
+/// Validates a policy's `over` period, and the statistic of an `inactive` condition.
 ///
 /// # Errors
-/// What does not go together.
+/// Returns a message that describes the conflicting settings.
 pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
     if matches!(policy.condition, Condition::Inactivity { .. })
         && policy.indicator.statistic != Statistic::Increase
@@ -123,7 +126,7 @@ pub fn check_over(policy: &Policy) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// What a declared policy must heed beside templates.
+/// Checks that a declared policy is compatible with the genesis' templates.
 fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static str> {
     let is_template = |name: &str| genesis.templates().iter().any(|template| template.policy.name == name);
     if !genesis.templates().is_empty() && split_instance_name(&policy.name).is_some() {
@@ -138,10 +141,10 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
     }
 }
 
-/// Checks the policy at this place of those that the genesis has or may get.
+/// Validates the policy at index `place` of `policies`, which are the genesis' current or proposed policies.
 ///
 /// # Errors
-/// The first [`GenesisError`].
+/// Returns the first [`GenesisError`].
 fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), GenesisError> {
     let policy = &policies[place];
     let is_named = (1..=MAX_POLICY_NAME_BYTES).contains(&policy.name.len());
@@ -180,7 +183,8 @@ fn check(genesis: &Genesis, policies: &[Policy], place: usize) -> Result<(), Gen
     Ok(())
 }
 
-/// What an expression needs besides its own check: an indicator for each name, and policies that look before it.
+/// Checks that an expression has an indicator for each series name, and refers only to policies that are
+/// evaluated before it.
 fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static str> {
     let policy = &policies[place];
     let Condition::Expression { expression, others, .. } = &policy.condition else { return Ok(()) };
@@ -198,10 +202,10 @@ fn check_expression(policies: &[Policy], place: usize) -> Result<(), &'static st
     if has_indicators { Ok(()) } else { Err("an expression has an indicator for each series that it names") }
 }
 
-/// The policy that an expression may ask for its finding.
+/// Looks up a policy that the expression of the policy at index `asking` refers to with `found()`.
 ///
 /// # Errors
-/// Why the expression of the policy at this place may not ask it.
+/// Returns a message if that policy does not exist or the expression may not refer to it.
 pub fn asked_policy<'a>(
     policies: &'a [Policy],
     asking: usize,
@@ -236,10 +240,10 @@ fn check_witnesses(policy: &Policy, action: &Action, policies: &[Policy]) -> Res
     Ok(())
 }
 
-/// Whether one policy can be another's witness.
+/// Checks that `witness` may be a witness of `policy`.
 ///
 /// # Errors
-/// Why not.
+/// Returns the reason if it may not.
 pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static str> {
     if witness.name == policy.name {
         return Err("a policy cannot be its own witness");
@@ -255,7 +259,7 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
     }
 }
 
-/// Whether an action asks for the approvals that its risk needs, and leaves time for them.
+/// Checks that an action requires enough approvals for its risk, and allows enough time for them.
 fn check_approvals(action: &Action, parameters: &Parameters) -> Result<(), &'static str> {
     let Approvals { needed, within, .. } = action.controls.approvals;
     if needed < action.risk.fewest_approvals() {
@@ -315,10 +319,10 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
     }
 }
 
-/// What a detector over a series needs besides a series.
+/// Validates the settings of a policy that uses a detector.
 ///
 /// # Errors
-/// What does not go together.
+/// Returns a message that describes the invalid or conflicting settings.
 pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     let Condition::Detection { detection, hold } = &policy.condition else { return Ok(()) };
     if detection.is_of_one_value() && *hold > Millis::ZERO {
@@ -355,7 +359,7 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     }
 }
 
-/// Whether a cluster of these rules knows what the policy says.
+/// Checks that the cluster's rules support every feature that the policy uses.
 fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     let is_newer = match &policy.condition {
         Condition::Detection { detection, .. } => {
@@ -380,10 +384,11 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// A capacity model counts arrivals, and only scaling can follow from it; nothing else says how far to scale.
+/// Checks that a capacity model counts arrivals and has no action other than `scale`. Also checks that
+/// `scale` has a capacity model, because no other condition produces a slot count.
 ///
 /// # Errors
-/// What does not go together.
+/// Returns a message that describes the conflicting settings.
 pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     let is_model = matches!(policy.condition, Condition::Capacity(_));
     if is_model && policy.indicator.statistic != Statistic::Increase {
@@ -397,7 +402,7 @@ pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     }
 }
 
-/// What a conservation check needs besides its condition's own bounds.
+/// Validates the indicator, sources, tolerance and period of a conservation check.
 fn check_conservation(policy: &Policy, parameters: &Parameters) -> Result<(), &'static str> {
     let Condition::Conservation { outflow, stock, tolerance, over } = &policy.condition else {
         return Ok(());
@@ -463,10 +468,10 @@ fn check_controls(controls: &Controls, kind: &TargetKind) -> Result<(), &'static
     }
 }
 
-/// A fallback says a state, for a policy that can be blind.
+/// Checks that a fallback sets an absolute state, and that its policy is not one that acts on missing input.
 ///
 /// # Errors
-/// What does not go together.
+/// Returns a message that describes the invalid or conflicting settings.
 pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
     let Some(fallback) = policy.action.as_ref().and_then(|action| action.controls.fallback) else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! One broken genesis for each bound.
+//! Tests that violate each constraint of a genesis in turn.
 
 use super::{Genesis, GenesisError, LONGEST_EXPIRY, Parameters, REMEMBERED};
 use crate::{
@@ -65,7 +65,7 @@ fn action(genesis: &mut Genesis) -> &mut Action {
 
 type Break = Box<dyn Fn(&mut Genesis)>;
 
-/// Each way of breaking a genesis is refused with these words.
+/// Asserts that each mutation makes the genesis fail validation with the expected error text.
 fn named<const CASES: usize>(cases: [(&str, Break); CASES]) {
     for (expected, break_it) in cases {
         let mut genesis = good();

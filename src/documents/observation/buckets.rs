@@ -1,13 +1,14 @@
-//! A histogram's buckets: how many values lie in which range, as integers that can be added up over processes and windows.
+//! Histogram buckets: integer counts per value range, which can be summed over processes and windows.
 //!
-//! Exponential buckets are kept by index. At scale s, bucket i holds the values above 2^(i/2^s) up to 2^((i+1)/2^s). Merging two
-//! buckets lowers the scale by one and is exact, so the order of additions does not matter.
+//! Exponential buckets are stored by index. At scale s, bucket i holds the values above 2^(i/2^s) and up to
+//! 2^((i+1)/2^s). Merging adjacent buckets lowers the scale by one and is exact, so the order of additions
+//! does not matter.
 //!
-//! Under rules 3, explicit bounds and the minimum and maximum are kept as they are, and a quantile is the range of its bucket.
-//! Earlier rules round explicit bounds to exponential buckets, and read a quantile as its bucket's upper bound.
+//! Under rules 3, explicit bounds and the minimum and maximum are stored unchanged, and a quantile is the
+//! range of its bucket. Earlier rules round explicit bounds to exponential buckets, and use the bucket's
+//! upper bound as the quantile.
 //!
-//! Invariant: buckets are in the order of their indices, none is empty, and no index lies outside what its
-//! scale can mean.
+//! Invariant: buckets are sorted by index, none is empty, and every index is valid for the scale.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{cmp::Ordering, io, sync::LazyLock};
@@ -16,37 +17,38 @@ use super::ranges::{Bound, Ranges};
 use crate::finding::UNBOUNDED;
 use quorate_types::Quantity;
 
-/// The most buckets that are kept of one series in a monitor: as many as SDKs send by default.
+/// The maximum number of buckets that the monitor stores per series. It matches the default of the
+/// OpenTelemetry SDKs.
 pub const MAX_BUCKETS: usize = 160;
 
-/// The most buckets of one series in a report: a factor of 1000 between the smallest and the largest value
-/// leaves them 19 % wide, and some thousands of such series fit a report.
+/// The maximum number of buckets per series in a report. If the values span a factor of 1,000, each bucket is
+/// 19% wide. A few thousand such series fit into a report.
 pub const MAX_REPORTED_BUCKETS: usize = 64;
 
-/// The scale of buckets that stand for bounds which are not powers of anything: 0.3 % wide.
+/// The scale used to approximate explicit bounds with exponential buckets. Each bucket is 0.3% wide.
 const BOUNDS_SCALE: i8 = 8;
 
 const SCALES: std::ops::RangeInclusive<i8> = -10..=20;
 
-/// No double lies beyond 2^±1100.
+/// A bound on the binary exponent of any `f64`.
 const LARGEST_EXPONENT: i64 = 1_100;
 
-/// The most counts that a client may send for one point: a hundred times what SDKs do.
+/// The maximum number of bucket counts in one data point. It is about 100 times what SDKs send.
 pub const MAX_COUNTS: usize = 16_384;
 
-/// An index and how many values lie there.
+/// An exponential bucket's index and count.
 type Bucket = (i32, u64);
 
 /// The lowest and highest value that a bucket can hold, and how many it holds.
 type Span = (Quantity, Quantity, u64);
 
-/// How many values lay in which range.
+/// A histogram's counts per value range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Buckets {
     scale: i8,
-    /// Values that are zero, or too close to it to be told apart.
+    /// The number of values that are zero or indistinguishable from zero.
     zero: u64,
-    /// By the index of the value's size.
+    /// The buckets for negative values, indexed by absolute value.
     negative: Vec<Bucket>,
     positive: Vec<Bucket>,
     /// The buckets with explicit bounds (rules 3).
@@ -55,19 +57,20 @@ pub struct Buckets {
     extremes: Option<(Bound, Bound)>,
 }
 
-/// Written in place of the scale, which it cannot be, when the fields of rules 3 follow.
+/// The tag byte that precedes the rules 3 fields in the encoding. It is written instead of the scale, and is
+/// never a valid scale.
 const EXACT_MARK: i8 = i8::MAX;
 
-/// Buckets that mean nothing.
+/// An error for invalid histogram buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BucketsError {
-    /// The scale is none.
+    /// The scale is out of range.
     #[error("a scale is a number from -10 to 20")]
     Scale,
-    /// An index is outside what doubles can be, or out of order; or there are far too many.
+    /// An index is outside the range of `f64` or out of order, or there are too many buckets.
     #[error("a bucket is out of range or out of order, or there are too many")]
     Index,
-    /// The bounds are not finite, do not rise, or are not one fewer than the counts.
+    /// The bounds are not finite, not strictly increasing, or not one fewer than the counts.
     #[error("the bounds do not rise, or do not fit the counts")]
     Bounds,
 }
@@ -80,11 +83,11 @@ impl Default for Buckets {
 }
 
 impl Buckets {
-    /// Buckets from a client: each side as an offset and the counts that follow it. No more than
-    /// [`MAX_BUCKETS`] are kept; past that they become wider.
+    /// Builds buckets from a client's exponential histogram. Each sign is given as an index offset and
+    /// consecutive counts. If there are more than [`MAX_BUCKETS`] buckets, they are merged into wider ones.
     ///
     /// # Errors
-    /// [`BucketsError`] when they mean nothing.
+    /// Returns [`BucketsError`] if the scale or an index is out of range, or there are too many counts.
     pub fn of_counts(
         scale: i64,
         zero: u64,
@@ -109,19 +112,21 @@ impl Buckets {
         Ok(Self { scale, zero, negative, positive, ..Self::default() }.at_most(MAX_BUCKETS))
     }
 
-    /// Buckets from explicit bounds: the values of each count as if they were at its upper bound, those above
-    /// the last bound as if they were there. Without bounds or counts nothing is known.
+    /// Builds exponential buckets from explicit bounds. Each value is counted at its bucket's upper bound,
+    /// and values above the last bound are counted at that bound. The result is empty if there are no bounds
+    /// or counts.
     ///
     /// # Errors
-    /// [`BucketsError::Bounds`].
+    /// Returns [`BucketsError::Bounds`] if the bounds are invalid.
     pub fn of_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
         Ok(Self::of_explicit_bounds(bounds, counts)?.rounded())
     }
 
-    /// Keeps explicit bounds exactly. Without bounds or counts nothing is known.
+    /// Builds buckets that keep the explicit bounds exactly. The result is empty if there are no bounds or
+    /// counts.
     ///
     /// # Errors
-    /// [`BucketsError::Bounds`].
+    /// Returns [`BucketsError::Bounds`] if the bounds are invalid.
     pub fn of_explicit_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
         let fits = counts.is_empty() || counts.len() == bounds.len() + 1;
         let rising =
@@ -175,13 +180,13 @@ impl Buckets {
         if exponential.is_empty() { explicit } else { exponential.plus(&explicit) }
     }
 
-    /// Whether no value lies in any.
+    /// Returns whether the histogram contains no values.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.zero == 0 && self.bucket_count() == 0
     }
 
-    /// How many buckets hold values, zero's aside.
+    /// Returns the number of non-empty buckets, excluding the zero bucket.
     #[must_use]
     pub const fn bucket_count(&self) -> usize {
         self.exponential_count() + self.ranges.0.len()
@@ -191,7 +196,7 @@ impl Buckets {
         self.negative.len() + self.positive.len()
     }
 
-    /// All values of both.
+    /// Merges two histograms.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let extremes = match (self.extremes, other.extremes) {
@@ -206,13 +211,13 @@ impl Buckets {
         Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.at_most(MAX_BUCKETS)
     }
 
-    /// Returns the values added since `earlier`. An exponential bucket that shrank gained none. If explicit bounds
-    /// changed, nothing is known.
+    /// Returns the values added since `earlier`. An exponential bucket whose count decreased contributes
+    /// none. The result is empty if the explicit bounds changed.
     #[must_use]
     pub fn risen_since(&self, earlier: &Self) -> Self {
         let Some(ranges) = self.ranges.risen_since(&earlier.ranges) else { return Self::default() };
         let risen = Self { ranges, ..self.combine(earlier, u64::saturating_sub) }.at_most(MAX_BUCKETS);
-        // The extremes of a cumulative stream cover all its values, and so the new ones.
+        // The minimum and maximum of a cumulative stream cover all of its values, including the new ones.
         Self { extremes: self.extremes.filter(|_| !risen.is_empty()), ..risen }
     }
 
@@ -237,7 +242,7 @@ impl Buckets {
             (self.negative, self.positive) = self.at_scale(self.scale - 1);
             self.scale -= 1;
         }
-        // Without buckets a scale says nothing, and equal contents must be equal.
+        // Without buckets the scale has no meaning. Reset it, so that equal histograms compare equal.
         if self.exponential_count() == 0 {
             self.scale = *SCALES.end();
         }
@@ -371,7 +376,8 @@ fn is_possible(scale: i8, index: i32) -> bool {
     (-LARGEST_EXPONENT..=LARGEST_EXPONENT).contains(&exponent)
 }
 
-/// Buckets in order whose indices lose so many bits; those that fall together become one.
+/// Downscales sorted buckets by shifting each index right by `shift` bits. Merges buckets that get the same
+/// index.
 fn coarser(buckets: &[Bucket], shift: u32) -> Vec<Bucket> {
     let mut coarse: Vec<Bucket> = Vec::with_capacity(buckets.len());
     for (index, count) in buckets {
@@ -384,7 +390,8 @@ fn coarser(buckets: &[Bucket], shift: u32) -> Vec<Bucket> {
     coarse
 }
 
-/// Two sides of one scale, bucket by bucket; buckets that end up empty are left out.
+/// Combines two bucket lists of the same scale, applying `join` to the counts at each index. Drops buckets
+/// that end up empty.
 fn joined(left: &[Bucket], right: &[Bucket], join: fn(u64, u64) -> u64) -> Vec<Bucket> {
     let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
     let mut all = Vec::with_capacity(left.len().max(right.len()));
@@ -404,12 +411,12 @@ fn joined(left: &[Bucket], right: &[Bucket], join: fn(u64, u64) -> u64) -> Vec<B
     }
 }
 
-/// Past these exponents a quantity is zero or as large as one can be.
+/// The binary exponents that a quantity can represent. Smaller values become zero, and larger ones saturate.
 const EXPONENTS: std::ops::RangeInclusive<i64> = -64..=97;
 const LARGEST: f64 = 1e29;
 
-/// 2^(index / 2^scale) as a quantity, within a quantity's range. Roots and products of doubles are the same on
-/// every machine; the system's `exp2` is not.
+/// Returns 2^(index / 2^scale), clamped to the range of a quantity. It uses only square roots and products,
+/// which unlike the system's `exp2` give the same result on every machine.
 fn power(index: i64, scale: i8) -> Quantity {
     let (exponent, fraction) =
         if scale >= 0 { (index >> scale, index & ((1 << scale) - 1)) } else { (index << -scale, 0) };
@@ -430,7 +437,7 @@ fn power_of_two(exponent: i64) -> f64 {
     f64::from_bits((exponent + BIAS).unsigned_abs() << 52)
 }
 
-/// The fractions between 1 and 2 at which the buckets of [`BOUNDS_SCALE`] end.
+/// The bucket boundaries between 1 and 2 at [`BOUNDS_SCALE`].
 static STEPS: LazyLock<Vec<f64>> = LazyLock::new(|| {
     let step = |fraction: u32| {
         (0..BOUNDS_SCALE).rev().fold((1.0, 2.0_f64), |(value, root), bit| {
@@ -441,8 +448,11 @@ static STEPS: LazyLock<Vec<f64>> = LazyLock::new(|| {
     (0..1 << BOUNDS_SCALE).map(|fraction| step(fraction).0).collect()
 });
 
-/// The bucket of [`BOUNDS_SCALE`] whose upper bound is the smallest that is not below a size; of sizes of values
-/// below zero the one whose lower bound is the largest that is not above it. `None` for what is as good as zero.
+/// Returns the bucket index at [`BOUNDS_SCALE`] for the magnitude `size`, or `None` if it is effectively
+/// zero.
+///
+/// For a positive value, this is the bucket with the smallest upper bound that is at least `size`. For a
+/// negative value, it is the bucket with the largest lower bound that is at most `size`.
 fn index_of(size: f64, negative: bool) -> Option<i32> {
     const FRACTION: u64 = (1 << 52) - 1;
     let bits = size.to_bits();
@@ -454,7 +464,7 @@ fn index_of(size: f64, negative: bool) -> Option<i32> {
         return i32::try_from((EXPONENTS.end() + 1) << BOUNDS_SCALE).ok();
     }
     let mantissa = f64::from_bits(bits & FRACTION | 1_023 << 52);
-    // How many steps lie below the mantissa, or at it.
+    // Count the boundaries below the mantissa. For a negative value, include one that equals it.
     let steps = if negative {
         STEPS.partition_point(|step| *step <= mantissa)
     } else {

@@ -1,14 +1,14 @@
-//! The buckets of histograms with explicit bounds, kept exactly: how many values lie in each range `(lower, upper]`.
+//! Exact buckets for histograms with explicit bounds: the number of values in each range `(lower, upper]`.
 //!
-//! Ranges may overlap, so histograms with different bounds add up without loss. Invariant: the ranges are sorted,
-//! distinct and not empty.
+//! Ranges may overlap, so histograms with different bounds can be summed without loss. Invariant: the ranges
+//! are sorted, distinct and not empty.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::finding::UNBOUNDED;
 use quorate_types::Quantity;
 
-/// A double, stored as an integer with the same order.
+/// A bucket bound: an `f64` stored as an integer that sorts in the same order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(super) struct Bound(i64);
 
@@ -52,7 +52,7 @@ pub(super) struct Ranges(pub(super) Vec<(Range, u64)>);
 impl Ranges {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
-    /// Builds the ranges from rising bounds, with one more count than bounds.
+    /// Builds the ranges from increasing bounds. There must be one more count than bounds.
     pub(super) fn new(bounds: &[f64], counts: &[u64]) -> Self {
         let bound = |index: usize| bounds.get(index).copied().map(Bound::new);
         let range = |index: usize| {
@@ -90,7 +90,7 @@ impl Ranges {
         Some(Self(risen))
     }
 
-    /// Joins neighbours until at most `most` ranges are left.
+    /// Merges adjacent ranges until at most `most` are left.
     pub(super) fn at_most(mut self, most: usize) -> Self {
         let join = |pair: &[(Range, u64)]| {
             let (((lower, upper), first), rest) = (pair[0], pair.get(1));

@@ -1,20 +1,24 @@
-//! The bytes of policies and targets. What rules 2 add stands in front, behind an empty name, which no valid one has.
+//! The Borsh encoding of policies and targets. The fields added by rules 2 are written first, after a marker
+//! that starts with an empty name. No valid policy or target has an empty name.
 //!
-//! Invariant: a value has one encoding, and one that uses nothing of rules 2 has that of rules 1.
+//! Invariant: each value has exactly one encoding, and a value that uses no rules 2 field keeps its rules 1
+//! encoding.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 
 use super::{Labels, Mode, Policy, Target};
 use quorate_types::TargetId;
 
-/// An empty name, then a byte that neither a policy's indicator nor a target's kind begins with.
+/// The marker of the extended encoding: an empty name, then a byte that cannot start a policy's indicator or
+/// a target's kind.
 const EXTENDED: (&str, u8) = ("", u8::MAX);
 
 fn invalid(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Reads the additions, which are `plain` where none are written, and the name. Gives the reader of what follows.
+/// Reads the rules 2 fields and the name. The fields default to `plain` if they are absent. Also returns a
+/// reader for the remaining bytes.
 fn read_front<T: BorshDeserialize + PartialEq, R: io::Read>(
     reader: &mut R,
     plain: T,

@@ -1,8 +1,9 @@
-//! Expressions: conditions over several series and other policies' findings, as the genesis commits them.
+//! Expressions: conditions over several series and over other policies' findings, in the form that the
+//! genesis commits to.
 //!
-//! The steps stand in the order in which they are taken, each after its operands, so that reading and evaluating them takes
-//! no recursion whatever the bytes say. `config` reads text into them. Invariant: an [`Expression`] that passes
-//! [`Expression::check`] has one type at each step, and one text that gives the very same steps.
+//! The steps are stored in postfix order, so decoding and evaluating them needs no recursion, even for
+//! hostile input. The `config` crate parses text into steps. Invariant: in an [`Expression`] that passes
+//! [`Expression::check`], each step has one type, and its text parses back to exactly the same steps.
 
 mod evaluate;
 mod range;
@@ -20,16 +21,17 @@ pub use range::Range;
 use crate::plan::Measure;
 use quorate_types::Quantity;
 
-/// The most series that one expression reads: each is merged from every report of every window.
+/// The maximum number of series that one expression reads. Each is merged from every report in every window.
 pub const MAX_INPUTS: usize = 8;
-/// The most steps: what stands in some ten lines, and more than a person follows.
+/// The maximum number of steps in an expression. That is about ten lines of text, which is already hard to
+/// read.
 pub const MAX_STEPS: usize = 128;
-/// The longest text: some ten lines.
+/// The maximum length of an expression's text: about ten lines.
 pub const MAX_TEXT_BYTES: usize = 1000;
-/// The longest name of a series or a policy in an expression.
+/// The maximum length of a series or policy name in an expression.
 const MAX_NAME_BYTES: usize = 64;
 
-/// How two numbers are compared.
+/// A comparison operator for two numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Comparison {
     /// `<`
@@ -46,58 +48,59 @@ pub enum Comparison {
     Unequal,
 }
 
-/// One step. It takes its operands from the steps before it and leaves one value.
+/// One operation of a postfix expression. It pops its operands from the results of earlier steps and pushes
+/// one value.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Step {
-    /// A number that is written down.
+    /// A numeric literal.
     Number(Quantity),
-    /// What the series at this place among the names says.
+    /// The value of the series at this index in the expression's names.
     Input(u8),
-    /// Whether the policy of this name finds its symptom in the same window.
+    /// Whether the policy with this name has a finding in the same window.
     Found(String),
-    /// A number with the other sign.
+    /// The negation of a number.
     Negate,
-    /// A number without its sign.
+    /// The absolute value of a number.
     Absolute,
     /// The sum of two numbers.
     Add,
-    /// The first number less the second.
+    /// The first number minus the second.
     Subtract,
     /// The product of two numbers.
     Multiply,
     /// The first number divided by the second.
     Divide,
-    /// The smallest of so many numbers.
+    /// The minimum of the given number of operands.
     Min(u8),
-    /// The largest of so many numbers.
+    /// The maximum of the given number of operands.
     Max(u8),
-    /// How two numbers compare.
+    /// The result of comparing two numbers.
     Compare(Comparison),
-    /// Whether so many conditions all hold.
+    /// The logical AND of the given number of conditions.
     All(u8),
-    /// Whether any of so many conditions holds.
+    /// The logical OR of the given number of conditions.
     Any(u8),
-    /// Whether a condition does not hold.
+    /// The logical NOT of a condition.
     Not,
-    /// The second operand where the first holds, otherwise the third.
+    /// The conditional operator: the second operand if the first is true, otherwise the third.
     Choose,
 }
 
 /// A checked expression over named series.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Expression {
-    /// What the series are called in it, in the order in which they are first read.
+    /// The names of the series, in order of first use.
     names: Vec<String>,
     steps: Vec<Step>,
 }
 
-/// Why steps are not an expression.
+/// An error from validating an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct ExpressionError {
-    /// The step at which it shows.
+    /// The index of the invalid step.
     pub at: usize,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub why: &'static str,
 }
 
@@ -109,29 +112,29 @@ enum ValueType {
 }
 
 impl Expression {
-    /// An expression of these steps over these series.
+    /// Creates and validates an expression from series names and postfix steps.
     ///
     /// # Errors
-    /// [`ExpressionError`] names the first step that is wrong.
+    /// Returns an [`ExpressionError`] for the first invalid step.
     pub fn new(names: Vec<String>, steps: Vec<Step>) -> Result<Self, ExpressionError> {
         let expression = Self { names, steps };
         expression.check()?;
         Ok(expression)
     }
 
-    /// What the series are called, in the order in which they are first read.
+    /// Returns the names of the series, in order of first use.
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.names
     }
 
-    /// The steps, in order. The last one is the expression itself.
+    /// Returns the steps in postfix order. The last step produces the expression's result.
     #[must_use]
     pub fn steps(&self) -> &[Step] {
         &self.steps
     }
 
-    /// The policies whose findings it asks for, with the steps that do.
+    /// Iterates over the `found()` steps, yielding each step's index and the policy name that it refers to.
     pub fn asked(&self) -> impl Iterator<Item = (usize, &str)> {
         self.steps.iter().enumerate().filter_map(|(place, step)| {
             let Step::Found(policy) = step else { return None };
@@ -139,17 +142,18 @@ impl Expression {
         })
     }
 
-    /// The same names, for an instance to put its siblings' in their place.
+    /// Iterates mutably over the referenced policy names, so that a template instance can replace them with
+    /// instance names.
     pub(crate) fn asked_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.steps
             .iter_mut()
             .filter_map(|step| if let Step::Found(policy) = step { Some(policy) } else { None })
     }
 
-    /// Checks all that evaluating and writing it rely on.
+    /// Validates everything that evaluating and formatting the expression rely on.
     ///
     /// # Errors
-    /// [`ExpressionError`] names the first step that is wrong.
+    /// Returns an [`ExpressionError`] for the first invalid step.
     pub fn check(&self) -> Result<(), ExpressionError> {
         let whole = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
         if self.steps.len() > MAX_STEPS {
@@ -190,7 +194,8 @@ impl Expression {
         }
     }
 
-    /// The type of a step over these operands, each with the step that gives it.
+    /// Type-checks the step at index `at` and returns its result type. Each operand is given with the index
+    /// of the step that produced it.
     fn kind(&self, at: usize, operands: &[(usize, ValueType)]) -> Result<ValueType, ExpressionError> {
         let refused = |why| Err(ExpressionError { at, why });
         let all_are = |kind: ValueType, operands: &[(usize, ValueType)]| {
@@ -239,9 +244,9 @@ impl Expression {
         }
     }
 
-    /// Refuses comparisons that say nothing, and divisions that can only fail.
+    /// Rejects comparisons that are always true or always false, and divisions by a constant zero.
     fn check_constants(&self) -> Result<(), ExpressionError> {
-        // Whatever series may say: larger values leave no room to add two of them.
+        // The range of all possible series values. With larger bounds, adding two values could overflow.
         let anything =
             Range::between(Quantity::from_nanos(-(10_i128.pow(37))), Quantity::from_nanos(10_i128.pow(37)));
         let inputs = vec![Some(anything); self.names.len()];
@@ -263,13 +268,14 @@ impl Expression {
         Ok(())
     }
 
-    /// Its text.
+    /// Formats the expression as text.
     #[must_use]
     pub fn text(&self) -> String {
         self.texts(|input| self.names[input].clone()).pop().unwrap_or_default()
     }
 
-    /// The text of each step with its operands, where the series are written like this.
+    /// Formats the subexpression that ends at each step. `input` returns the text for the series at a given
+    /// index.
     #[must_use]
     pub fn texts(&self, input: impl Fn(usize) -> String) -> Vec<String> {
         let mut texts: Vec<(String, Binding)> = Vec::new();
@@ -288,7 +294,7 @@ impl Expression {
 const NOT_A_NUMBER: &str = "a number is needed here, and this is a condition";
 const NOT_A_CONDITION: &str = "a condition is needed here, and this is a number";
 
-/// Whether a series may be called so in an expression.
+/// Returns whether `name` is a valid series name in an expression.
 #[must_use]
 pub fn is_name(name: &str) -> bool {
     let letter = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
@@ -305,7 +311,7 @@ const fn is_same(one: &Step, other: &Step) -> bool {
     matches!((one, other), (Step::All(_), Step::All(_)) | (Step::Any(_), Step::Any(_)))
 }
 
-/// How tightly a text holds together, loosest first.
+/// The operator precedence of a formatted subexpression, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Binding {
     Choice,
@@ -319,7 +325,7 @@ enum Binding {
 }
 
 impl Step {
-    /// How many values it takes.
+    /// Returns the number of operands that the step consumes.
     fn operands(&self) -> usize {
         match self {
             Self::Number(_) | Self::Input(_) | Self::Found(_) => 0,
@@ -331,7 +337,7 @@ impl Step {
     }
 
     fn text(&self, operands: &[&(String, Binding)], input: &impl Fn(usize) -> String) -> (String, Binding) {
-        // An operand in parentheses, unless it binds at least so tightly.
+        // Put an operand in parentheses if its precedence is below `least`.
         let within = |operand: usize, least: Binding| {
             let (text, binding) = operands[operand];
             if *binding < least { format!("({text})") } else { text.clone() }
@@ -340,7 +346,7 @@ impl Step {
             let operands: Vec<String> = (0..operands.len()).map(|operand| within(operand, tighter)).collect();
             (operands.join(sign), binding)
         };
-        // Equal operators are taken from the left.
+        // Operators of equal precedence are left-associative.
         let pair = |sign: &str, binding: Binding, tighter: Binding| {
             (format!("{} {sign} {}", within(0, binding), within(1, tighter)), binding)
         };
@@ -380,7 +386,7 @@ impl Step {
             Self::Any(_) => joined(" || ", Binding::Any, Binding::All),
             Self::Choose => {
                 let [condition, then] = [0, 1].map(|operand| within(operand, Binding::Any));
-                // Choices are taken from the right.
+                // The conditional operator is right-associative.
                 let otherwise = within(2, Binding::Choice);
                 (format!("{condition} ? {then} : {otherwise}"), Binding::Choice)
             }

@@ -1,7 +1,7 @@
-//! A policy with `for_each` is a template: which targets it covers, and its instance for one of them.
+//! Templates, which are policies with `for_each`: matching their targets and creating an instance for each.
 //!
-//! It knows no genesis. Invariant: an instance depends on its own target alone, so it stays the same policy, with all that was
-//! learned of it, while other targets come and go.
+//! This module does not depend on the genesis. Invariant: an instance depends only on its own target, so it
+//! keeps its identity and learned state when other targets are added or removed.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Deserialize;
@@ -15,14 +15,14 @@ use super::{Condition, Detection, Policy, Selector, Target};
 use crate::observation::AttributeValue;
 use quorate_types::{Digest, ShortName, TargetId};
 
-/// What a target is called in its engine and its series, such as its `dag_id`. Copies share them: a replica holds each target several
-/// times, and a map takes more memory than all the rest of it.
+/// The names of a target in its engine and its series, such as its `dag_id`. Clones share the map, because a
+/// replica holds several copies of each target and the map is larger than the rest of the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Deserialize)]
 #[serde(from = "BTreeMap<String, String>")]
 pub struct Labels(Arc<BTreeMap<String, String>>);
 
 impl Labels {
-    /// None.
+    /// Creates an empty set of labels.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -49,28 +49,28 @@ impl DerefMut for Labels {
     }
 }
 
-/// How a placeholder begins; `}` ends it.
+/// The prefix of a placeholder. A `}` closes it.
 const PLACEHOLDER: &str = "{target.";
-/// The most exceptions with a `*`: each is tried on every target.
+/// The maximum number of `except` patterns that contain a `*`. Each is matched against every target.
 const MAX_EXCEPTED_PATTERNS: usize = 16;
 
 /// The targets for which a template has instances.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ForEach {
-    /// Their names, where `*` stands for any text.
+    /// The pattern for target names, where `*` matches any text.
     pub target: String,
-    /// Names or patterns of those that are left out.
+    /// The names or patterns of targets to exclude.
     pub except: BTreeSet<String>,
 }
 
 impl ForEach {
-    /// What a template's action names as its target so that each instance acts on its own.
+    /// The placeholder target name in a template's action that makes each instance act on its own target.
     pub const OWN_TARGET: &str = ":each:";
 
-    /// Checks the patterns.
+    /// Validates the target pattern and the exceptions.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Returns a message if a pattern is invalid or there are too many wildcard exceptions.
     pub fn check(&self) -> Result<(), &'static str> {
         let is_pattern = |pattern: &String| TargetId::new(pattern.replace('*', "x")).is_ok();
         if !self.except.iter().chain([&self.target]).all(is_pattern) {
@@ -84,7 +84,7 @@ impl ForEach {
         Ok(())
     }
 
-    /// The test of whether a target has an instance.
+    /// Returns a predicate for whether the template covers a target.
     pub fn covers(&self) -> impl Fn(&TargetId) -> bool {
         let patterns: Vec<&String> = self.excepted_patterns().collect();
         move |id| {
@@ -99,9 +99,10 @@ impl ForEach {
     }
 }
 
-/// Whether a target has this name, where `*` stands for any text.
+/// Returns whether a target's name matches `pattern`, where `*` matches any text.
 ///
-/// The fold calls this for every pattern and target, so it takes linear time. Glob crates that backtrack take quadratic time.
+/// The fold calls this for every pattern and target, so it runs in linear time. Glob crates that backtrack
+/// take quadratic time.
 #[must_use]
 pub fn matches(pattern: &str, id: &TargetId) -> bool {
     let mut parts = pattern.split('*');
@@ -111,19 +112,20 @@ pub fn matches(pattern: &str, id: &TargetId) -> bool {
     rest.is_some_and(|rest| rest.ends_with(last))
 }
 
-/// The name of a template's instance for a target.
+/// Returns the name of a template's instance for a target: `template@target`.
 #[must_use]
 pub fn instance_name(template: &str, target: &TargetId) -> String {
     format!("{template}@{target}")
 }
 
-/// The template and the target in an instance's name.
+/// Splits an instance's name into the template name and the target name.
 #[must_use]
 pub fn split_instance_name(name: &str) -> Option<(&str, &str)> {
     name.split_once('@')
 }
 
-/// What a notice calls a policy. Agents take 64 characters and no `@`, so a long name loses its middle to a digest.
+/// Returns the policy's name for use in a notification. Agents accept at most 64 characters and no `@`, so
+/// `@` becomes `:` and the middle of a long name is replaced by a digest.
 #[must_use]
 pub fn notice_name(policy: &str) -> Option<ShortName> {
     let name = policy.replace('@', ":");
@@ -134,7 +136,8 @@ pub fn notice_name(policy: &str) -> Option<ShortName> {
     })
 }
 
-/// What `{target.KEY}` stands for: a label, or else a part of the name, as `etl` in `airflow/dag/etl` for `dag` and `dag_id`.
+/// Resolves the placeholder `{target.KEY}` to a label, or else to a segment of the target's name. For
+/// example, `dag` and `dag_id` resolve to `etl` for `airflow/dag/etl`.
 fn value_of<'a>(key: &str, id: &'a TargetId, labels: &'a Labels) -> Option<&'a str> {
     let mut parts = id.as_str().split('/');
     labels.get(key).map(String::as_str).or_else(|| match key {
@@ -148,17 +151,17 @@ fn value_of<'a>(key: &str, id: &'a TargetId, labels: &'a Labels) -> Option<&'a s
 }
 
 impl Selector {
-    /// Whether its name or an attribute has a `{target.KEY}`.
+    /// Returns whether the metric name or an attribute contains a `{target.KEY}` placeholder.
     #[must_use]
     pub fn has_placeholder(&self) -> bool {
         let has = |value: &AttributeValue| matches!(value, AttributeValue::Text(text) if text.contains(PLACEHOLDER));
         self.name.contains(PLACEHOLDER) || self.attributes.values().any(has)
     }
 
-    /// Fills in each `{target.KEY}` for a target.
+    /// Replaces each `{target.KEY}` placeholder with its value for a target.
     ///
     /// # Errors
-    /// Which placeholder has no value.
+    /// Returns a message if a placeholder is not closed or has no value.
     pub fn fill(&mut self, id: &TargetId, labels: &Labels) -> Result<(), String> {
         let fill = |text: &str| {
             let mut parts = text.split(PLACEHOLDER);
@@ -182,14 +185,15 @@ impl Selector {
 }
 
 impl Policy {
-    /// Whether it is a template whose instances each act on their own target.
+    /// Returns whether the policy is a template whose instances each act on their own target.
     #[must_use]
     pub fn acts_on_each(&self) -> bool {
         let own = self.action.as_ref().filter(|action| action.target.as_str() == ForEach::OWN_TARGET);
         self.for_each.is_some() && own.is_some()
     }
 
-    /// The policies whose findings it needs: its witnesses, and those that its expression asks.
+    /// Iterates over the policies whose findings this policy depends on: its witnesses and those that its
+    /// expression refers to.
     pub fn relies_on(&self) -> impl Iterator<Item = &str> {
         let asked = if let Condition::Expression { expression, .. } = &self.condition {
             Some(expression.asked().map(|(_, name)| name))
@@ -200,10 +204,11 @@ impl Policy {
         witnesses.chain(asked.into_iter().flatten())
     }
 
-    /// This template's instance for a target. Where it relies on one of the `templates`, it means the instance for the same target.
+    /// Creates this template's instance for a target. A reference to one of `templates` is resolved to that
+    /// template's instance for the same target.
     ///
     /// # Errors
-    /// Which placeholder has no value.
+    /// Returns a message if a placeholder is not closed or has no value.
     pub fn instance(&self, target: &Target, templates: &BTreeSet<&str>) -> Result<Self, String> {
         let mut instance = Self {
             name: instance_name(&self.name, &target.id),

@@ -1,17 +1,18 @@
-//! The root that follows another: it begins the next epoch, and owners of both have signed it.
+//! The chain of roots. Each later root starts the next epoch, and is signed by the owners of both the
+//! previous root and the new one.
 //!
-//! It judges signatures and keys; whether the cluster can go on with it is the fold's to say (rule FOLD-N6). Invariant: in
-//! [`Roots`], each root follows the one before.
+//! This module checks signatures and keys. The fold decides whether the cluster can continue with the new
+//! root (rule FOLD-N6). Invariant: each root in [`Roots`] is the successor of the one before it.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Operators, ROOT_TYPE, Recovery, Root, RootError, VerifiedRoot};
 use quorate_types::{Committee, Digest, Envelope, Epoch, KeyId, PublicKey, SecretKey, from_strict_json, pae};
 
-/// The longest address of a replica, in bytes: a host's name has at most 253.
+/// The maximum length of a replica's address, in bytes. A host name has at most 253.
 const MAX_ADDRESS_BYTES: usize = 260;
 
-/// Whether a replica may be reached at this: `host:port`.
+/// Returns whether `text` is a valid replica address of the form `host:port`.
 #[must_use]
 pub fn is_address(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte);
@@ -22,14 +23,15 @@ pub fn is_address(text: &str) -> bool {
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0))
 }
 
-/// What the next root is judged by: the root in force, as those have it who hold no envelope of it.
+/// The parts of the current root that the next root is verified against. It can be built without the current
+/// root's envelope.
 #[derive(Clone, Copy, Debug)]
 pub struct Before<'a> {
-    /// Its replicas.
+    /// The current committee.
     pub committee: &'a Committee,
-    /// Its operators and owners.
+    /// The current operators and owners.
     pub operators: &'a Operators,
-    /// The genesis that every root of the cluster names.
+    /// The genesis digest, which is the same in every root of the cluster.
     pub genesis: Digest,
 }
 
@@ -40,10 +42,10 @@ impl Operators {
 }
 
 impl Root {
-    /// As [`Self::sign`], for a root that follows another: owners of either sign it.
+    /// Signs a successor root like [`Self::sign`]. Owners of either the current root or this one may sign.
     ///
     /// # Errors
-    /// [`RootError`], also when this root cannot follow that one.
+    /// Returns [`RootError`] if signing fails or this root is not a valid successor of `before`.
     pub fn sign_after(
         &self,
         before: Before<'_>,
@@ -56,10 +58,10 @@ impl Root {
         self.sign_as_one_of(&owners, earlier, key)
     }
 
-    /// Checks all of a root that follows another but its signatures.
+    /// Validates this root as the successor of `before`, without checking signatures.
     ///
     /// # Errors
-    /// [`RootError`] names the first thing that is wrong.
+    /// Returns a [`RootError`] for the first problem.
     pub fn check_after(&self, before: Before<'_>) -> Result<(Committee, Operators), RootError> {
         let committee = before.committee;
         let expected = committee.epoch().next();
@@ -83,7 +85,7 @@ impl Root {
         self.appointed()
     }
 
-    /// Whom a root that follows another appoints.
+    /// Returns the committee and the operators that this successor root defines.
     fn appointed(&self) -> Result<(Committee, Operators), RootError> {
         let (keys, operators) = self.members(&self.owner_keys()?)?;
         let root = Digest::of(&self.to_bytes());
@@ -95,16 +97,17 @@ impl Root {
 }
 
 impl VerifiedRoot {
-    /// What the next root is judged by.
+    /// Returns the parts of this root that its successor is verified against.
     #[must_use]
     pub const fn before(&self) -> Before<'_> {
         Before { committee: &self.committee, operators: &self.operators, genesis: self.root.genesis }
     }
 
-    /// Verifies a root of any epoch that is trusted because it was handed over by hand: its own owners must have signed it.
+    /// Verifies a root of any epoch that is trusted because it was distributed out of band. Enough of its own
+    /// owners must have signed it.
     ///
     /// # Errors
-    /// [`RootError`] says what is wrong.
+    /// Returns a [`RootError`] for the check that failed.
     pub fn pinned(envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
@@ -116,7 +119,7 @@ impl VerifiedRoot {
             return Err(RootError::Body("a root that follows another has v 2".to_owned()));
         }
         let (committee, operators) = root.appointed()?;
-        // Owners who leave with it have signed it, too, and are not known here.
+        // Departing owners also signed this root, but it does not list their keys. Ignore their signatures.
         let owners: BTreeSet<KeyId> = operators.owner_keys().map(PublicKey::id).collect();
         let own =
             envelope.signatures().iter().filter(|(signer, _)| owners.contains(signer)).copied().collect();
@@ -125,11 +128,11 @@ impl VerifiedRoot {
         Ok(Self { root, committee, operators, envelope })
     }
 
-    /// Verifies the root of the next epoch: as many owners as decide must have signed it, of the root before and of itself. Replicas
-    /// may have, see [`Self::accepted_by`].
+    /// Verifies the root of the next epoch. Its signatures must meet the owner thresholds of both the
+    /// previous root and the new one. Replicas may also have signed it; see [`Self::accepted_by`].
     ///
     /// # Errors
-    /// [`RootError`] says what is wrong.
+    /// Returns a [`RootError`] for the check that failed.
     pub fn following(before: Before<'_>, envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
@@ -148,14 +151,15 @@ impl VerifiedRoot {
         Ok(Self { root, committee, operators, envelope })
     }
 
-    /// How many of these replicas have signed it: their programs can go on with it.
+    /// Returns the number of the committee's replicas that have signed this root. A replica signs to confirm
+    /// that its software supports the root.
     #[must_use]
     pub fn accepted_by(&self, committee: &Committee) -> usize {
         let replicas: BTreeSet<KeyId> = committee.iter().map(|(_, key)| key.id()).collect();
         self.envelope.signatures().iter().filter(|(signer, _)| replicas.contains(signer)).count()
     }
 
-    /// Its envelope with a replica's signature beside the others.
+    /// Returns the root's envelope with a replica's signature added.
     #[must_use]
     pub fn accept(&self, key: &SecretKey) -> Envelope {
         let body = self.root.to_bytes();
@@ -165,7 +169,7 @@ impl VerifiedRoot {
     }
 }
 
-/// The roots of a cluster, from its first to the newest that is known.
+/// A cluster's chain of verified roots, from the oldest to the newest known one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roots {
     former: Vec<Arc<VerifiedRoot>>,
@@ -173,26 +177,27 @@ pub struct Roots {
 }
 
 impl Roots {
-    /// A cluster in its first epoch.
+    /// Creates a chain that contains a single root.
     #[must_use]
     pub fn new(first: VerifiedRoot) -> Self {
         Self { former: Vec::new(), newest: Arc::new(first) }
     }
 
-    /// Takes the root that follows the newest.
+    /// Verifies the successor of the newest root and appends it.
     ///
     /// # Errors
-    /// [`RootError`]; nothing changes then.
+    /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
     pub fn follow(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
         let next = VerifiedRoot::following(self.newest.before(), envelope_bytes)?;
         self.push(next);
         Ok(())
     }
 
-    /// Takes the root before the oldest, which names it by its digest.
+    /// Verifies the predecessor of the oldest root, which must match that root's `prev` digest, and prepends
+    /// it.
     ///
     /// # Errors
-    /// [`RootError`]; nothing changes then.
+    /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
     pub fn precede(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
         let (earlier, oldest) = (VerifiedRoot::pinned(envelope_bytes)?, &self.oldest().root);
         if earlier.committee.root() != oldest.prev {
@@ -202,41 +207,42 @@ impl Roots {
         Ok(())
     }
 
-    /// Returns the oldest.
+    /// Returns the oldest root in the chain.
     #[must_use]
     pub fn oldest(&self) -> &Arc<VerifiedRoot> {
         self.former.first().unwrap_or(&self.newest)
     }
 
-    /// Takes a root that was verified against the newest.
+    /// Appends a root that was already verified against the newest one.
     pub fn push(&mut self, next: VerifiedRoot) {
         self.former.push(std::mem::replace(&mut self.newest, Arc::new(next)));
     }
 
-    /// The newest.
+    /// Returns the newest root in the chain.
     #[must_use]
     pub const fn newest(&self) -> &Arc<VerifiedRoot> {
         &self.newest
     }
 
-    /// Those before it, the newest last.
+    /// Returns all roots except the newest, oldest first.
     #[must_use]
     pub fn former(&self) -> &[Arc<VerifiedRoot>] {
         &self.former
     }
 
-    /// All of them, the newest first.
+    /// Iterates over all roots, newest first.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<VerifiedRoot>> {
         std::iter::once(&self.newest).chain(self.former.iter().rev())
     }
 
-    /// The root that began this epoch.
+    /// Returns the root that started `epoch`.
     #[must_use]
     pub fn of(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
         self.iter().find(|root| root.committee.epoch() == epoch)
     }
 
-    /// Their committees, the newest first: documents of each epoch are signed by one of them.
+    /// Iterates over the committees of all epochs, newest first. Each document is signed by the committee of
+    /// its epoch.
     pub fn committees(&self) -> impl Iterator<Item = &Committee> {
         self.iter().map(|root| &root.committee)
     }

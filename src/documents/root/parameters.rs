@@ -1,29 +1,30 @@
-//! What an epoch's root says of the parameters (rule FOLD-N9): replicas build their parts from these, so they hold for a whole epoch.
+//! The parameters that only a root can change (rule FOLD-N9). Replicas build their components from them, so
+//! they are fixed for a whole epoch.
 //!
-//! All others change within an epoch, by an operator's `TimesChange`.
+//! All other parameters can change within an epoch, through an operator's `TimesChange` request.
 
 use serde::{Deserialize, Serialize};
 
 use crate::genesis::{Genesis, Parameters};
 use quorate_types::Millis;
 
-/// The parameters that only a root changes; as before where absent.
+/// The parameters that only a root can change. An absent field keeps its previous value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EpochParameters {
-    /// How long windows are.
+    /// The length of a window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<Millis>,
-    /// The most series that one report may carry.
+    /// The maximum number of series in one report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub series_limit: Option<u32>,
-    /// After how many heights the replicas certify their state.
+    /// The number of blocks between checkpoints, at which replicas certify their state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint_interval: Option<u64>,
 }
 
 impl EpochParameters {
-    /// Those in force.
+    /// Extracts the current values from `parameters`.
     #[must_use]
     pub const fn of(parameters: &Parameters) -> Self {
         let Parameters { window, series_limit, checkpoint_interval, .. } = *parameters;
@@ -34,13 +35,13 @@ impl EpochParameters {
         }
     }
 
-    /// Whether all is as before.
+    /// Returns whether no parameter is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// These, and where they say nothing the earlier ones.
+    /// Fills each absent field with its value from `earlier`.
     #[must_use]
     pub fn or(self, earlier: Self) -> Self {
         Self {
@@ -52,7 +53,8 @@ impl EpochParameters {
 }
 
 impl Genesis {
-    /// What an epoch with these parameters goes by. Windows of another length come with the usual times for them.
+    /// Applies an epoch's parameters to the genesis. If the window length changes, the other timings are
+    /// reset to the defaults for the new length.
     #[must_use]
     pub fn with(self, epoch: EpochParameters) -> Self {
         let before = self.parameters;

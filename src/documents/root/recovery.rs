@@ -1,30 +1,32 @@
-//! Where an epoch begins when the one before it has lost its quorum (rule FOLD-N8).
+//! The state from which an epoch starts after the previous epoch lost its quorum (rule FOLD-N8).
 //!
-//! It proves nothing: the owners sign it, and whoever drafts it has the closings that do.
+//! It contains no proof. The owners sign it, and the author of the draft holds the replicas' signed closing
+//! statements that justify it.
 
 use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, Height, Origin};
 
-/// By how much heights and cycles go on above the newest that is left: more than any lost ones can have had.
+/// The offset added to the newest surviving height and cycle number. It is larger than the number of blocks
+/// or cycles that could have been lost.
 const LEAP: u64 = 1 << 32;
 
-/// The newest state that is left of an epoch that lost its quorum.
+/// The newest surviving state of an epoch that lost its quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recovery {
-    /// The height of the newest block that is left.
+    /// The height of the newest surviving block.
     pub height: Height,
-    /// The root over the chunks of the state after it.
+    /// The Merkle root of the chunks of the state after that block.
     pub state: Digest,
-    /// How many chunks it has.
+    /// The number of chunks in the state.
     pub chunks: u32,
-    /// How many bytes all chunks have together.
+    /// The total size of the chunks, in bytes.
     pub bytes: u64,
 }
 
 impl Recovery {
-    /// Where the next epoch begins.
+    /// Returns the starting point of the next epoch.
     #[must_use]
     pub const fn origin(&self) -> Origin {
         let Self { height, state: root, chunks, bytes } = *self;

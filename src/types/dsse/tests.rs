@@ -1,4 +1,4 @@
-//! The envelope against everything that must not pass: forms, sizes, signers and signatures.
+//! Tests that envelopes with an invalid encoding, size, signer or signature are rejected.
 
 use base64::Engine as _;
 
@@ -84,7 +84,7 @@ fn no_encoding_of_a_point_of_small_order_is_a_key() {
     }
 }
 
-/// The vectors that every verifier of these documents must refuse, whatever its language.
+/// Test vectors that every verifier of quorate's documents must reject, in any programming language.
 #[derive(serde::Deserialize)]
 struct RefusedEncodings {
     small_order_points: Vec<String>,

@@ -1,4 +1,4 @@
-//! Buckets against values that are known one by one.
+//! Tests that compare histogram buckets with the individual values that they summarize.
 
 use proptest::prelude::*;
 
@@ -14,7 +14,7 @@ fn near(value: Option<Quantity>, expected: f64, share: f64) {
     assert!((value - expected).abs() <= expected.abs() * share + 1e-9, "{value} is not about {expected}");
 }
 
-/// The buckets of these values, as a client of this scale would count them.
+/// Builds the buckets that a client using this scale would send for these values.
 fn of_values(scale: i8, values: &[f64]) -> Buckets {
     let one = |value: &f64| {
         let size = if *value == 0.0 { 1.0 } else { value.abs() };
@@ -52,7 +52,7 @@ fn what_no_double_can_be_is_refused_and_nothing_overflows() {
     for (place, (buckets, error)) in table.into_iter().enumerate() {
         assert_eq!(buckets, Err(error), "{place}");
     }
-    // An empty bucket lies nowhere, wherever a client says it is.
+    // The index of an empty bucket is ignored, even if it is out of range.
     assert_eq!(positive(20, i64::MAX, &[0, 0]), Ok(Buckets::default()));
     let full = positive(-10, 0, &[u64::MAX]).expect("it is a bucket");
     near(full.plus(&full).quantile(999), 1e29, 1e-9);
@@ -71,7 +71,7 @@ fn explicit_bounds_read_as_the_bound_above_and_past_the_last_as_that() {
     {
         near(buckets.quantile(thousandths), expected, width);
     }
-    // A power of two is the end of a bucket, not the beginning of the next.
+    // A power of two is the upper bound of a bucket, not the start of the next one.
     let exact = Buckets::of_bounds(&[64.0], &[1, 0]).expect("the bounds rise");
     assert_eq!(exact.quantile(500), Some(Quantity::from_i64(64)));
     let huge = Buckets::of_bounds(&[1e30, 1.5e300], &[1, 1, 1]).expect("the bounds rise");

@@ -1,35 +1,39 @@
-//! Evaluating expressions: numbers are intervals, and a condition holds for every choice of points in them, for some, or
-//! for none. It reads nothing but what it is given. Invariant: what is said to hold for every choice holds for each, and
-//! what is said to hold for none for none; one that holds for some may do so for every.
+//! Evaluates expressions with interval arithmetic. Numbers are intervals, and a condition is true for all,
+//! some or none of the values in them. Evaluation depends only on its arguments.
+//!
+//! Invariant: the results "all" and "none" are always correct. The result "some" is conservative, so the
+//! condition may in fact be true for all values.
 
 use super::{Comparison, Expression, Range, Step};
 use crate::finding::{Certainty, Finding};
 
-/// For which choices of points in all intervals a condition holds.
+/// A three-valued result: whether a condition is true for all, some or none of the values in the input
+/// intervals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Truth {
-    /// For every choice.
+    /// The condition is true for all values.
     Every,
-    /// For some, as far as can be told, and not for others.
+    /// The condition may be true for some values and false for others.
     Some,
-    /// For none.
+    /// The condition is false for all values.
     None,
 }
 
-/// What a step gives.
+/// The result of evaluating one step of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A number.
+    /// A numeric result, as an interval.
     Number(Range),
-    /// A condition.
+    /// The result of a condition.
     Condition(Truth),
-    /// Nothing can be said, because the step at this place has no value: it lacks samples or reports, divides by what may be
-    /// zero, or leaves the range of numbers.
+    /// The result is unknown, because the step at this index has no value. That step lacks samples or
+    /// reports, may divide by zero, or overflows.
     Unknown(usize),
 }
 
 impl Truth {
-    /// What a policy's finding, or that it has none, says of its symptom; nothing where that is not known.
+    /// Converts a policy's finding, or the lack of one, to whether its symptom is present. Returns `None` if
+    /// that is unknown.
     #[must_use]
     pub fn of_finding(finding: Option<&Finding>) -> Option<Self> {
         match finding.map(|finding| finding.symptom.certainty()) {
@@ -58,8 +62,10 @@ impl Truth {
 }
 
 impl Expression {
-    /// What each step gives, over what the series say, in the order of their names, and over what other policies find. The
-    /// last is the expression's own value.
+    /// Evaluates every step and returns the results. The last one is the value of the whole expression.
+    ///
+    /// `inputs` holds the series' values in the order of their names. `found` returns whether another policy
+    /// has a finding.
     #[must_use]
     pub fn evaluate(&self, inputs: &[Option<Range>], found: impl Fn(&str) -> Option<Truth>) -> Vec<Value> {
         let mut values: Vec<Value> = Vec::with_capacity(self.steps.len());
@@ -94,7 +100,7 @@ impl Expression {
         values
     }
 
-    /// Its own value.
+    /// Evaluates the expression and returns only its final result.
     #[must_use]
     pub fn value(&self, inputs: &[Option<Range>], found: impl Fn(&str) -> Option<Truth>) -> Value {
         self.evaluate(inputs, found).pop().unwrap_or(Value::Unknown(0))
@@ -113,7 +119,8 @@ fn numbers(operands: &[Value]) -> Vec<Range> {
     operands.iter().filter_map(number).collect()
 }
 
-/// Conditions joined by `&&`, which one that holds for none decides, or by `||`, which one that holds for every decides.
+/// Evaluates `&&` or `||`. `decides` is the operand value that short-circuits it: `Truth::None` for `&&`, and
+/// `Truth::Every` for `||`.
 fn joined(operands: &[Value], decides: Truth) -> Value {
     let decision = Value::Condition(decides);
     if operands.contains(&decision) {
@@ -138,7 +145,7 @@ fn chosen(operands: &[Value]) -> Value {
     }
 }
 
-/// A number or a comparison, where it has a value.
+/// Evaluates an arithmetic or comparison step. Returns `None` if it has no result.
 fn computed(step: &Step, numbers: &[Range]) -> Option<Value> {
     let number = match (step, numbers) {
         (Step::Negate, [number]) => number.negated(),

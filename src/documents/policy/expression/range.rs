@@ -1,12 +1,14 @@
-//! Arithmetic over intervals of fixed-point numbers (ANA-X2). It knows no series and no conditions. Invariant: what it gives holds
-//! the exact result of every choice of points in its operands; what does not fit 128 bits has no result.
+//! Interval arithmetic on fixed-point numbers (ANA-X2), independent of series and conditions.
+//!
+//! Invariant: a result contains the exact result for every combination of values in its operands. An
+//! operation that overflows 128 bits has no result.
 
 use std::fmt;
 
 use crate::finding::Interval;
 use quorate_types::Quantity;
 
-/// A number that is known to lie between two others.
+/// A closed interval that contains an unknown number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     low: Quantity,
@@ -28,25 +30,25 @@ impl From<Interval> for Range {
 const UNIT: i128 = Quantity::ONE.as_nanos();
 
 impl Range {
-    /// This number and no other.
+    /// Returns the range that contains only `number`.
     #[must_use]
     pub const fn exactly(number: Quantity) -> Self {
         Self { low: number, high: number }
     }
 
-    /// All numbers from one to the other, whichever is less.
+    /// Returns the range between two numbers, given in either order.
     #[must_use]
     pub fn between(one: Quantity, other: Quantity) -> Self {
         Self { low: one.min(other), high: one.max(other) }
     }
 
-    /// The smallest number.
+    /// Returns the lower end of the range.
     #[must_use]
     pub const fn low(self) -> Quantity {
         self.low
     }
 
-    /// The largest number.
+    /// Returns the upper end of the range.
     #[must_use]
     pub const fn high(self) -> Quantity {
         self.high
@@ -83,7 +85,8 @@ impl Range {
 
     pub(super) fn times(self, other: Self) -> Option<Self> {
         self.corners(other, |one, other| {
-            // The whole part of one factor leaves an exact product; only the rest is rounded.
+            // Multiplying by the integer part of one factor is exact. Only the product with the fractional
+            // part is rounded.
             let (whole, rest) = (one / UNIT, one % UNIT);
             let rest = rest.checked_mul(other)?;
             let whole = whole.checked_mul(other)?;
@@ -91,7 +94,7 @@ impl Range {
         })
     }
 
-    /// Nothing where the divisor may be zero.
+    /// Divides by `other`. Returns `None` if the divisor may be zero.
     pub(super) fn divided_by(self, other: Self) -> Option<Self> {
         let (low, high) = other.ends();
         if low <= 0 && high >= 0 {
@@ -112,12 +115,13 @@ impl Range {
         Self { low: self.low.max(other.low), high: self.high.max(other.high) }
     }
 
-    /// The smallest range that holds both.
+    /// Returns the smallest range that contains both ranges.
     pub(super) fn joined(self, other: Self) -> Self {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
 
-    /// An operation whose extremes lie at the operands' ends, given as its results rounded down and up.
+    /// Applies an operation whose extremes occur at the ends of its operands. `of` returns the result for one
+    /// pair of ends, rounded down and up.
     fn corners(self, other: Self, of: impl Fn(i128, i128) -> Option<(i128, i128)>) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.ends(), other.ends());
         let mut range: Option<(i128, i128)> = None;

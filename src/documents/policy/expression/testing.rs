@@ -13,7 +13,8 @@ pub(super) fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Steps of a number over three series, which are read in order first.
+/// Generates the steps of a numeric expression over three series. The enclosing expression must first read
+/// the series in order.
 fn any_number() -> impl Strategy<Value = Vec<Step>> {
     let leaf = prop_oneof![
         (-40i64..40)
@@ -71,7 +72,7 @@ fn any_condition() -> impl Strategy<Value = Vec<Step>> {
     })
 }
 
-/// An expression that reads all three series, whatever its steps read.
+/// Generates a valid expression that reads all three series, in addition to its random steps.
 pub fn any_expression() -> impl Strategy<Value = Expression> {
     let reads = |input| vec![Step::Input(input), Step::Number(whole(3)), Step::Compare(Comparison::AtLeast)];
     any_condition().prop_filter_map("an expression that is refused", move |steps| {

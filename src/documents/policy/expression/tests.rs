@@ -1,4 +1,5 @@
-//! What expressions are worth, what is not an expression, and that every evaluation holds for random points in the intervals.
+//! Tests of evaluating and validating expressions, including a property test that results hold for random
+//! points in the intervals.
 
 use proptest::prelude::*;
 
@@ -12,7 +13,7 @@ fn between(low: i64, high: i64) -> Option<Range> {
     Some(Range::between(whole(low), whole(high)))
 }
 
-/// `backlog > 20 && done / started < 0.5 && !found('silent')`
+/// Builds the expression `backlog > 20 && done / started < 0.5 && !found('silent')`.
 fn starved() -> Expression {
     let half = Quantity::from_nanos(500_000_000);
     let steps = vec![
@@ -88,7 +89,8 @@ fn the_text_of_an_expression_needs_no_more_parentheses_than_it_has() {
     assert_eq!(expression.text(), "!((x - (x - x)) * -x <= -2)");
 }
 
-/// What is shown, the series' names, the steps, the one that is refused, and words of the reason.
+/// A test case: its name, the series names, the steps, the index of the invalid step, and part of the
+/// expected error.
 type Refused = (&'static str, &'static [&'static str], Vec<Step>, usize, &'static str);
 
 #[test]
@@ -138,7 +140,7 @@ fn what_is_no_expression_is_refused_at_its_step() {
     }
 }
 
-/// An exact fraction; the divisor is above zero.
+/// An exact fraction with a positive denominator.
 #[derive(Clone, Copy, Debug)]
 struct Fraction(i128, i128);
 
@@ -153,13 +155,14 @@ impl Fraction {
         (divisor != 0).then(|| Self(number / one, divisor / one))
     }
 
-    /// Below zero where it is less than the other, above where it is more.
+    /// Compares two fractions. The result is negative if `self` is smaller and positive if it is larger.
     fn against(self, other: Self) -> Option<i128> {
         self.0.checked_mul(other.1)?.checked_sub(other.0.checked_mul(self.1)?)
     }
 }
 
-/// What a step gives at one choice of points; nothing where it has no value, or too many digits for this test.
+/// The exact result of a step for one choice of input values. `None` is used instead if the step has no value
+/// or overflows the test's arithmetic.
 #[derive(Clone, Copy, Debug)]
 enum Point {
     Number(Fraction),
@@ -269,7 +272,7 @@ proptest! {
                 .collect();
             for (at, (value, point)) in values.iter().zip(at_points(&expression, &points, found)).enumerate() {
                 let fits = match (value, point) {
-                    // More digits than the test can count exactly.
+                    // The exact result has too many digits for the test's arithmetic.
                     (_, None) => true,
                     (Value::Number(range), Some(Point::Number(number))) => {
                         let end = |end: Quantity| Fraction(end.as_nanos(), 1_000_000_000);

@@ -1,4 +1,4 @@
-//! Roots that follow another, and those that do not.
+//! Tests of valid and invalid successor roots.
 
 use super::{Roots, is_address};
 use crate::{
@@ -46,7 +46,7 @@ fn an_owner_who_leaves_and_one_who_comes_each_count_where_they_are_owners() {
     assert_eq!(signed(&[first, second, leaver]), too_few("the next root's"));
     assert_eq!(signed(&[first, second, &newcomer]), too_few("the present"));
 
-    // One after the other, as they pass the file on.
+    // The owners sign one at a time, as when they pass the file around.
     let (before, mut envelope) = (verified_root(), None::<Envelope>);
     for key in [leaver, &newcomer, first, second] {
         envelope =
