@@ -1,8 +1,9 @@
-//! [I/O] Large appends go past the page cache.
+//! [I/O] Direct I/O for large appends, which bypasses the page cache.
 //!
-//! A block is flushed at once and seldom read again, and a direct write takes a tenth of the processor time of a cached one. It needs
-//! bytes whose address fits their place in the file (see [`ALIGNMENT`]); others go through the cache. Invariant: the file has the same
-//! bytes either way, and only whole sectors that hold nothing yet are written directly.
+//! A block is synced immediately and rarely read again, and a direct write takes a tenth of the CPU time of a
+//! cached one. It requires a buffer whose address is aligned with its file offset (see [`ALIGNMENT`]). Other
+//! buffers go through the cache. Invariant: the file's contents are the same either way, and only whole,
+//! previously unwritten sectors are written directly.
 
 use rustix::{fs::OFlags, io::Errno};
 use std::{
@@ -14,31 +15,31 @@ use std::{
 
 use crate::ALIGNMENT;
 
-/// Less is not worth a further round trip to the disk.
+/// The minimum size of a direct write. A smaller one is not worth the extra round trip to the disk.
 const LEAST_DIRECT_BYTES: usize = 128 * 1024;
 
-/// A file that is appended to.
+/// A file open for appending, which uses direct I/O where possible.
 #[derive(Debug)]
 pub(crate) struct Appender {
     file: File,
-    /// The same file without the cache; `None` where the file system cannot do that.
+    /// The same file opened with `O_DIRECT`, or `None` if the file system does not support that.
     direct: Option<File>,
 }
 
 impl Appender {
-    /// `file` is the one at `path`, open for appending.
+    /// Creates an appender. `file` must be the file at `path`, opened for appending.
     pub(crate) fn new(file: File, path: &Path) -> Self {
         let direct =
             OpenOptions::new().append(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
         Self { file, direct: direct.ok() }
     }
 
-    /// A sync of it covers the direct writes, too.
+    /// Returns the file handle. Syncing it also covers the direct writes.
     pub(crate) const fn file(&self) -> &File {
         &self.file
     }
 
-    /// Says how many of the bytes went past the cache.
+    /// Appends `bytes` and returns how many of them bypassed the page cache.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let head = bytes.as_ptr().addr().wrapping_neg() % ALIGNMENT;
         let (mut cached, mut written) = (bytes, 0);
@@ -51,7 +52,7 @@ impl Appender {
             match rustix::io::write(direct, &rest[..rest.len() - rest.len() % ALIGNMENT]) {
                 Ok(count) => written = count,
                 Err(Errno::INTR) => {}
-                // The disk's sectors are larger.
+                // The disk's sectors are larger than `ALIGNMENT`, so stop using direct I/O.
                 Err(Errno::INVAL) => self.direct = None,
                 Err(error) => return Err(error.into()),
             }

@@ -1,7 +1,7 @@
-//! [I/O] The journal's disk as files in one folder of the operating system.
+//! [I/O] The journal's disk, implemented with real files in one directory.
 //!
-//! It knows nothing of what the files hold. Invariant: while a [`FileDisk`] lives, no other one, in this
-//! process or another, is open on its folder.
+//! This module does not interpret the files' contents. Invariant: while a [`FileDisk`] exists, no other one
+//! is open on the same directory, in this process or any other.
 
 use rustix::{
     fs::{Advice, FlockOperation, fadvise, fdatasync, flock, fsync},
@@ -16,47 +16,49 @@ use std::{
 
 use crate::{Disk, DiskError, direct::Appender};
 
-/// The file whose lock says that the folder is in use. It stays when the process ends; its lock does not.
+/// The name of the lock file that marks the directory as in use. When the process exits, the lock is released
+/// but the file remains.
 pub const LOCK_FILE: &str = "lock";
 
-/// Files in one folder, locked against a second opening.
+/// The files in one directory, which is locked for exclusive use.
 #[derive(Debug)]
 pub struct FileDisk {
     path: PathBuf,
     folder: File,
-    /// Held for its lock, which the system gives back however the process ends.
+    /// The open lock file. The operating system releases the lock no matter how the process exits.
     _lock: File,
-    /// The file that was appended to last, kept open.
+    /// The most recently appended file, which is kept open.
     appending: Option<(String, Appender)>,
 }
 
-/// Why a folder cannot be used.
+/// An error from opening the directory.
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
-    /// Another process, or this one, has it open.
+    /// The directory is already locked, by another process or by this one.
     #[error("{} is in use by another process: stop it, or give this replica its own data folder", path.display())]
     InUse {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
     },
-    /// The folder cannot be created, opened or locked.
+    /// The directory cannot be created, opened or locked.
     #[error("{}: the journal's folder cannot be {action}", path.display())]
     Io {
-        /// The folder.
+        /// The directory's path.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed, as a past participle such as `created`.
         action: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         error: io::Error,
     },
 }
 
 impl FileDisk {
-    /// Opens the folder for this process alone. It is created when it is missing, readable by its owner only.
+    /// Opens and exclusively locks the directory. If it is missing, it is created with access for its owner
+    /// only.
     ///
     /// # Errors
-    /// [`FileDiskError`].
+    /// Returns [`FileDiskError`] if the directory is in use, or cannot be created, opened, locked or read.
     pub fn open(path: &Path) -> Result<Self, FileDiskError> {
         let failed = |action| move |error| FileDiskError::Io { path: path.to_owned(), action, error };
         create_folder(path).map_err(failed("created"))?;
@@ -78,8 +80,8 @@ impl FileDisk {
         Ok(disk)
     }
 
-    /// After a sync that failed, the system may still show bytes from memory that are not on the disk. A
-    /// process that starts anew reads what the disk has.
+    /// Evicts the directory's files from the page cache. After a failed sync, the cache may still hold bytes
+    /// that never reached the disk, and a restarted process must read what is really on disk.
     fn forget_cached_pages(&self) -> io::Result<()> {
         for item in fs::read_dir(&self.path)? {
             let item = item?;
@@ -112,7 +114,7 @@ impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
         for item in fs::read_dir(&self.path).map_err(failed(""))? {
-            // A name that is not UTF-8 is none of the journal's.
+            // Skip names that are not UTF-8, because the journal never creates them.
             if let Ok(name) = item.map_err(failed(""))?.file_name().into_string() {
                 names.push(name);
             }
@@ -122,7 +124,8 @@ impl Disk for FileDisk {
 
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
         if let Some((_, finished)) = &self.appending {
-            // It is seldom read again, and its pages serve the next one. Advice that is not taken loses nothing.
+            // The previous file is rarely read again, so free its cached pages for the new one. This is only
+            // advice, so a failure is harmless.
             let _ = fadvise(finished.file(), 0, None, Advice::DontNeed);
         }
         self.appending = Some(self.open_with(OpenOptions::new().create_new(true).mode(0o600), name)?);
@@ -169,19 +172,21 @@ impl Disk for FileDisk {
     }
 }
 
-/// Creates the folder, and those above it that are missing, and makes their names durable.
+/// Creates the directory and any missing parents, and makes their directory entries durable.
 fn create_folder(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|path| !is_folder(path)).collect();
     if !missing.is_empty() {
         fs::create_dir_all(path)?;
         fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
     }
-    // That of a folder which is there, too: whoever created it may have been killed before this.
+    // Sync the entry of an existing directory too: the process that created it may have been killed before
+    // syncing.
     for named in missing.iter().copied().chain([path]) {
         let parent = named.parent().filter(|parent| !parent.as_os_str().is_empty());
         match File::open(parent.unwrap_or_else(|| Path::new("."))) {
             Ok(parent) => parent.sync_all()?,
-            // Whoever created the folder could read it, or it was somebody else, long ago.
+            // The directory already existed. If this user had created it, the parent would be readable, so
+            // another user created it long ago.
             Err(error) if missing.is_empty() && error.kind() == io::ErrorKind::PermissionDenied => {}
             Err(error) => return Err(error),
         }
@@ -189,7 +194,8 @@ fn create_folder(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The empty path is what a relative one begins in.
+/// Returns whether `path` is a directory. The empty path counts as one, because it is the last ancestor of a
+/// relative path.
 fn is_folder(path: &Path) -> bool {
     path.as_os_str().is_empty() || path.is_dir()
 }

@@ -5,10 +5,11 @@ use std::fmt;
 
 use quorate_types::{Digest, Hasher};
 
-/// Bytes of the salt: as many as nobody guesses.
+/// The length of a salt in bytes, long enough to be unguessable.
 pub const SALT_BYTES: usize = 16;
 
-/// Random bytes that nobody else knows, so that nobody can make bytes that pass for a record (JOURNAL-4).
+/// Secret random bytes that prevent an attacker from crafting data that looks like a valid record
+/// (JOURNAL-4).
 #[derive(Clone, Copy, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Salt([u8; SALT_BYTES]);
 
@@ -19,7 +20,7 @@ impl Salt {
         Self(random)
     }
 
-    /// What only who knows the salt can compute of these bytes, for one purpose.
+    /// Returns a digest of `covered` that is keyed by the salt. `purpose` provides domain separation.
     #[doc(hidden)]
     pub fn digest(&self, purpose: u8, covered: &[u8]) -> Digest {
         let mut hasher = Hasher::default();
@@ -36,16 +37,17 @@ impl fmt::Debug for Salt {
     }
 }
 
-/// Why bytes are not a segment header.
+/// An error from decoding a segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
-    /// It is too short, or a check does not hold.
+    /// The header is too short or fails a check.
     Malformed,
-    /// It is of a version that this code does not know.
+    /// The header has an unsupported format version.
     Version(u32),
 }
 
-/// A segment's header behind what tells the file from others, and with its check.
+/// Encodes a segment header: the magic bytes that identify the file type, the version, `header` and a
+/// checksum.
 pub fn encode_header(magic: [u8; 16], version: u32, header: &impl BorshSerialize) -> Vec<u8> {
     let mut bytes = borsh::to_vec(&(magic, version, header)).expect("writing to memory does not fail");
     let check = Digest::of(&bytes);
@@ -53,7 +55,8 @@ pub fn encode_header(magic: [u8; 16], version: u32, header: &impl BorshSerialize
     bytes
 }
 
-/// The version and the header that take so many bytes at the beginning of these, which may go on; `None` when the check does not hold.
+/// Decodes the version and header from the first `length` bytes of `bytes`. Returns `None` if the input is
+/// too short or malformed, or if the checksum or the magic bytes do not match.
 pub fn decode_header<T: BorshDeserialize>(magic: [u8; 16], length: usize, bytes: &[u8]) -> Option<(u32, T)> {
     let (covered, check) = bytes.get(..length)?.split_at(length - 16);
     if Digest::of(covered).as_bytes()[..16] != *check {

@@ -1,7 +1,8 @@
 //! Append-only files in one flat directory, for the consensus journal and the relay's queue.
 //!
-//! [`Disk`] has no subdirectories, overwriting or renaming. `FileDisk` implements it on real files. The simulator's implementation loses
-//! and tears whatever was not synced. Invariant: only what [`Disk`] promises counts as durable.
+//! [`Disk`] has no subdirectories, overwriting or renaming. `FileDisk` implements it on real files. The
+//! simulator's implementation drops or tears writes that were not synced. Invariant: data counts as durable
+//! only if [`Disk`] guarantees that it is.
 
 #[cfg(feature = "files")]
 mod direct;
@@ -15,90 +16,94 @@ pub mod testing;
 pub use files::{FileDisk, FileDiskError, LOCK_FILE};
 pub use header::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
 
-/// Bytes whose address and place in the file are equal modulo this can go to the disk without a copy: the largest sector of common disks.
+/// The alignment for zero-copy writes: the largest sector size of common disks. A buffer can be written
+/// without a copy if its memory address and its file offset are equal modulo this value.
 pub const ALIGNMENT: usize = 4096;
 
-/// Append-only files in one flat folder.
+/// Append-only files in one flat directory.
 ///
-/// What survives a crash:
-/// - a file's bytes, as of the last [`sync`](Self::sync) of it that returned `Ok`, if its name survives;
-/// - a name's creation or removal, as of the last [`sync_folder`](Self::sync_folder) that returned `Ok`.
+/// The following survive a crash:
+/// - a file's contents as of its last successful [`sync`](Self::sync), provided that its directory entry
+///   survives;
+/// - the creation or removal of a file, as of the last successful [`sync_folder`](Self::sync_folder).
 ///
-/// Everything later may survive or not, piece by piece: of unsynced appended bytes a crash may keep none, a
-/// prefix, or the whole length with any part of it replaced by zeros or by other bytes; an unsynced
-/// truncation or removal may have happened or not. A killed process loses nothing that was appended, but
-/// what it did not sync is still not durable.
+/// Each later change may or may not survive, independently of the others. After a crash, unsynced appended
+/// bytes may be missing, cut to a prefix, or present at full length with any part replaced by zeros or
+/// garbage. An unsynced truncation or removal may or may not have taken effect. Killing the process loses no
+/// appended data, but unsynced data is still not durable.
 pub trait Disk {
-    /// All names in the folder, in any order.
+    /// Returns the names of all files in the directory, in any order.
     ///
     /// # Errors
-    /// [`DiskError`] when the folder cannot be read.
+    /// Returns [`DiskError`] if the directory cannot be read.
     fn list(&self) -> Result<Vec<String>, DiskError>;
 
-    /// Creates an empty file. The name is durable after [`sync_folder`](Self::sync_folder).
+    /// Creates an empty file. Its directory entry is durable after [`sync_folder`](Self::sync_folder).
     ///
     /// # Errors
-    /// [`DiskError`], also when the name exists.
+    /// Returns [`DiskError`] if the disk fails or the file already exists.
     fn create(&mut self, name: &str) -> Result<(), DiskError>;
 
-    /// Appends bytes to a file. After an error any part of them may have been appended.
+    /// Appends bytes to a file. After an error, any part of them may have been appended.
     ///
     /// # Errors
-    /// [`DiskError`], also when there is no such file.
+    /// Returns [`DiskError`] if the disk fails or the file does not exist.
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError>;
 
-    /// Makes a file's length and bytes durable.
+    /// Makes a file's length and contents durable.
     ///
     /// # Errors
-    /// [`DiskError`]; then nothing is known about any byte since the last successful sync, for ever.
+    /// Returns [`DiskError`] if the sync fails. Everything written since the last successful sync is then
+    /// permanently in an unknown state.
     fn sync(&mut self, name: &str) -> Result<(), DiskError>;
 
-    /// Makes the names durable.
+    /// Syncs the directory, which makes file creations and removals durable.
     ///
     /// # Errors
-    /// [`DiskError`]; then nothing is known about any name since the last successful sync.
+    /// Returns [`DiskError`] if the sync fails. Every creation and removal since the last successful sync is
+    /// then in an unknown state.
     fn sync_folder(&mut self) -> Result<(), DiskError>;
 
-    /// The length of a file in bytes.
+    /// Returns the length of a file in bytes.
     ///
     /// # Errors
-    /// [`DiskError`], also when there is no such file.
+    /// Returns [`DiskError`] if the disk fails or the file does not exist.
     fn len(&self, name: &str) -> Result<u64, DiskError>;
 
-    /// Exactly `bytes` bytes of a file, from `offset`.
+    /// Reads exactly `bytes` bytes from a file, starting at `offset`.
     ///
     /// # Errors
-    /// [`DiskError`], also when the file ends before.
+    /// Returns [`DiskError`] if the disk fails or the range extends past the end of the file.
     fn read(&self, name: &str, offset: u64, bytes: usize) -> Result<Vec<u8>, DiskError>;
 
-    /// Cuts a file down to `bytes` bytes. Durable after [`sync`](Self::sync).
+    /// Truncates a file to `bytes` bytes. The change is durable after [`sync`](Self::sync).
     ///
     /// # Errors
-    /// [`DiskError`], also when the file is shorter.
+    /// Returns [`DiskError`] if the disk fails or the file is shorter than `bytes`.
     fn truncate(&mut self, name: &str, bytes: u64) -> Result<(), DiskError>;
 
-    /// Removes a file. Durable after [`sync_folder`](Self::sync_folder).
+    /// Removes a file. The removal is durable after [`sync_folder`](Self::sync_folder).
     ///
     /// # Errors
-    /// [`DiskError`], also when there is no such file.
+    /// Returns [`DiskError`] if the disk fails or the file does not exist.
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 }
 
-/// Why a disk did not do what it was asked.
+/// An error from a disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
-    /// There is no space left, or a quota is used up.
+    /// The disk is full, or a disk quota is exhausted.
     #[error("{name}: no space is left on the disk")]
     Full {
         /// The file's name.
         name: String,
     },
-    /// Anything else that failed.
+    /// Any other I/O error.
     #[error("{name}: {error}")]
     Io {
-        /// The file's name; empty for the folder itself.
+        /// The file's name, or empty if the operation was on the directory itself.
         name: String,
-        /// What the system said.
+        /// The operating system's error message.
         error: String,
     },
 }

@@ -1,4 +1,4 @@
-//! A disk in memory that crashes in every way that the rules of [`Disk`] allow.
+//! An in-memory disk that can simulate every crash that the contract of [`Disk`] allows.
 
 use std::{
     cell::RefCell,
@@ -8,7 +8,7 @@ use std::{
 
 use crate::{Disk, DiskError};
 
-/// A handle to one disk; clones see the same one.
+/// A handle to an in-memory disk. Clones share the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk(Rc<RefCell<State>>);
 
@@ -16,34 +16,34 @@ pub struct MemoryDisk(Rc<RefCell<State>>);
 struct State {
     files: BTreeMap<String, File>,
     durable_names: BTreeSet<String>,
-    /// Files whose removal is not durable.
+    /// The removed files whose removal is not durable yet.
     removed: BTreeMap<String, File>,
-    /// Operations until one fails; `None`: none does.
+    /// The number of operations that succeed before one fails, or `None` if no failure is scheduled.
     fails_after: Option<usize>,
-    /// Whether no file can be removed.
+    /// Whether every file removal fails.
     keeps_all: bool,
-    /// Operations so far.
+    /// The number of operations performed so far.
     operations: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct File {
     bytes: Vec<u8>,
-    /// As of the last sync.
+    /// The file's contents as of the last sync.
     durable: Vec<u8>,
 }
 
-/// What becomes of the bytes that were appended and not synced.
+/// The effect of a crash on bytes that were appended but not synced.
 #[derive(Clone, Copy, Debug)]
 pub enum Unsynced {
-    /// So many of them are kept.
+    /// Only this many of the unsynced bytes survive.
     Prefix(usize),
-    /// The length is kept, the bytes in this range (of the unsynced ones) are zeros.
+    /// The file keeps its length, but this range of the unsynced bytes is zeroed.
     Zeroed { from: usize, to: usize },
 }
 
 impl MemoryDisk {
-    /// The power goes: what is not durable is lost, as `unsynced` says.
+    /// Simulates a power failure. `unsynced` determines what happens to data that is not durable.
     pub fn crash(&self, unsynced: Unsynced) {
         let mut state = self.0.borrow_mut();
         state.fails_after = None;
@@ -69,12 +69,12 @@ impl MemoryDisk {
         self.0.borrow_mut().fails_after = Some(operations);
     }
 
-    /// From now on no file can be removed, or it can again.
+    /// Sets whether every file removal fails.
     pub fn keep_all(&self, keeps_all: bool) {
         self.0.borrow_mut().keeps_all = keeps_all;
     }
 
-    /// How many operations there were.
+    /// Returns the number of operations performed so far.
     pub fn operations(&self) -> usize {
         self.0.borrow().operations
     }
@@ -88,7 +88,7 @@ impl MemoryDisk {
         self.0.borrow().files.keys().cloned().collect()
     }
 
-    /// The names of the journal's segments, in order.
+    /// Returns the names of the journal's segments, in order.
     pub fn segments(&self) -> Vec<String> {
         self.names().into_iter().filter(|name| name.ends_with(".journal")).collect()
     }
@@ -97,7 +97,7 @@ impl MemoryDisk {
         self.0.borrow().files[name].bytes.clone()
     }
 
-    /// Writes over a file behind the journal's back.
+    /// Overwrites a file directly, bypassing the journal.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.0.borrow_mut();
         state.durable_names.insert(name.to_owned());
@@ -108,7 +108,7 @@ impl MemoryDisk {
         self.0.borrow_mut().files.remove(name);
     }
 
-    /// Another disk with the same content.
+    /// Returns an independent disk with the same contents.
     pub fn copy(&self) -> Self {
         let state = self.0.borrow();
         Self(Rc::new(RefCell::new(State {
@@ -126,7 +126,7 @@ impl MemoryDisk {
         state.operations += 1;
         if let Some(left) = &mut state.fails_after {
             if *left == 0 {
-                // One failure only: what comes after works, and must not be trusted all the same.
+                // Fail only once. Later operations succeed, but callers must still not trust the disk.
                 state.fails_after = None;
                 return Err(DiskError::Full { name: name.to_owned() });
             }

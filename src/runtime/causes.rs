@@ -1,10 +1,11 @@
-//! An error with its causes in one line, as logs, events and the command line tell it.
+//! Formats an error and its causes on one line, for logs, events and the command line.
 //!
-//! It judges no error. Invariant: a cause that the error before it tells itself is not told again.
+//! This module does not classify errors. Invariant: a cause is omitted if the preceding message already
+//! includes it.
 
 use std::error::Error;
 
-/// The error and what caused it, joined by colons.
+/// Returns the error's message followed by its causes, separated by colons.
 #[must_use]
 pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     let mut last = error.to_string();

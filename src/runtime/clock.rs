@@ -1,6 +1,6 @@
-//! The one file that reads a clock. Everything else takes time as an argument.
+//! The only module that reads a clock. All other code takes the time as an argument.
 //!
-//! Invariant: [`Stopwatch`] never goes back, whatever happens to the wall clock.
+//! Invariant: [`Stopwatch`] never goes backwards, even if the wall clock does.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +9,7 @@ use quorate_types::{Millis, UnixMillis};
 /// The sum of all calls to [`skip_ahead`], in milliseconds.
 static SKIPPED_MS: AtomicU64 = AtomicU64::new(0);
 
-/// The machine's wall clock; 0 when it stands before 1970.
+/// Returns the machine's wall-clock time, or 0 if the clock is set before 1970.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this is the file that reads the clock")]
 pub fn wall_clock() -> UnixMillis {
@@ -23,19 +23,19 @@ pub fn skip_ahead(duration: Millis) {
     SKIPPED_MS.fetch_add(duration.as_millis(), Ordering::Relaxed);
 }
 
-/// Measures time on the monotonic clock.
+/// A timer that measures elapsed time on the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Stopwatch(std::time::Instant);
 
 impl Stopwatch {
-    /// Starts at zero.
+    /// Starts a stopwatch at zero.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the file that reads the clock")]
     pub fn start() -> Self {
         Self(std::time::Instant::now())
     }
 
-    /// How long ago it was started.
+    /// Returns the time since the stopwatch was started.
     #[must_use]
     pub fn elapsed(&self) -> Millis {
         Millis::new(u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX))

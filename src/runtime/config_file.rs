@@ -1,5 +1,6 @@
-//! [`ConfigError`]: what is wrong with a configuration, and where. One line that a person can act on; for an
-//! unknown name it offers the nearest known one. Invariant: lines and columns count from 1, in characters.
+//! Configuration errors. A [`ConfigError`] is one actionable line that states the problem and its position.
+//! For an unknown name it suggests the closest known one. Invariant: lines and columns start at 1, and
+//! columns count characters.
 
 mod duration;
 pub use duration::{SpanText, parse_span};
@@ -7,16 +8,16 @@ pub use duration::{SpanText, parse_span};
 use std::fmt;
 use strsim::levenshtein;
 
-/// A place in a file.
+/// A line and column in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The character in the line, from 1.
+    /// The column in characters, starting at 1.
     pub column: usize,
 }
 
-/// Why a configuration is refused.
+/// An error in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
     file: String,
@@ -35,36 +36,36 @@ impl fmt::Display for ConfigError {
 }
 
 impl ConfigError {
-    /// An error that lies in no one place of the file.
+    /// Creates an error that applies to the whole file rather than to one position.
     #[doc(hidden)]
     pub fn of_file(file: &str, message: impl Into<String>) -> Self {
         Self { file: file.to_owned(), place: None, message: message.into() }
     }
 
-    /// Where the error lies, when it lies in one place.
+    /// Returns the error's position in the file, if it has one.
     #[must_use]
     pub const fn place(&self) -> Option<Place> {
         self.place
     }
 
-    /// What is wrong, without where.
+    /// Returns the error message without the file name and position.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
 }
 
-/// A file's name and text, for errors that point into it.
+/// A file's name and text, used to create errors that point to a position in it.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     /// The name to show in errors.
     pub file: &'a str,
-    /// The whole content.
+    /// The file's full text.
     pub text: &'a str,
 }
 
 impl Source<'_> {
-    /// An error at a byte range of the text.
+    /// Creates an error at a byte range of the text.
     pub fn error(&self, span: std::ops::Range<usize>, message: impl Into<String>) -> ConfigError {
         ConfigError {
             file: self.file.to_owned(),
@@ -73,7 +74,7 @@ impl Source<'_> {
         }
     }
 
-    /// The text as this type.
+    /// Parses the text as TOML into `T`.
     pub fn parse<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(self.text).map_err(|error| {
             let message = with_nearest(error.message());
@@ -85,15 +86,17 @@ impl Source<'_> {
     }
 
     fn place(&self, byte: usize) -> Place {
-        // A span may end the text; one inside a character would be the parser's mistake, not a reason to panic.
+        // A span may start at the end of the text. An offset inside a character would be a parser bug, but
+        // must not cause a panic.
         let before = self.text.get(..byte).unwrap_or(self.text);
         let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
         Place { line: before.matches('\n').count() + 1, column: before[line_start..].chars().count() + 1 }
     }
 }
 
-/// Serde says "unknown field `x`, expected one of `a`, `b`": the names in backticks are the unknown one and
-/// then the known ones.
+/// Replaces serde's message for an unknown name with a suggestion, if a known name is close. In "unknown
+/// field `x`, expected one of `a`, `b`", the first name in backticks is the unknown one and the rest are the
+/// known ones.
 fn with_nearest(message: &str) -> String {
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
     let unknown = message.starts_with("unknown field") || message.starts_with("unknown variant");
@@ -106,8 +109,8 @@ fn with_nearest(message: &str) -> String {
     }
 }
 
-/// The known name that is nearest to a wrong one, if it is near enough to be what was meant: at most a third
-/// of its letters differ, or two, or the wrong name is a part of it.
+/// Returns the known name closest to `wrong`, if it is close enough to be a likely typo. That means the edit
+/// distance is at most 2 or a third of the name's length, or the name contains `wrong`.
 pub fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = |name: &str| (name.chars().count() / 3).max(2);
     known
@@ -117,7 +120,8 @@ pub fn nearest<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Option<
         .map(|(_, name)| name)
 }
 
-/// The end of a message about a name that is not known: the one that may be meant.
+/// Returns a "; did you mean ...?" suffix for an error about an unknown name, or an empty string if no known
+/// name is close.
 pub fn did_you_mean<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> String {
     nearest(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
 }

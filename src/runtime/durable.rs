@@ -1,6 +1,7 @@
-//! Writing a small file so that it is there after a power cut, whole or not at all.
+//! Atomic, durable writes of small files. After a power failure, a write has either completed or not
+//! happened.
 //!
-//! It is neither a log nor a database. Invariant: at every moment the path holds either the old bytes or the new.
+//! This is neither a log nor a database. Invariant: the path always has either the old contents or the new.
 
 use std::{
     fs::{File, OpenOptions},
@@ -9,51 +10,53 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Who may read a file.
+/// The read permissions of a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readers {
-    /// Whom the process's umask lets.
+    /// Readable by all users that the process's umask allows.
     All,
-    /// Its owner alone.
+    /// Readable only by the file's owner.
     Owner,
 }
 
-/// Replaces the file's content: a temporary file beside it is written and flushed, renamed over it, and the
-/// folder is flushed.
+/// Atomically replaces a file's contents. It writes and syncs a temporary file in the same directory, renames
+/// it over `path`, and syncs the directory.
 ///
 /// # Errors
-/// The error of the operating system; the old content is then still there.
+/// Returns the operating system's error. Unless only the final directory sync failed, the old contents are
+/// still in place.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = write_beside(path, bytes, Readers::All)?;
     std::fs::rename(&temporary, path)?;
     flush_folder_of(path)
 }
 
-/// As [`replace_file`], for what only the file's owner may read.
+/// Works like [`replace_file`], but makes the file readable only by its owner.
 ///
 /// # Errors
-/// The error of the operating system; the old content is then still there.
+/// Returns the operating system's error. Unless only the final directory sync failed, the old contents are
+/// still in place.
 pub fn replace_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = write_beside(path, bytes, Readers::Owner)?;
     std::fs::rename(&temporary, path)?;
     flush_folder_of(path)
 }
 
-/// Makes a file, whole or not at all.
+/// Atomically creates a new file.
 ///
 /// # Errors
-/// [`io::ErrorKind::AlreadyExists`] when there is one already, which is left as it is; otherwise the error of the
-/// operating system.
+/// Returns [`io::ErrorKind::AlreadyExists`] if the file exists, and leaves it unchanged. Otherwise returns
+/// the operating system's error.
 pub fn create_file(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<()> {
     let temporary = write_beside(path, bytes, readers)?;
-    // A link, unlike a rename, never replaces what is there.
+    // Unlike a rename, a hard link never replaces an existing file.
     let linked = std::fs::hard_link(&temporary, path);
     std::fs::remove_file(&temporary)?;
     linked?;
     flush_folder_of(path)
 }
 
-/// Writes and flushes a temporary file beside the path; its name.
+/// Writes and syncs a temporary file next to `path`, and returns its path.
 fn write_beside(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<PathBuf> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
@@ -64,7 +67,7 @@ fn write_beside(path: &Path, bytes: &[u8], readers: Readers) -> io::Result<PathB
     };
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
     if readers == Readers::Owner {
-        // One that an earlier attempt left may have other permissions.
+        // A temporary file left by an earlier attempt may have different permissions.
         file.set_permissions(std::fs::Permissions::from_mode(mode))?;
     }
     file.write_all(bytes)?;

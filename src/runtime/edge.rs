@@ -1,33 +1,39 @@
-//! An edge: one thing that this process depends on over the network, and when it may be tried.
+//! A circuit breaker for one network dependency of this process. It decides when a request to the dependency
+//! may be attempted.
 //!
-//! It sends nothing, reads no clock and draws no number; [`crate::edges`] hands all three in, the time as a function: reading a clock
-//! costs more than all else here, and is not needed while the other side answers. Rules:
+//! It performs no I/O, reads no clock and generates no random numbers; [`crate::edges`] supplies all three.
+//! The time is passed as a function, because reading the clock costs more than everything else here and is
+//! not needed while the dependency is up. Rules:
 //!
-//! - **EDGE-1** While the other side answers, so many attempts are under way at once as its limits say.
-//! - **EDGE-2** After a failure there is a pause, which doubles with each further one up to a bound. What was under way together fails
-//!   together, and counts once.
-//! - **EDGE-3** After the pause one attempt goes alone and finds out; nothing else is tried until its end is known.
-//! - **EDGE-4** No pause is shorter than the other side asked for, up to a bound, and those that failed together pause differently.
+//! - **EDGE-1** While the dependency is up, the number of attempts in flight is capped by the limits.
+//! - **EDGE-2** A failure starts a backoff, which doubles with each further failure up to a maximum.
+//!   Concurrent attempts that fail count as one failure.
+//! - **EDGE-3** After the backoff, a single attempt probes the dependency. No other attempt starts until the
+//!   probe finishes.
+//! - **EDGE-4** The backoff is at least as long as the dependency requested, up to a maximum. It is jittered,
+//!   so that clients that failed together do not retry together.
 //!
-//! Invariant: a side that never answers is tried at most once in four fifths of the longest pause.
+//! Invariant: for a dependency that never responds, the gap between attempts grows to at least 80% of the
+//! maximum backoff.
 
 use quorate_types::Millis;
 
-/// How often something is tried.
+/// The concurrency and backoff limits of a circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EdgeLimits {
-    /// How many attempts may be under way at once.
+    /// The maximum number of attempts in flight.
     pub at_once: u32,
-    /// The first pause.
+    /// The backoff after the first failure.
     pub first: Millis,
-    /// The longest pause: what is back is noticed within it.
+    /// The maximum backoff. A dependency that recovers is noticed within this time.
     pub longest: Millis,
-    /// The longest wait that the other side may ask for.
+    /// The maximum retry delay that the dependency may request.
     pub longest_asked: Millis,
 }
 
 impl EdgeLimits {
-    /// The pause after so many failures in a row (from 1). `random` is any number.
+    /// Returns the backoff after `failures` consecutive failures (starting at 1). `asked` is the delay that
+    /// the dependency requested, and `random` is any random number, used for jitter.
     #[must_use]
     pub fn pause(&self, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
         let doublings = failures.saturating_sub(1).min(63);
@@ -38,7 +44,7 @@ impl EdgeLimits {
     }
 }
 
-/// Whether the other side answers.
+/// The health of a dependency.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, strum::IntoStaticStr,
 )]
@@ -46,41 +52,41 @@ impl EdgeLimits {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum EdgeState {
-    /// Nothing was tried yet.
+    /// No attempt has completed yet.
     #[default]
     Untried,
-    /// It answered the last time.
+    /// The last attempt succeeded.
     Up,
-    /// It did not, and is left alone.
+    /// The last attempt failed. The next one waits for a backoff.
     Away,
-    /// It did not, and is being tried again.
+    /// The last attempt failed, and a retry is in flight.
     Probing,
 }
 
-/// One attempt that is under way. Whoever has it says how it ended.
+/// A token for one attempt in flight. Its holder must report the outcome to the circuit breaker.
 #[derive(Debug)]
 #[must_use]
 pub struct Attempt {
     is_probe: bool,
 }
 
-/// An edge. Times are by any clock that never goes back.
+/// A circuit breaker for one dependency. All times must come from the same monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Edge {
     limits: EdgeLimits,
     under_way: u32,
     is_probed: bool,
-    /// In a row; 0 while the other side answers.
+    /// The number of consecutive failures, or 0 while the dependency is up.
     failures: u32,
     next_try: Millis,
-    /// When it came to answer or to be away; absent before the first end.
+    /// When the dependency last came up or went down, or `None` before the first attempt completes.
     since: Option<Millis>,
     attempts: u64,
     failed: u64,
 }
 
 impl Edge {
-    /// An edge that was not tried yet.
+    /// Creates a circuit breaker with no attempts yet.
     #[must_use]
     pub const fn new(limits: EdgeLimits) -> Self {
         Self {
@@ -95,7 +101,7 @@ impl Edge {
         }
     }
 
-    /// Begins an attempt, if there may be one now.
+    /// Starts an attempt, or returns `None` if none is allowed now.
     pub fn begin(&mut self, now: impl FnOnce() -> Millis) -> Option<Attempt> {
         let is_probe = self.failures > 0;
         let may = if is_probe {
@@ -111,7 +117,7 @@ impl Edge {
         Some(Attempt { is_probe })
     }
 
-    /// The attempt got an answer. Whether the other side was away until now.
+    /// Records a successful attempt. Returns `true` if the dependency was down until now.
     pub fn answered(&mut self, Attempt { is_probe }: Attempt, now: impl FnOnce() -> Millis) -> bool {
         self.end(is_probe);
         self.attempts += 1;
@@ -123,12 +129,13 @@ impl Edge {
         was_away
     }
 
-    /// The attempt got none, or one that asks to be left alone for so long. `random` is any number.
+    /// Records a failed attempt. `asked` is the retry delay that the dependency requested, and `random` is
+    /// any random number, used for jitter.
     pub fn failed(&mut self, Attempt { is_probe }: Attempt, now: Millis, asked: Option<Millis>, random: u64) {
         self.end(is_probe);
         self.attempts += 1;
         self.failed += 1;
-        // EDGE-2
+        // Concurrent attempts that fail count as one failure (EDGE-2).
         if is_probe || self.failures == 0 {
             if self.failures == 0 {
                 self.since = Some(now);
@@ -138,7 +145,7 @@ impl Edge {
         }
     }
 
-    /// The attempt was given up, so nothing is known of the other side.
+    /// Records a cancelled attempt, which counts as neither a success nor a failure.
     pub const fn cancelled(&mut self, attempt: &Attempt) {
         self.end(attempt.is_probe);
     }
@@ -150,12 +157,12 @@ impl Edge {
         }
     }
 
-    /// Ends the pause: something else shows that the other side may be back.
+    /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
     pub fn wake(&mut self, now: Millis) {
         self.next_try = self.next_try.min(now);
     }
 
-    /// How long until something may begin, unless what is under way is waited for.
+    /// Returns the remaining backoff. Attempts in flight may delay the next attempt further.
     #[must_use]
     pub fn pause_left(&self, now: Millis) -> Millis {
         if self.failures > 0 {
@@ -165,7 +172,7 @@ impl Edge {
         }
     }
 
-    /// Whether the other side answers.
+    /// Returns the dependency's current state.
     #[must_use]
     pub const fn state(&self) -> EdgeState {
         match (self.since, self.failures, self.is_probed) {
@@ -176,13 +183,13 @@ impl Edge {
         }
     }
 
-    /// When it came to answer or to be away.
+    /// Returns when the dependency last came up or went down.
     #[must_use]
     pub const fn since(&self) -> Option<Millis> {
         self.since
     }
 
-    /// How many attempts have ended, and how many of them without an answer.
+    /// Returns the number of completed attempts and the number of failed ones.
     #[must_use]
     pub const fn counts(&self) -> (u64, u64) {
         (self.attempts, self.failed)
@@ -254,7 +261,7 @@ mod tests {
         assert!(edge.begin(|| at(9_002)).is_some() && edge.begin(|| at(9_002)).is_some());
     }
 
-    /// As a replica is that answers nobody for an hour: the invariant.
+    /// Checks the module's invariant with a dependency that is down for an hour.
     #[test]
     fn a_side_that_never_answers_is_tried_rarely() {
         let (mut edge, mut tried) = (Edge::new(LIMITS), Vec::new());

@@ -1,6 +1,8 @@
-//! Edges as tasks share them: with their clock, their randomness, a name, and the last trouble in words.
+//! Circuit breakers that tasks can share. Each adds a clock, a source of randomness, the dependency's name
+//! and its last error.
 //!
-//! Invariant: an attempt that is dropped, as when its task ends, holds nobody up.
+//! Invariant: an attempt that is dropped, for example because its task is cancelled, does not block other
+//! attempts.
 
 use std::{
     fmt::Display,
@@ -20,10 +22,10 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// How often an edge is looked at on which as much is under way as may be.
+/// The interval at which to poll a circuit breaker that has the maximum number of attempts in flight.
 const FULL_POLL: Duration = Duration::from_millis(20);
 
-/// An edge that several tasks use.
+/// A circuit breaker that several tasks can share.
 #[derive(Clone, Debug)]
 pub struct SharedEdge(Arc<Inner>);
 
@@ -38,47 +40,49 @@ struct Inner {
 struct Known {
     edge: Edge,
     trouble: Option<String>,
-    /// When it came to answer or to be away, and when it is tried next.
+    /// The wall-clock time at which the dependency last came up or went down. `next_try` is also wall-clock
+    /// time.
     since: Option<UnixMillis>,
     next_try: Option<UnixMillis>,
 }
 
-/// What an edge is like at one moment.
+/// The current status of one dependency of the process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EdgeStatus {
-    /// What is on the other side.
+    /// The name of the dependency.
     pub name: String,
-    /// Whether it answers.
+    /// Whether the dependency is up or down.
     pub state: EdgeState,
-    /// Since when it does, or does not, by this process' clock; absent before the first answer or failure.
+    /// When the dependency last came up or went down, by this process's clock. Absent until the first attempt
+    /// completes.
     pub since_ms: Option<UnixMillis>,
-    /// What was wrong the last time that something was.
+    /// The most recent error, if any. It is kept after the dependency recovers.
     pub trouble: Option<String>,
-    /// When it is tried next; absent while it answers.
+    /// When the next retry is due. Absent while the dependency is up.
     pub next_try_ms: Option<UnixMillis>,
-    /// How many attempts have ended since the process began.
+    /// The number of attempts completed since the process started.
     pub attempts: u64,
-    /// How many of them failed.
+    /// The number of attempts that failed since the process started.
     pub failures: u64,
 }
 
 impl SharedEdge {
-    /// An edge that was not tried yet.
+    /// Creates a circuit breaker for the named dependency.
     #[must_use]
     pub fn new(name: impl Into<String>, limits: EdgeLimits) -> Self {
         let known = Mutex::new(Known { edge: Edge::new(limits), trouble: None, since: None, next_try: None });
         Self(Arc::new(Inner { name: name.into(), clock: Stopwatch::start(), known }))
     }
 
-    /// Begins an attempt, if there may be one now.
+    /// Starts an attempt, or returns `None` if none is allowed now.
     #[must_use]
     pub fn begin(&self) -> Option<UnderWay> {
         let attempt = self.lock().edge.begin(|| self.0.clock.elapsed())?;
         Some(UnderWay { edge: self.clone(), attempt: Some(attempt) })
     }
 
-    /// Waits until there may be an attempt, and begins it.
+    /// Waits until an attempt is allowed, then starts it.
     pub async fn ready(&self) -> UnderWay {
         loop {
             match self.begin() {
@@ -88,24 +92,24 @@ impl SharedEdge {
         }
     }
 
-    /// How long until something may begin, unless what is under way is waited for.
+    /// Returns the remaining backoff. Attempts in flight may delay the next attempt further.
     #[must_use]
     pub fn pause_left(&self) -> Duration {
         Duration::from_millis(self.lock().edge.pause_left(self.0.clock.elapsed()).as_millis())
     }
 
-    /// Ends the pause: something else shows that the other side may be back.
+    /// Ends the backoff early. Call this when there is another sign that the dependency may have recovered.
     pub fn wake(&self) {
         self.lock().edge.wake(self.0.clock.elapsed());
     }
 
-    /// Whether the other side is away.
+    /// Returns whether the dependency is down.
     #[must_use]
     pub fn is_away(&self) -> bool {
         matches!(self.lock().edge.state(), EdgeState::Away | EdgeState::Probing)
     }
 
-    /// What it is like now.
+    /// Returns the dependency's current status.
     #[must_use]
     pub fn status(&self) -> EdgeStatus {
         let known = self.lock();
@@ -122,15 +126,15 @@ impl SharedEdge {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        // Each change is whole by itself, so it is also after a panic.
+        // Poisoning is harmless: each update leaves the state consistent, even after a panic.
         self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The metrics of edges, labelled with their names.
+/// Encodes the metrics of the given dependencies, labelled by name.
 ///
 /// # Errors
-/// When the encoder cannot write.
+/// Returns an error if the encoder cannot write.
 pub fn encode_edges(
     encoder: &mut DescriptorEncoder<'_>,
     edges: &[EdgeStatus],
@@ -156,7 +160,7 @@ pub fn encode_edges(
     Ok(())
 }
 
-/// An attempt that is under way. Dropped without an end, it tells nothing of the other side.
+/// An attempt in flight. If it is dropped without an outcome, it counts as neither a success nor a failure.
 #[derive(Debug)]
 #[must_use]
 pub struct UnderWay {
@@ -165,7 +169,7 @@ pub struct UnderWay {
 }
 
 impl UnderWay {
-    /// There was an answer. Whether the other side was away until now.
+    /// Records that the attempt succeeded. Returns `true` if the dependency was down until now.
     pub fn answered(mut self) -> bool {
         let Some(attempt) = self.attempt.take() else { return false };
         let mut known = self.edge.lock();
@@ -176,10 +180,11 @@ impl UnderWay {
         was_away
     }
 
-    /// There was none, or one that asks to be left alone for so long.
+    /// Records that the attempt failed with the given error. `asked` is the retry delay that the dependency
+    /// requested.
     pub fn failed(mut self, trouble: impl Display, asked: Option<Duration>) {
         let asked = asked.map(|asked| Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX)));
-        // Without randomness those that fail together only pause alike.
+        // If no random number is available, the only effect is that the backoff has no jitter.
         let (now, random) = (self.edge.0.clock.elapsed(), getrandom::u64().unwrap_or_default());
         if let Some(attempt) = self.attempt.take() {
             let (mut known, wall) = (self.edge.lock(), wall_clock());

@@ -1,4 +1,5 @@
-//! What every long-running process needs: the clock, durable files, signals, logs, traces, HTTP, and errors in configuration files.
+//! Shared infrastructure for long-running processes: the clock, durable files, signals, logs, traces, HTTP,
+//! and error reporting for configuration files.
 //!
 //! Invariant: only this crate reads the wall clock.
 

@@ -1,7 +1,7 @@
-//! When a process should end: a signal, or the end of the process that started it.
+//! Detects when the process should shut down: on a signal, or when its parent process exits.
 //!
-//! Invariant: the first request is answered in order and within a bound, the second ends the process at once, and a
-//! process whose parent must not outlive it does not outlive its parent.
+//! Invariant: the first request starts a graceful, time-bounded shutdown, and the second exits immediately. A
+//! process that is configured to exit with its parent is never left running as an orphan.
 
 use sd_notify::NotifyState;
 use std::{
@@ -17,35 +17,36 @@ use tokio::{
 
 const LOG_TARGET: &str = "quorate::process::lifecycle";
 
-/// Set for processes that `quorate dev` starts: they end when their standard input does, so that none is left
-/// however their parent ends.
+/// The environment variable that `quorate dev` sets for its child processes. They shut down when their
+/// standard input closes, so none is left running no matter how the parent exits.
 pub const END_WITH_PARENT: &str = "QUORATE_END_WITH_PARENT";
 
-/// How long a process may take to end once its parent is gone: longer than every bounded ending, of which that of
-/// `quorate dev` under a test is the longest.
+/// The time a process has to shut down after its parent exits. It exceeds every bounded shutdown, the longest
+/// of which is that of `quorate dev` in a test.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The exit code of a process that was ended at once: it failed.
+/// The exit code after a forced exit, which counts as a failure.
 const AT_ONCE: i32 = 1;
 
-/// How often a process was asked to end.
+/// The number of shutdown requests that the process has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Asked {
-    /// Not yet.
+    /// No shutdown has been requested.
     Never,
-    /// In order, please.
+    /// One request: shut down gracefully.
     Once,
-    /// At once.
+    /// A second request: exit immediately.
     Twice,
 }
 
-/// Counts requests to end from here on: SIGINT, SIGTERM, and, where [`END_WITH_PARENT`] is set, the end of
+/// Starts counting shutdown requests: SIGINT, SIGTERM and, if [`END_WITH_PARENT`] is set, the closing of
 /// standard input.
 #[must_use]
 pub fn end_requests() -> watch::Receiver<Asked> {
     let (requests, asked) = watch::channel(Asked::Never);
     let parent = parent_ended();
-    // Without a handler the system's own ends the process, which is what was asked for as well.
+    // If a handler cannot be installed, the default action terminates the process, which also honours the
+    // request.
     let signals = (signal(SignalKind::interrupt()).ok(), signal(SignalKind::terminate()).ok());
     let (mut interrupt, mut terminate) = signals;
     let mut hangups = reload_requests();
@@ -66,8 +67,8 @@ pub fn end_requests() -> watch::Receiver<Asked> {
         };
         requests.send_replace(Asked::Once);
         tell_supervisor(NotifyState::Stopping);
-        // What ended the parent, such as Ctrl-C at their terminal, mostly reaches this process too: the two together
-        // are one request, in whichever order they come.
+        // The signal that stopped the parent, such as Ctrl-C in a shared terminal, usually reaches this
+        // process too. Count the signal and the parent's exit as one request, in either order.
         for _ in 0..if by_signal { 1 } else { 2 } {
             tokio::select! {
                 () = next(&mut interrupt) => {}
@@ -75,13 +76,14 @@ pub fn end_requests() -> watch::Receiver<Asked> {
             }
         }
         requests.send_replace(Asked::Twice);
-        // Whoever watches is not told that nobody counts any more.
+        // Keep the sender alive, so that receivers do not see a closed channel.
         std::future::pending::<()>().await;
     });
     asked
 }
 
-/// Tells the supervisor, such as systemd, that this process is up: what depends on it may start.
+/// Notifies the supervisor, such as systemd, that this process is ready, so that dependent services can
+/// start.
 pub fn tell_ready() {
     tell_supervisor(NotifyState::Ready);
 }
@@ -94,19 +96,20 @@ fn tell_supervisor(state: NotifyState<'_>) {
     }
 }
 
-/// Waits for the next SIGHUP, by which supervisors ask for a reload. A terminal that is closed sends it, too, and means the end: so it
-/// keeps its system's meaning where there is one.
+/// Waits for the next SIGHUP, which supervisors send to request a reload. A closing terminal also sends
+/// SIGHUP to stop the process, so the signal keeps its default action when running in a terminal.
 pub async fn asked_to_reload(hangups: &mut Option<Signal>) {
     next(hangups).await;
 }
 
-/// From here on SIGHUP no longer ends this process, unless it runs in a terminal.
+/// Installs a SIGHUP handler, so that the signal no longer terminates the process. Returns `None` when
+/// running in a terminal.
 #[must_use]
 pub fn reload_requests() -> Option<Signal> {
     if io::stdin().is_terminal() { None } else { signal(SignalKind::hangup()).ok() }
 }
 
-/// Waits for the first request to end. A second one ends the process there and then.
+/// Waits for the first shutdown request. A second request exits the process immediately.
 pub async fn asked_to_end() {
     let mut asked = end_requests();
     until(&mut asked, Asked::Once).await;
@@ -116,10 +119,10 @@ pub async fn asked_to_end() {
     });
 }
 
-/// Waits until it was asked so often.
+/// Waits until at least `times` shutdown requests have been received.
 pub async fn until(asked: &mut watch::Receiver<Asked>, times: Asked) {
     if asked.wait_for(|asked| *asked >= times).await.is_err() {
-        // The runtime is ending, and everything on it.
+        // The runtime is shutting down and will cancel this task.
         std::future::pending::<()>().await;
     }
 }
@@ -142,8 +145,8 @@ async fn wait_for(parent: Option<watch::Receiver<bool>>) {
     std::future::pending::<()>().await;
 }
 
-/// Begins to watch the parent of this process, where [`END_WITH_PARENT`] says so. From then on the process ends a
-/// bounded time after its parent, whatever it is doing.
+/// Starts watching for the parent process to exit, if [`END_WITH_PARENT`] is set. This process then exits
+/// within a bounded time after its parent, regardless of what it is doing.
 pub fn parent_ended() -> Option<watch::Receiver<bool>> {
     static PARENT: OnceLock<Option<watch::Receiver<bool>>> = OnceLock::new();
     let watched = PARENT.get_or_init(|| {

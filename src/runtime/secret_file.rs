@@ -1,9 +1,11 @@
-//! Opening a file that holds a secret: a key, a token, a password. One rule for all of them.
+//! Opens files that contain secrets, such as keys, tokens and passwords, with one permission check for all of
+//! them.
 //!
-//! A secret may be read by its owner and its group: Kubernetes (`fsGroup`) and systemd (`LoadCredential`) hand secrets to a
-//! process that is not their owner, so the group is somebody's choice. Everybody may read it only where nobody else gets to it:
-//! in a folder that keeps others out, or on a read-only mount for secrets, which is how Docker and Kubernetes give one to a
-//! container. Invariant: what is refused has not been read.
+//! A secret may be readable by its owner and its group. Group access is treated as deliberate, because
+//! Kubernetes (`fsGroup`) and systemd (`LoadCredential`) give secrets to processes that do not own them. A
+//! world-readable secret is accepted only if other users cannot reach it: inside a directory that they cannot
+//! enter, or on a read-only secret mount such as Docker and Kubernetes provide to containers. Invariant: a
+//! rejected file is never read.
 
 use std::{
     ffi::OsString,
@@ -13,19 +15,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Why a secret is not read.
+/// An error from opening a secret file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     /// The file cannot be read.
     #[error("cannot read the secret in {}", path.display())]
     Unreadable {
-        /// Which.
+        /// The secret file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Everybody on the machine can read it.
+    /// The file is readable by every user on the machine.
     #[error(
         "others can read {path}: chmod 600 {path}; or, where it is mounted, set the mount's mode to 0440 (`defaultMode` in \
          Kubernetes, `mode` in Compose)",
@@ -34,10 +36,10 @@ pub enum SecretFileError {
     Exposed(PathBuf),
 }
 
-/// Opens the file, if it is kept as a secret must be.
+/// Opens a secret file after checking its permissions.
 ///
 /// # Errors
-/// [`SecretFileError`] when there is none or others can read it.
+/// Returns [`SecretFileError`] if the file cannot be opened or other users can read it.
 pub fn open_secret(path: &Path) -> Result<File, SecretFileError> {
     let unreadable = |source| SecretFileError::Unreadable { path: path.to_owned(), source };
     let file = File::open(path).map_err(unreadable)?;
@@ -48,7 +50,7 @@ pub fn open_secret(path: &Path) -> Result<File, SecretFileError> {
     Ok(file)
 }
 
-/// Whether nobody else gets to a file that everybody may read.
+/// Returns whether other users cannot reach a world-readable file.
 fn is_out_of_reach(path: &Path) -> io::Result<bool> {
     let path = path.canonicalize()?;
     for folder in path.ancestors().skip(1) {
@@ -56,17 +58,17 @@ fn is_out_of_reach(path: &Path) -> io::Result<bool> {
             return Ok(true);
         }
     }
-    // Without a list of mounts there is none for secrets.
+    // If the mount table is unavailable, assume that the file is not on a secret mount.
     Ok(fs::read(MOUNTS).is_ok_and(|mounts| is_mounted_as_secret(&mounts, &path)))
 }
 
-/// The mounts of this process, as proc(5) describes them.
+/// The path of this process's mount table. See proc(5) for its format.
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// Whether the file lies on a read-only mount that is in memory or is for this file alone.
+/// Returns whether the file is on a read-only mount that is either in memory or contains only this file.
 fn is_mounted_as_secret(mounts: &[u8], path: &Path) -> bool {
     let mounts = mounts.split(|byte| *byte == b'\n').filter_map(Mount::parse);
-    // Of mounts on one another, the last is the one that is seen.
+    // If several mounts are stacked on one mount point, the last one is visible.
     let nearest = mounts
         .filter(|mount| path.starts_with(&mount.point))
         .max_by_key(|mount| mount.point.components().count());
@@ -91,7 +93,8 @@ impl Mount {
     }
 }
 
-/// A path in which spaces, tabs, line ends and backslashes are three octal digits after a backslash.
+/// Decodes a path from the mount table, where spaces, tabs, newlines and backslashes are escaped as a
+/// backslash and three octal digits.
 fn unescaped(field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = field;
@@ -143,7 +146,8 @@ mod tests {
         assert!(matches!(missing, Err(SecretFileError::Unreadable { .. })), "{missing:?}");
     }
 
-    /// As containers of Docker (a swarm's secret, one of Compose) and Kubernetes see them, and an ordinary machine.
+    /// The mount table covers Docker Swarm, Docker Compose and Kubernetes secrets, and the mounts of an
+    /// ordinary machine.
     #[test]
     fn the_mounts_of_secrets_are_known_from_others() {
         let mounts = br"822 721 0:131 / / rw,relatime master:220 - overlay overlay rw,lowerdir=/a:/b

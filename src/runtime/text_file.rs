@@ -2,7 +2,8 @@
 
 use std::{fs::File, io, path::Path};
 
-/// Converts a file that starts with a byte-order mark to UTF-8 without it. Any other stays as it is.
+/// Converts text that starts with a byte-order mark to UTF-8 without the mark. Returns any other input
+/// unchanged.
 #[must_use]
 pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
     let decoded = encoding_rs::Encoding::for_bom(&bytes).and_then(|(encoding, mark)| {
@@ -14,7 +15,7 @@ pub fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
 /// Reads all text from a reader.
 ///
 /// # Errors
-/// The reader's, or `InvalidData` if it is no text.
+/// Returns the reader's error, or `InvalidData` if the input is not text in a supported encoding.
 pub fn read_from(mut reader: impl io::Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes)?;
@@ -27,7 +28,7 @@ pub fn read_from(mut reader: impl io::Read) -> io::Result<String> {
 /// Reads a text file.
 ///
 /// # Errors
-/// As [`read_from`].
+/// Returns the same errors as [`read_from`].
 pub fn read(path: &Path) -> io::Result<String> {
     read_from(File::open(path)?)
 }

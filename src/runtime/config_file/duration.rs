@@ -8,11 +8,11 @@ use std::fmt;
 
 use quorate_types::{Millis, SPAN_UNITS};
 
-/// A span of time, such as `"500ms"`, `"10s"`, `"15m"` or `"1h"`.
+/// A duration written with a unit, such as `"500ms"`, `"10s"`, `"15m"` or `"1h"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanText(pub Millis);
 
-/// The span that a text says, such as `10s`.
+/// Parses a duration such as `10s`. Returns `None` if the text is not a valid duration.
 #[must_use]
 pub fn parse_span(text: &str) -> Option<Millis> {
     let (number, unit) = text.split_at(text.find(|character: char| !character.is_ascii_digit())?);

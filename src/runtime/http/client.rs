@@ -1,9 +1,9 @@
-//! A small HTTP client: one request, one answer, both bounded in time and size, over http or https. It
-//! follows no redirect and keeps no cookie. Replicas are asked directly; only engines are reached through the proxy that the
-//! environment names.
+//! A small HTTP and HTTPS client with a timeout and a response size limit on every request. It does not
+//! follow redirects or store cookies. Replicas are contacted directly. Only requests to engines use the proxy
+//! configured in the environment.
 //!
-//! Invariants: no answer takes longer than its timeout or more memory than its limit, whatever the other
-//! side does; and no token leaves this machine unencrypted.
+//! Invariants: a response never exceeds its timeout or memory limit, regardless of how the server behaves. A
+//! token never leaves this machine unencrypted.
 
 mod settings;
 
@@ -36,78 +36,79 @@ use self::settings::{Credentials, authorities_of, system_authorities, tls};
 use crate::{causes::with_causes, clock::wall_clock, edges::UnderWay};
 use quorate_types::UnixMillis;
 
-/// What every request says of its sender, unless it is sent on behalf of somebody who says it himself.
+/// The default `User-Agent` header. A forwarded request keeps its original one, if it has one.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
 
-/// What an answer may cost.
+/// The time and size limits for one response.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// How long until the whole answer is there.
+    /// The time allowed for receiving the complete response.
     pub timeout: Duration,
-    /// How large its body may be.
+    /// The maximum size of the response body in bytes.
     pub body_bytes: usize,
 }
 
-/// A complete answer, of whatever status.
+/// A complete HTTP response with any status code.
 #[derive(Clone, Debug)]
 pub struct HttpAnswer {
-    /// Its status.
+    /// The status code.
     pub status: StatusCode,
-    /// Its whole body.
+    /// The complete response body.
     pub body: Bytes,
-    /// How long it asks to be left alone: its `Retry-After`, which is a number of seconds or a date. Whoever heeds it bounds it.
+    /// The delay requested by the `Retry-After` header, which is either a number of seconds or a date.
+    /// Callers that honour it must cap it.
     pub retry_after: Option<Duration>,
 }
 
-/// Why there is no answer.
+/// An error that prevented a complete HTTP response.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The address is not an `http://` or `https://` URL.
     #[error("{0:?} is not an http:// or https:// address")]
     Address(String),
-    /// There is a token for this address, and whoever is on the way could read it.
+    /// A token is configured for this address, but it would be sent over the network unencrypted.
     #[error("{0} is not on this machine: a token is sent there only over https://")]
     TokenInClear(String),
-    /// The server's certificate is not accepted, or it speaks no TLS that is.
+    /// The server's certificate was rejected, or the server supports no acceptable TLS version.
     #[error("{address} is not trusted: {why}")]
     Untrusted {
-        /// The address asked.
+        /// The requested address.
         address: String,
-        /// What is wrong.
+        /// The underlying TLS error.
         why: rustls::Error,
     },
-    /// The media type cannot stand in a header.
+    /// The media type is not a valid header value.
     #[error("{0:?} is not a media type")]
     MediaType(String),
-    /// It could not be reached, or broke the connection off.
+    /// The server could not be reached, or closed the connection.
     #[error("{address} does not answer")]
     Unreachable {
-        /// The address asked.
+        /// The requested address.
         address: String,
-        /// The cause.
+        /// The underlying error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// It took too long.
+    /// The request timed out.
     #[error("{address} did not answer within {} ms", timeout.as_millis())]
     Timeout {
-        /// The address asked.
+        /// The requested address.
         address: String,
-        /// The limit.
+        /// The timeout that was exceeded.
         timeout: Duration,
     },
-    /// The body is larger than it may be.
+    /// The response body exceeds the size limit.
     #[error("the answer from {address} has more than {most} bytes")]
     TooLarge {
-        /// The address asked.
+        /// The requested address.
         address: String,
-        /// The limit.
+        /// The size limit in bytes.
         most: usize,
     },
 }
 
 impl HttpError {
-    /// The same error with another text for the address, which may hold a secret.
+    /// Replaces the address in this error with `shown`. Use this if the real address may contain a secret.
     #[must_use]
     pub fn naming(self, shown: &str) -> Self {
         let shown = shown.to_owned();
@@ -123,7 +124,7 @@ impl HttpError {
     }
 }
 
-/// Sends requests and keeps connections for the next ones. Copies share them.
+/// An HTTP client with a connection pool. Clones share the pool.
 #[derive(Clone, Debug, Default)]
 pub struct HttpClient {
     shared: Arc<Shared>,
@@ -131,10 +132,10 @@ pub struct HttpClient {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// None: the system's, which are read when they are first needed.
+    /// The trusted CA certificates. If `None`, the system's are loaded on first use.
     authorities: Option<RootCertStore>,
     credentials: Credentials,
-    /// Which proxy is for whom, where proxies are heeded.
+    /// The rules that select a proxy for each address, or `None` if this client does not use proxies.
     proxies: Option<Matcher>,
     client: OnceLock<Client<HttpsConnector<HttpConnector>, Body>>,
     tunnelled: OnceLock<Client<HttpsConnector<Tunnel<HttpConnector>>, Body>>,
@@ -142,16 +143,16 @@ struct Shared {
 }
 
 impl HttpClient {
-    /// A client without connections and without a token, which trusts the system's authorities.
+    /// Creates a client that has no token and trusts the system's certificate authorities.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A client with these settings; reads the files that they name.
+    /// Creates a client with these settings, reading the CA and token files that they name.
     ///
     /// # Errors
-    /// [`ClientSettingsError`] says which file is wrong, and how.
+    /// Returns [`ClientSettingsError`] if a file is unreadable or invalid.
     pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         let ClientSettings { ca, token_file, is_for_engines } = settings;
         let shared = Shared {
@@ -163,26 +164,27 @@ impl HttpClient {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Whether requests may go to this address, without sending any: for the start of a program.
+    /// Checks that requests to this address are allowed, without sending one. Use it to validate the
+    /// configuration at startup.
     ///
     /// # Errors
-    /// [`HttpError::Address`] or [`HttpError::TokenInClear`].
+    /// Returns [`HttpError::Address`] or [`HttpError::TokenInClear`].
     pub fn check(&self, address: &str) -> Result<(), HttpError> {
         self.authorized(address).map(drop)
     }
 
-    /// Fetches an address.
+    /// Sends a GET request.
     ///
     /// # Errors
-    /// [`HttpError`] when there is no complete answer within the bounds.
+    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn get(&self, address: &str, bounds: Bounds) -> Result<HttpAnswer, HttpError> {
         self.send(Method::GET, address, HeaderMap::new(), Bytes::new(), bounds).await
     }
 
-    /// Posts a body of this media type.
+    /// Sends a POST request with a body of the given media type.
     ///
     /// # Errors
-    /// [`HttpError`] when there is no complete answer within the bounds.
+    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn post(
         &self,
         address: &str,
@@ -196,10 +198,10 @@ impl HttpClient {
         self.send(Method::POST, address, headers, body.into(), bounds).await
     }
 
-    /// Posts a body on behalf of somebody else, with these headers of theirs.
+    /// Forwards another client's POST request with that client's headers.
     ///
     /// # Errors
-    /// [`HttpError`] when there is no complete answer within the bounds.
+    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn forward(
         &self,
         address: &str,
@@ -210,10 +212,11 @@ impl HttpClient {
         self.send(Method::POST, address, headers, body, bounds).await
     }
 
-    /// Sends any request. A header `Authorization` among these headers goes before the client's token.
+    /// Sends a request with any method. An `Authorization` header in `headers` takes precedence over the
+    /// client's token.
     ///
     /// # Errors
-    /// [`HttpError`] when there is no complete answer within the bounds.
+    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn send(
         &self,
         method: Method,
@@ -238,7 +241,7 @@ impl HttpClient {
         }
     }
 
-    /// The address, and the token for it.
+    /// Parses and validates the address, and returns it with the token to send there.
     fn authorized(&self, address: &str) -> Result<(Uri, Option<&HeaderValue>), HttpError> {
         let not_an_address = || HttpError::Address(address.to_owned());
         let uri: Uri = address.parse().map_err(|_| not_an_address())?;
@@ -304,13 +307,15 @@ impl Shared {
         })
     }
 
-    /// The proxy on the way to this address. What listens on this machine needs none, whatever the environment says.
+    /// Returns the proxy to use for this address. Loopback addresses never use one, regardless of the
+    /// environment.
     fn proxy_for(&self, address: &Uri) -> Option<Intercept> {
         let proxies = self.proxies.as_ref().filter(|_| !address.host().is_some_and(is_this_machine));
         proxies?.intercept(address)
     }
 
-    /// An environment names one proxy for https, so there is one client.
+    /// Returns the client that tunnels through the proxy. One client is enough, because the environment
+    /// defines only one HTTPS proxy.
     fn tunnelled(&self, proxy: &Intercept) -> &Client<HttpsConnector<Tunnel<HttpConnector>>, Body> {
         self.tunnelled.get_or_init(|| {
             let tunnel = Tunnel::new(proxy.uri().clone(), HttpConnector::new());
@@ -322,7 +327,8 @@ impl Shared {
         })
     }
 
-    /// Called when it is first needed, because the system's authorities are a file of some hundred kilobytes.
+    /// Wraps a connector in TLS. This is called lazily, because loading the system's CA certificates reads
+    /// several hundred kilobytes.
     fn over_tls<C>(&self, connector: C) -> HttpsConnector<C> {
         let authorities = self.authorities.clone().unwrap_or_else(system_authorities);
         HttpsConnectorBuilder::new()
@@ -333,8 +339,8 @@ impl Shared {
     }
 }
 
-/// Tells an edge what became of a request: a server that fails or has too much to do is as good as away. Whether it was away until
-/// now.
+/// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure. Returns
+/// `true` if the server has just recovered.
 pub fn end_attempt(attempt: UnderWay, answer: &Result<HttpAnswer, HttpError>) -> bool {
     match answer {
         Ok(HttpAnswer { status, retry_after, .. })
@@ -351,7 +357,7 @@ pub fn end_attempt(attempt: UnderWay, answer: &Result<HttpAnswer, HttpError>) ->
     }
 }
 
-/// Whether what is sent to this address is encrypted or stays on this machine.
+/// Returns whether traffic to this address is encrypted or stays on this machine.
 #[must_use]
 pub fn is_confidential(address: &str) -> bool {
     address
@@ -359,20 +365,20 @@ pub fn is_confidential(address: &str) -> bool {
         .is_ok_and(|uri| uri.scheme_str() == Some("https") || uri.host().is_some_and(is_this_machine))
 }
 
-/// Whether the name or address is this machine's own whatever a name server says.
+/// Returns whether `host` is `localhost` or a loopback address, without using DNS.
 fn is_this_machine(host: &str) -> bool {
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     address.map_or(host.eq_ignore_ascii_case("localhost"), |address| address.to_canonical().is_loopback())
 }
 
-/// The TLS error among the causes, when that is what went wrong.
+/// Returns the TLS error in the error's source chain, if there is one.
 fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<rustls::Error> {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(found) = error.downcast_ref::<rustls::Error>() {
             return Some(found.clone());
         }
-        // An I/O error hides the error that it wraps from its `source`.
+        // `io::Error::source` skips the wrapped error, so use `get_ref` to reach it.
         let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         cause = match wrapped {
             Some(wrapped) => Some(wrapped),
@@ -382,13 +388,13 @@ fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<rustls::Error>
     None
 }
 
-/// Whether the answer was none of HTTP, as that of a server that expects TLS.
+/// Returns whether the response could not be parsed as HTTP, as happens when the server expects TLS.
 fn is_no_http(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |cause| cause.source());
     causes.any(|cause| cause.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse))
 }
 
-/// What a `Retry-After` means now. A date that has passed asks for no time.
+/// Parses a `Retry-After` value into a delay from `now`. A date in the past gives a zero delay.
 fn wait_asked(value: &str, now: UnixMillis) -> Option<Duration> {
     let value = value.trim();
     if let Ok(seconds) = value.parse() {
@@ -461,7 +467,7 @@ mod tests {
         let encrypted = format!("http://{}/", listener.local_addr().expect("it is bound"));
         let alert = async {
             let (mut stream, _) = listener.accept().await.expect("the client comes");
-            // A server's alert to whoever does not begin with a handshake.
+            // Reply with the alert that a TLS server sends to a client that does not start with a handshake.
             assert!(stream.read(&mut [0; 1024]).await.expect("it asks") > 0);
             stream.write_all(&[0x15, 3, 3, 0, 2, 2, 10]).await.expect("it listens");
         };
@@ -494,7 +500,7 @@ mod tests {
         }
     }
 
-    /// The proxy refuses, so what it was asked for is all that goes over it.
+    /// The proxy rejects the tunnel, so the CONNECT request is all that it receives.
     #[tokio::test]
     async fn an_engine_is_reached_through_the_proxy_that_is_for_it() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

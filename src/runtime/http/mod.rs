@@ -1,6 +1,6 @@
-//! The HTTP server and client of every process, with TLS and certificate reloading.
+//! The HTTP server and client that all processes use, with TLS and certificate reloading.
 //!
-//! Invariant: time and memory are bounded, whatever the other side does.
+//! Invariant: time and memory use are bounded, regardless of how the remote side behaves.
 
 pub mod client;
 #[cfg(any(test, feature = "testing"))]

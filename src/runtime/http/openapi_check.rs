@@ -1,5 +1,5 @@
-//! Compares an answer with what docs/openapi.json says of it. It asks nobody. Invariant: an answer passes only if everything in it is
-//! described: its status, and each member of its JSON.
+//! Validates an HTTP response against docs/openapi.json. It sends no requests. Invariant: a response passes
+//! only if its status and every member of its JSON body are documented.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
@@ -7,9 +7,9 @@ use axum::{http::header, response::Response};
 use http_body_util::BodyExt as _;
 use serde_json::{Map, Value};
 
-/// The answer as it is, once the API's document describes it.
+/// Asserts that the response matches the OpenAPI document, and returns it unchanged.
 pub async fn described(method: &str, target: &str, response: Response) -> Response {
-    /// As it is now, which may be newer than what this program was compiled with.
+    /// The OpenAPI document, read at run time because it may have changed since this program was compiled.
     static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
         serde_json::from_slice(&std::fs::read(path).expect("it is committed")).expect("it is JSON")
@@ -22,8 +22,8 @@ pub async fn described(method: &str, target: &str, response: Response) -> Respon
     Response::from_parts(head, body.into())
 }
 
-/// How an answer differs from the document. The request is a method and a target, the answer a status and a media type: JSON if none is
-/// given.
+/// Returns how a response differs from the OpenAPI document, or `None` if it matches. The request is given as
+/// a method and a target, and the response as a status and a media type, which defaults to JSON.
 pub fn objection(
     document: &Value,
     (method, target): (&str, &str),
@@ -65,11 +65,11 @@ fn is_of(path: &str, template: &str) -> bool {
 
 type Known<'a> = Result<BTreeSet<&'a str>, String>;
 
-/// The schemas of a document, as far as it uses JSON Schema: another keyword is an objection.
+/// A validator for the subset of JSON Schema that the OpenAPI document uses. Any other keyword is an error.
 struct Schemas<'a>(&'a Value);
 
 impl<'a> Schemas<'a> {
-    /// Whether the value fits, with no member that the schema does not know.
+    /// Checks that the value matches the schema and has no undocumented members.
     fn fits(&self, schema: &'a Value, value: &'a Value) -> Result<(), String> {
         let Some(schema) = schema.as_object() else {
             return if *schema == Value::Bool(true) {
@@ -83,7 +83,8 @@ impl<'a> Schemas<'a> {
         unknown.map_or(Ok(()), |(name, _)| Err(format!("`{name}` is not described")))
     }
 
-    /// Whether the value fits, and which of its members the schema knows.
+    /// Checks the value against each keyword of the schema, and returns the members that the schema
+    /// documents.
     fn known(&self, schema: &'a Map<String, Value>, value: &'a Value) -> Known<'a> {
         let mut known = BTreeSet::new();
         for (keyword, rule) in schema {
@@ -113,7 +114,8 @@ impl<'a> Schemas<'a> {
                 let judged = described.map(|(name, member, rule)| (name, self.fits(rule, member)));
                 return judged.map(|(name, fits)| fits.map(|()| name.as_str())).collect();
             }
-            // Beside patterns for names, which the types hold, it forbids every other name.
+            // Next to `patternProperties`, this keyword only forbids names that match no pattern. The Rust
+            // types already enforce those patterns.
             "additionalProperties" if schema.contains_key("patternProperties") => true,
             "additionalProperties" | "patternProperties" => {
                 let named = schema.get("properties").and_then(Value::as_object);
@@ -145,7 +147,7 @@ impl<'a> Schemas<'a> {
             "const" => rule == value,
             "minimum" => value.as_f64().is_none_or(|number| Some(number) >= rule.as_f64()),
             "maximum" => value.as_f64().is_none_or(|number| Some(number) <= rule.as_f64()),
-            // Words for people, and what the types behind the schemas hold by themselves.
+            // These keywords are either annotations or constraints that the Rust types already enforce.
             "description" | "title" | "default" | "format" | "pattern" | "uniqueItems" => true,
             other => return Err(format!("this test does not know {other}")),
         };

@@ -1,8 +1,8 @@
-//! Files whose newest content is in use without a restart: certificates and tokens.
+//! Hot reloading of certificate and token files.
 //!
-//! It looks at them once a second: a signal would have to be sent, and file systems tell of changes in too many
-//! ways. Invariant: what cannot be read or understood changes nothing and is said in the log; the last good
-//! content stays in use.
+//! The files are polled once per second, because a signal would require an extra step and change
+//! notifications vary too much between file systems. Invariant: if a file cannot be read or parsed, the error
+//! is logged and the last valid contents stay in use.
 
 use std::{
     fmt::Display,
@@ -19,17 +19,17 @@ use crate::secret_file::{SecretFileError, open_secret};
 
 const LOG_TARGET: &str = "quorate::http::reload";
 
-/// How soon a change is in use.
+/// The interval at which files are checked for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// No certificate chain and no list of tokens is larger.
+/// The maximum file size, enough for any certificate chain or token list.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
-/// Loads what the files say, and again whenever one of them changes, for as long as somebody holds the
-/// receiver. It must be called on a runtime.
+/// Calls `load` now and again whenever one of `files` changes, until all receivers are dropped. Must be
+/// called within a tokio runtime.
 ///
 /// # Errors
-/// What `load` fails with, the first time.
+/// Returns the error of the first call to `load`.
 pub fn follow<T, E>(
     what: &'static str,
     files: Vec<PathBuf>,
@@ -39,7 +39,8 @@ where
     T: Send + Sync + 'static,
     E: Display + Send,
 {
-    // The stamps are older than the content: a change between the two is seen as one.
+    // Read the metadata before the contents, so that a change between the two reads is detected at the next
+    // poll.
     let mut known: Vec<Stamp> = files.iter().map(|file| stamp(file)).collect();
     let (sender, receiver) = watch::channel(load()?);
     tokio::spawn(async move {
@@ -67,7 +68,7 @@ where
     Ok(receiver)
 }
 
-/// What differs when a file was written or replaced: device, number, length, change time.
+/// The metadata that changes when a file is written or replaced: device, inode, length and change time.
 type Stamp = Option<(u64, u64, u64, i64, i64)>;
 
 fn stamp(file: &Path) -> Stamp {
@@ -75,12 +76,12 @@ fn stamp(file: &Path) -> Stamp {
     Some((seen.dev(), seen.ino(), seen.len(), seen.ctime(), seen.ctime_nsec()))
 }
 
-/// Reads a file of a bounded size.
+/// Reads a file, and fails if it exceeds the size limit.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_open(File::open(path)?)
 }
 
-/// As `read`, for a file that holds a secret.
+/// Reads a secret file, after checking its permissions. The size limit of `read` applies.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let unreadable = |source| SecretFileError::Unreadable { path: path.to_owned(), source };
     read_open(open_secret(path)?).map_err(unreadable)

@@ -1,9 +1,10 @@
-//! The HTTP server under the API and the telemetry door: its own accept loop, with the bounds that a server
-//! for strangers needs.
+//! The HTTP server behind the API and the telemetry ingest endpoint. It has its own accept loop, with the
+//! limits needed to serve untrusted clients.
 //!
-//! HTTP/1.0 and HTTP/1.1, over TLS where it is told to. It knows no route and no right; [`bounds`] names what a
-//! client may cost, and [`HttpCounters`] counts what was ended. Invariant: a client that is slow or silent holds a
-//! connection for a bounded time, and clients together, and each of them, hold a bounded number of them.
+//! It serves HTTP/1.0 and HTTP/1.1, over TLS if configured. Routing and authorisation are handled elsewhere.
+//! [`bounds`] defines the limits on clients, and [`HttpCounters`] counts the connections and requests that
+//! were terminated. Invariant: a slow or idle client holds a connection only for a bounded time, and the
+//! number of connections is bounded both in total and per client.
 
 pub mod bounds;
 mod counters;
@@ -38,14 +39,15 @@ use self::{
     watch::{Transport, Watch, Watched},
 };
 
-/// How long to wait when a connection cannot be accepted: too many open files, mostly, and some will end.
+/// The backoff after `accept` fails. The usual cause is too many open files, which resolves as connections
+/// close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a client without a place gets.
+/// The response sent to a client that exceeds a connection limit.
 const NO_PLACE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 30\r\ncontent-length: 0\r\n\
     connection: close\r\n\r\n";
 
-/// Why an address cannot be listened on.
+/// An error from binding a listen address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {error}; choose another port or stop what uses it")]
 pub struct ListenError {
@@ -54,32 +56,33 @@ pub struct ListenError {
     error: std::io::Error,
 }
 
-/// Binds an address.
+/// Binds a TCP listener to `address`.
 ///
 /// # Errors
-/// [`ListenError`] when it is taken or not this machine's.
+/// Returns [`ListenError`] if the address is in use or does not belong to this machine.
 pub async fn listen(address: SocketAddr) -> Result<TcpListener, ListenError> {
     TcpListener::bind(address).await.map_err(|error| ListenError { address, error })
 }
 
-/// Serves without TLS and with the usual bounds until `stop` is true, then drains for a bounded time.
+/// Serves plain HTTP with the default limits until `stop` is true, then drains connections for a bounded
+/// time.
 pub async fn serve(listener: TcpListener, router: Router, stop: channel::Receiver<bool>) {
     Server::default().serve(listener, router, stop).await;
 }
 
-/// How to serve.
+/// An HTTP server's configuration and counters.
 #[derive(Clone, Debug, Default)]
 pub struct Server {
-    /// What clients may cost.
+    /// The limits and timeouts applied to clients.
     pub bounds: Bounds,
-    /// The certificate to show; without one, nothing is encrypted.
+    /// The server's certificate. If `None`, the server uses plain HTTP.
     pub tls: Option<Tls>,
-    /// What is counted.
+    /// The counters for connections and requests.
     pub counters: Arc<HttpCounters>,
 }
 
 impl Server {
-    /// Serves until `stop` is true, then drains for a bounded time.
+    /// Serves requests until `stop` is true, then drains connections for a bounded time.
     pub async fn serve(self, listener: TcpListener, router: Router, stop: channel::Receiver<bool>) {
         self.serve_boxed(listener, router, stop).await;
     }
@@ -120,7 +123,8 @@ impl Server {
                     serving.counters.cut(cut);
                     match Arc::clone(&turns).try_acquire_owned() {
                         Ok(turn) => drop(connections.spawn(serving.clone().turn_away(stream, turn))),
-                        // A client whose system does not take this at once learns it from the closed connection.
+                        // If the response cannot be written immediately, the client sees only a closed
+                        // connection.
                         Err(_) if serving.tls.is_none() => drop(stream.try_write(NO_PLACE)),
                         Err(_) => {}
                     }
@@ -140,7 +144,7 @@ impl Server {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientName(pub Arc<str>);
 
-/// What every connection needs.
+/// The state that each connection's task needs.
 #[derive(Clone, Debug)]
 struct Serving {
     router: Router,
@@ -152,7 +156,7 @@ struct Serving {
 
 impl Serving {
     async fn connection(mut self, stream: TcpStream, address: SocketAddr, _place: Place) {
-        // Answers are small; waiting for more bytes to fill a packet only delays them.
+        // Responses are small, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let Some(transport) = self.encrypt(stream).await else { return };
         let watch = Watch::new(Arc::clone(&self.bounds));
@@ -194,13 +198,13 @@ impl Serving {
         close(transport, refused.is_some() || watch.answered_early()).await;
     }
 
-    /// Answers whoever finds no place: an exporter whose connection just ends tries again at once, and holds its worker
-    /// meanwhile.
+    /// Sends a 503 response to a client that exceeds a connection limit. If the connection were simply
+    /// closed, an exporter would retry immediately and tie up its worker while doing so.
     async fn turn_away(self, stream: TcpStream, _turn: OwnedSemaphorePermit) {
         let mut stop = self.stop.clone();
         let answer = async {
             let Some(mut transport) = self.encrypt(stream).await else { return };
-            // Clients take no answer to what they have not begun to ask.
+            // Clients do not accept a response before they have started to send a request.
             let begun = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
             if matches!(begun, Ok(Ok(1..))) && transport.write_all(NO_PLACE).await.is_ok() {
                 close(transport, true).await;
@@ -226,7 +230,8 @@ impl Serving {
 fn builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
-        // The watch's bounds hold instead: they tell an idle connection from a slow head.
+        // The connection's own deadlines apply instead, because they distinguish an idle connection from a
+        // slow request head.
         .header_read_timeout(None)
         .max_headers(MAX_HEADERS)
         .max_header_size(MAX_HEAD_BYTES)
@@ -234,7 +239,8 @@ fn builder() -> http1::Builder {
     builder
 }
 
-/// What was wrong with a head; none when the client broke off, which is its own business.
+/// Classifies an invalid request head. Returns `None` if the client simply disconnected, which is not
+/// counted.
 fn refused_head(error: &hyper::Error) -> Option<Cut> {
     if error.is_parse_too_large() {
         Some(Cut::HeadTooLarge)
@@ -245,11 +251,12 @@ fn refused_head(error: &hyper::Error) -> Option<Cut> {
     }
 }
 
-/// Ends a connection so that the client gets its answer: after an early one, what it still sends is read for a
-/// bounded time, because closing at once would reset the connection and take the answer back.
+/// Closes a connection without losing the response. If the response was sent `early`, before the end of the
+/// request, the remaining input is drained for a bounded time. Closing immediately would reset the connection
+/// and discard the response.
 async fn close(mut transport: Transport, early: bool) {
     let shut = timeout(LINGER_TIMEOUT, transport.shutdown()).await;
-    // Whoever is gone needs no farewell.
+    // Draining is needed only after an early response, and only if the client is still connected.
     if !early || !matches!(shut, Ok(Ok(()))) {
         return;
     }

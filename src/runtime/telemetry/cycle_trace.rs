@@ -1,10 +1,10 @@
-//! The trace of a control cycle: one trace for all replicas and the agent, though none of them tells the
-//! others about it.
+//! Traces of control cycles. All replicas and the agent contribute to one trace per cycle, without
+//! propagating any trace context.
 //!
-//! The trace's identifier is derived from the cluster and the cycle's number, which every plan carries as
-//! its sequence number, so an agent finds the trace of the plan it applies. A process records a [`Stage`]
-//! with all its parts once it is over. Invariant: the top stage has no parent and every other span's parent
-//! is recorded with it, so no span is an orphan.
+//! The trace ID is derived from the cluster and the cycle number. Every plan carries that number as its
+//! sequence number, so an agent can compute the trace ID of the plan that it applies. A process records a
+//! [`Stage`] with all its child stages once it has finished. Invariant: the top stage has no parent, and
+//! every other span is recorded together with its parent, so no span is orphaned.
 
 use std::{
     borrow::Cow,
@@ -21,7 +21,7 @@ use super::export::Exporter;
 use crate::edges::SharedEdge;
 use quorate_types::{CycleNumber, Digest, Hasher, UnixMillis};
 
-/// The trace of a cluster's cycle.
+/// Returns the trace ID of one cycle of a cluster.
 #[must_use]
 pub fn trace_id(cluster: Digest, cycle: CycleNumber) -> TraceId {
     let mut hasher = Hasher::default();
@@ -33,13 +33,13 @@ pub fn trace_id(cluster: Digest, cycle: CycleNumber) -> TraceId {
     TraceId::from_bytes(*half)
 }
 
-/// A point in time as spans want it.
+/// Converts a timestamp to the `SystemTime` that spans use.
 #[must_use]
 pub fn system_time(time: UnixMillis) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time.as_millis())
 }
 
-/// A part of a control cycle at one process, once it is over.
+/// A finished stage of a control cycle in one process, exported as a span.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stage {
     name: Cow<'static, str>,
@@ -51,7 +51,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// A stage that lasted from `start` to `end`; an end before the start counts as the start.
+    /// Creates a stage that lasted from `start` to `end`. An end before the start is clamped to the start.
     pub fn new(name: impl Into<Cow<'static, str>>, start: SystemTime, end: SystemTime) -> Self {
         let end = end.max(start);
         Self { name: name.into(), start, end, attributes: Vec::new(), failure: None, parts: Vec::new() }
@@ -71,7 +71,7 @@ impl Stage {
         self
     }
 
-    /// Adds a part.
+    /// Adds a child stage.
     #[must_use]
     pub fn part(mut self, part: Self) -> Self {
         self.parts.push(part);
@@ -79,7 +79,7 @@ impl Stage {
     }
 }
 
-/// Records control cycles; a handle that tasks may copy. When traces are off it drops them.
+/// A cloneable handle that records control cycles as traces. It discards them if tracing is off.
 #[derive(Clone, Debug)]
 pub struct CycleTracer {
     exporter: Option<Exporter>,
@@ -90,26 +90,26 @@ impl CycleTracer {
         Self { exporter }
     }
 
-    /// Records nothing.
+    /// Returns a tracer that records nothing.
     #[must_use]
     pub const fn off() -> Self {
         Self::new(None)
     }
 
-    /// Whether the collector answers; none when traces are off.
+    /// Returns the collector's circuit breaker, or `None` if tracing is off.
     #[must_use]
     pub fn edge(&self) -> Option<SharedEdge> {
         self.exporter.as_ref().map(|exporter| exporter.edge().clone())
     }
 
-    /// Whether anything is recorded: if not, stages need not be built.
+    /// Returns whether tracing is on. If it is off, callers can skip building stages.
     #[must_use]
     pub const fn is_on(&self) -> bool {
         self.exporter.is_some()
     }
 
-    /// Records what this process did in a cycle. It may be called again for the same cycle, when more of it
-    /// happens later.
+    /// Records this process's work in a cycle. It may be called again for the same cycle to record later
+    /// work.
     pub fn record(&self, cluster: Digest, cycle: CycleNumber, stage: Stage) {
         if let Some(exporter) = &self.exporter {
             queue(exporter, trace_id(cluster, cycle), SpanId::INVALID, stage);

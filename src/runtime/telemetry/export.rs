@@ -1,7 +1,7 @@
-//! Delivery of finished spans to a collector, in batches, over OTLP/HTTP with protobuf.
+//! Exports finished spans to a collector in batches, over OTLP/HTTP with protobuf.
 //!
-//! It speaks plain HTTP: a collector beyond the machine is reached through one on it. Invariant: recording a
-//! span never waits; when the queue is full it is dropped.
+//! Only plain HTTP is supported, so a remote collector must be reached through a local one. Invariant:
+//! recording a span never blocks. If the queue is full, the span is dropped.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,7 +23,8 @@ use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::process::telemetry::export";
 
-/// How soon a collector is tried again that is away. What is to be delivered meanwhile is dropped, as a full queue would be.
+/// The retry backoff for a collector that is down. Spans exported during the backoff are dropped, as they
+/// would be if the queue were full.
 const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 1,
     first: Millis::from_secs(1),
@@ -31,33 +32,34 @@ const LIMITS: EdgeLimits = EdgeLimits {
     longest_asked: Millis::from_secs(15),
 };
 
-/// A cycle has some twenty spans a process: these are a hundred cycles, or a quarter of an hour without a
-/// collector.
+/// The capacity of the span queue. A process produces about 20 spans per cycle, so this covers about 100
+/// cycles, or 15 minutes without a collector.
 const MAX_QUEUED_SPANS: usize = 2048;
 
-/// A quarter of the queue, so that a slow collector is met with few large requests.
+/// The maximum batch size: a quarter of the queue, so that a slow collector receives a few large requests.
 const MAX_BATCH_SPANS: usize = 512;
 
-/// A cycle shows in the collector about as soon as it is over.
+/// The interval between exports, short enough that a cycle appears in the collector soon after it finishes.
 const BATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Shorter than the processor's own limit, so that a failure is seen here and told.
+/// The timeout for one export request. It is shorter than the batch processor's timeout, so that this module
+/// sees the failure and logs it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A process does not outlive its work because a collector is slow.
+/// The maximum time to flush spans at shutdown, so that a slow collector cannot keep the process running.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why traces could not begin.
+/// An error from starting the trace exporter.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
     /// The collector's address cannot be used.
     #[error("the trace collector {address:?} is not of the form http://host:port[/path]")]
     Address {
-        /// As it was given.
+        /// The address as configured.
         address: String,
     },
-    /// The exporter refused its configuration.
+    /// The exporter rejected its configuration.
     #[error("the trace exporter cannot be set up")]
     Exporter(#[source] opentelemetry_otlp::ExporterBuildError),
 }
@@ -69,7 +71,7 @@ pub(super) struct Exporter {
     edge: SharedEdge,
 }
 
-/// Starts the task that delivers spans.
+/// Starts the task that exports spans.
 pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesError> {
     let exporter = opentelemetry_otlp::SpanExporter::builder()
         .with_http()
@@ -86,7 +88,8 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesE
         .build();
     let edge = SharedEdge::new("traces", LIMITS);
     let outage = Outage { exporter, collector: collector.to_owned(), edge: edge.clone() };
-    // The default processor has a thread of its own, where the HTTP client finds no reactor.
+    // Use the Tokio runtime. The default processor runs on a separate thread, where the HTTP client has no
+    // reactor.
     let mut processor = BatchSpanProcessor::builder(outage, runtime::Tokio).with_batch_config(limits).build();
     let resource = Resource::builder_empty().with_attributes([
         KeyValue::new("service.name", "quorate"),
@@ -97,7 +100,7 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<Exporter, TracesE
     Ok(Exporter { processor: Arc::new(processor), edge })
 }
 
-/// The collector's address, with OTLP's path for traces when it has none.
+/// Validates the collector's address, and appends the standard OTLP traces path if it has no path.
 pub(super) fn endpoint(address: &str) -> Result<String, TracesError> {
     let refused = || TracesError::Address { address: address.to_owned() };
     let uri: Uri = address.parse().map_err(|_| refused())?;
@@ -111,7 +114,7 @@ pub(super) fn endpoint(address: &str) -> Result<String, TracesError> {
 }
 
 impl Exporter {
-    /// Whether the collector answers.
+    /// Returns the collector's circuit breaker.
     pub(super) const fn edge(&self) -> &SharedEdge {
         &self.edge
     }
@@ -121,9 +124,9 @@ impl Exporter {
         self.processor.on_end(span);
     }
 
-    /// Delivers the queue and ends the task.
+    /// Flushes the queue and stops the export task.
     pub(super) async fn shutdown(self) {
-        // The processor blocks its caller until the task has delivered.
+        // The processor's shutdown blocks the calling thread until the queue is flushed.
         let ended =
             tokio::task::spawn_blocking(move || self.processor.shutdown_with_timeout(SHUTDOWN_TIMEOUT));
         match tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await {
@@ -137,7 +140,8 @@ impl Exporter {
     }
 }
 
-/// The exporter, telling once when deliveries begin to fail and once when they pass again.
+/// A span exporter behind a circuit breaker. It logs once when exports start to fail and once when they
+/// recover.
 #[derive(Debug)]
 struct Outage<E> {
     exporter: E,

@@ -1,7 +1,7 @@
-//! Logs on standard error, for people or in JSON, one event a line.
+//! Logging to standard error as text or JSON, with one event per line.
 //!
-//! Results of commands are not logs: they go through `cli::output`. Invariant: a closed standard error
-//! loses log lines and nothing else.
+//! Command results are not logs and go through `cli::output`. Invariant: if standard error is closed, log
+//! lines are lost but nothing else is affected.
 
 use std::io::{self, IsTerminal};
 
@@ -9,36 +9,37 @@ use serde::Deserialize;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{Layer, Registry, filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// The form of a log line.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Why logging could not begin.
+/// An error from starting logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
-    /// The filter does not parse.
+    /// The log filter cannot be parsed.
     #[error("the log filter {filter:?} is not valid")]
     Filter {
-        /// As it was given.
+        /// The filter as configured.
         filter: String,
-        /// Why not.
+        /// The parse error.
         #[source]
         source: tracing_subscriber::filter::ParseError,
     },
-    /// The process logs already.
+    /// Logging was already started in this process.
     #[error("logging was started twice in one process")]
     StartedTwice(#[source] tracing_subscriber::util::TryInitError),
 }
 
 /// Starts logging for the whole process. The filter is a list of `target=level`, for example
-/// `info,quorate::consensus=debug`; without a level of its own a target logs from `info` up.
+/// `info,quorate::consensus=debug`. If the filter sets no default level, other targets log at `info` and
+/// above.
 pub(super) fn start(
     format: LogFormat,
     filter: &str,
@@ -48,19 +49,19 @@ pub(super) fn start(
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(io::stderr)
         .with_ansi(format == LogFormat::Text && io::stderr().is_terminal())
-        // Its complaint about a closed standard error would go to standard error, and panic.
+        // Otherwise a failed write to standard error would be reported on standard error, which panics.
         .log_internal_errors(false);
     let lines = match format {
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    // The filter is for lines alone: which spans are exported is not the log's business.
+    // Apply the filter only to log lines, so that it does not affect which spans are exported.
     let lines = lines.with_filter(filter);
     tracing_subscriber::registry().with(spans).with(lines).try_init().map_err(LogsError::StartedTwice)
 }
 
 fn parse_filter(filter: &str) -> Result<Targets, LogsError> {
-    // Nothing between two commas would mean `error`.
+    // Skip empty entries, which would be parsed as the level `error`.
     let named: Vec<&str> = filter.split(',').map(str::trim).filter(|level| !level.is_empty()).collect();
     let levels: Targets = if named.is_empty() {
         Targets::new()

@@ -1,8 +1,8 @@
-//! Telemetry of our own process: logs on standard error and traces of control cycles over OTLP/HTTP.
+//! This process's own telemetry: logs on standard error, and traces of control cycles over OTLP/HTTP.
 //!
-//! Metrics are not here: `/metrics` serves them from `quorate_replica::metrics`. Nothing that the control loop
-//! decides depends on telemetry: a full queue or a collector that is down costs spans, never progress.
-//! Invariant: every exported span's parent is exported by the same process.
+//! Metrics are served separately at `/metrics` by `quorate_replica::metrics`. The control loop never depends
+//! on telemetry: a full queue or an unreachable collector loses spans but does not block progress. Invariant:
+//! the parent of every exported span is exported by the same process.
 
 mod cycle_trace;
 mod export;

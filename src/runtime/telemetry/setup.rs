@@ -1,4 +1,4 @@
-//! Starting telemetry at the beginning of a process and ending it at its end.
+//! Initialises telemetry at process startup and shuts it down at exit.
 
 use super::{
     cycle_trace::CycleTracer,
@@ -7,42 +7,42 @@ use super::{
     work_spans,
 };
 
-/// What a process tells of itself, and where to.
+/// The logging and tracing configuration of a process.
 #[derive(Clone, Debug, Default)]
 pub struct TelemetryConfig {
-    /// The form of log lines.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// Which events are logged: a list of `target=level`. Empty means `info`.
+    /// The log filter, a list of `target=level`. Empty means `info`.
     pub log_filter: String,
-    /// The collector that takes traces over OTLP/HTTP (`http://host:port`, with `/v1/traces` when no path is
-    /// given); none switches traces off.
+    /// The address of the OTLP/HTTP trace collector, as `http://host:port`. The path defaults to
+    /// `/v1/traces`. `None` disables tracing.
     pub otlp_traces: Option<String>,
-    /// `service.instance.id`: the replica's or the agent's name.
+    /// The name of the replica or agent, exported as `service.instance.id`.
     pub service_instance: String,
 }
 
-/// Why telemetry could not begin.
+/// An error from starting telemetry.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// The logs.
+    /// Logging could not be started.
     #[error(transparent)]
     Logs(#[from] LogsError),
-    /// The traces.
+    /// The trace exporter could not be started.
     #[error(transparent)]
     Traces(#[from] TracesError),
 }
 
-/// A process's telemetry. It is ended by [`Self::shutdown`]; dropped without it, the last second's spans are
-/// lost.
+/// A handle to a process's running telemetry. Call [`Self::shutdown`] before exiting, or the spans of the
+/// last second are lost.
 #[derive(Debug)]
 pub struct Telemetry {
     exporter: Option<Exporter>,
 }
 
-/// Starts logs and, where a collector is named, traces. To be called once, inside the tokio runtime.
+/// Starts logging, and tracing if a collector is configured. Call this once, inside the tokio runtime.
 ///
 /// # Errors
-/// [`TelemetryError`] when the filter or the collector's address is not valid.
+/// Returns [`TelemetryError`] if the log filter or the collector's address is invalid.
 pub fn init(config: &TelemetryConfig) -> Result<Telemetry, TelemetryError> {
     let exporter = match &config.otlp_traces {
         Some(collector) => Some(export::start(collector, &config.service_instance)?),
@@ -62,13 +62,13 @@ pub fn check_collector(url: &str) -> Result<(), TelemetryError> {
 }
 
 impl Telemetry {
-    /// The handle that records control cycles; it drops them when traces are off.
+    /// Returns the handle that records control cycles. It discards them if tracing is off.
     #[must_use]
     pub fn tracer(&self) -> CycleTracer {
         CycleTracer::new(self.exporter.clone())
     }
 
-    /// Delivers what is still queued, for a bounded time, and ends.
+    /// Flushes queued spans for a bounded time, then stops the exporter.
     pub async fn shutdown(self) {
         if let Some(exporter) = self.exporter {
             exporter.shutdown().await;

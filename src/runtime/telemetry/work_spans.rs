@@ -1,8 +1,8 @@
-//! Spans of the work around the loop, from the code's own `tracing` spans: what a start, a block in the store
-//! or a receipt at the door takes.
+//! Exports the program's `tracing` spans for work outside the control cycle, such as startup, storing a block
+//! or handling a receipt.
 //!
-//! They are traces of their own; a control cycle's trace is put together in [`super::cycle_trace`]. Invariant:
-//! they go through the same queue as all other spans, so recording one never waits.
+//! These spans form separate traces. The trace of a control cycle is built in [`super::cycle_trace`].
+//! Invariant: they use the same queue as all other spans, so recording one never blocks.
 
 use opentelemetry::{Context, trace::TracerProvider as _};
 use opentelemetry_sdk::{
@@ -16,10 +16,10 @@ use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
 use super::export::Exporter;
 
-/// Whose spans are exported: this program's own, not those of its libraries.
+/// The `tracing` target whose spans are exported: this program's, but not those of its libraries.
 const OWN: &str = "quorate";
 
-/// The layer that exports this program's `tracing` spans.
+/// Returns the layer that exports this program's `tracing` spans.
 pub(super) fn layer<S>(exporter: &Exporter) -> impl Layer<S>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
@@ -32,7 +32,8 @@ where
         .with_filter(Targets::new().with_target(OWN, LevelFilter::INFO))
 }
 
-/// The one queue of finished spans, which outlives the provider that is given this.
+/// A span processor that forwards to the shared export queue. The queue outlives the provider that owns this
+/// processor.
 #[derive(Debug)]
 struct Queue(Exporter);
 

@@ -1,7 +1,8 @@
-//! How a client is let in, and whom it trusts: [`ClientSettings`], and the files that they name.
+//! A client's credentials and trusted certificate authorities: [`ClientSettings`] and the files that it
+//! names.
 //!
-//! It sends nothing. Invariant: a token is taken only from a file that is kept as a secret, never from a command line, and it
-//! never prints itself.
+//! This module sends no requests. Invariant: tokens are read only from files with secret-file permissions,
+//! never from the command line, and they are never printed.
 
 use std::{
     collections::BTreeMap,
@@ -20,52 +21,55 @@ use rustls::{
 
 use crate::secret_file::{SecretFileError, open_secret};
 
-/// A token file holds one token, or one for each replica of a committee.
+/// The maximum size of a token file, which has one token or one per replica of a committee.
 const MAX_TOKEN_FILE_BYTES: u64 = 64 * 1024;
 
-/// What every client command can be told; the default trusts the system's authorities and has no token.
+/// The connection settings that every client command accepts. The default trusts the system's certificate
+/// authorities and has no token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// Certificates (PEM) that sign servers' certificates; the system's when absent.
+    /// A PEM file of CA certificates for verifying servers. If absent, the system's are used.
     pub ca: Option<PathBuf>,
-    /// A file with tokens: one line with a token for every server, or lines `https://HOST:PORT TOKEN`.
+    /// A token file: either a single line with a token for all servers, or lines of the form
+    /// `https://HOST:PORT TOKEN`.
     pub token_file: Option<PathBuf>,
-    /// Whether it talks to engines, which may be behind the proxy that `HTTPS_PROXY` and `NO_PROXY` name. Replicas never are.
+    /// Whether the client connects to engines, and so honours `HTTPS_PROXY` and `NO_PROXY`. Connections to
+    /// replicas never use a proxy.
     pub is_for_engines: bool,
 }
 
-/// Why settings cannot be used.
+/// An error from loading the client settings.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientSettingsError {
     /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     Unreadable {
-        /// Which.
+        /// The file that could not be read.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// The tokens cannot be read, or others can read them.
+    /// The token file is unreadable, or readable by other users.
     #[error(transparent)]
     Secret(#[from] SecretFileError),
-    /// A line of the token file is none.
+    /// A line in the token file is malformed.
     #[error("{}:{line}: expected a token, or an address such as https://10.0.0.1:8100 and a token", path.display())]
     TokenLine {
-        /// The file.
+        /// The token file's path.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// The token file holds no token.
+    /// The token file contains no token.
     #[error("{} holds no token", .0.display())]
     NoToken(PathBuf),
-    /// The file holds no certificate.
+    /// The CA file contains no valid certificate.
     #[error("{} holds no certificate in PEM form{}", path.display(), because(why))]
     NoCertificate {
-        /// The file.
+        /// The CA file's path.
         path: PathBuf,
-        /// What the parser says, if anything.
+        /// The parser's error message, if there is one.
         why: Option<String>,
     },
 }
@@ -74,10 +78,10 @@ fn because(why: &Option<String>) -> String {
     why.as_ref().map_or_else(String::new, |why| format!(": {why}"))
 }
 
-/// The tokens of a client, by server.
+/// A client's bearer tokens, by server.
 #[derive(Clone, Default)]
 pub(super) struct Credentials {
-    /// For every server that has none of its own.
+    /// The default token, for servers that have no specific one.
     for_all: Option<HeaderValue>,
     by_server: BTreeMap<String, HeaderValue>,
 }
@@ -125,13 +129,14 @@ impl Credentials {
         Some(())
     }
 
-    /// The header that lets the client in at this address.
+    /// Returns the `Authorization` header value for this address, if a token applies to it.
     pub(super) fn for_address(&self, address: &Uri) -> Option<&HeaderValue> {
         server(address).and_then(|server| self.by_server.get(&server)).or(self.for_all.as_ref())
     }
 }
 
-/// The characters of RFC 6750's `b64token`: an address that lost its token is none.
+/// Builds a bearer header. Returns `None` unless `token` has only the characters of RFC 6750's `b64token`, so
+/// that an address without a token is not mistaken for one.
 fn bearer(token: &str) -> Option<HeaderValue> {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte);
     if token.contains("://") || !token.bytes().all(is_token) {
@@ -142,7 +147,7 @@ fn bearer(token: &str) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// Scheme, host and port in one spelling.
+/// Returns the address's scheme, host and port in canonical form.
 fn server(address: &Uri) -> Option<String> {
     let scheme = address.scheme_str()?;
     let usual = match scheme {
@@ -154,7 +159,7 @@ fn server(address: &Uri) -> Option<String> {
     Some(format!("{scheme}://{host}:{}", address.port_u16().unwrap_or(usual)))
 }
 
-/// The authorities of a file.
+/// Loads the CA certificates from a PEM file.
 pub(super) fn authorities_of(path: &Path) -> Result<RootCertStore, ClientSettingsError> {
     let none = |why| ClientSettingsError::NoCertificate { path: path.to_owned(), why };
     let pem = std::fs::read(path)
@@ -167,14 +172,14 @@ pub(super) fn authorities_of(path: &Path) -> Result<RootCertStore, ClientSetting
     if store.is_empty() { Err(none(None)) } else { Ok(store) }
 }
 
-/// The system's authorities; none when there are none, and then no server is trusted.
+/// Loads the system's CA certificates. If there are none, the store is empty and no server is trusted.
 pub(super) fn system_authorities() -> RootCertStore {
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     store
 }
 
-/// TLS 1.3 or 1.2, with the name checked against the certificate.
+/// Builds a client configuration for TLS 1.3 or 1.2 that verifies the server name against its certificate.
 pub(super) fn tls(authorities: RootCertStore) -> ClientConfig {
     ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

@@ -1,99 +1,107 @@
-//! What a client may cost the server: every bound has its reason beside it. Tests use shorter ones; nothing
-//! else does.
+//! The server's limits on clients, each with its rationale. Only tests override them, with shorter values.
 //!
-//! Invariant: whatever a client does or leaves undone, at least one of these ends it.
+//! Invariant: regardless of what a client does or fails to do, at least one of these limits eventually
+//! applies.
 
 use std::time::Duration;
 
-/// How many connections are held at once. Each costs a task and up to [`MAX_HEAD_BYTES`] of buffer, and a
-/// system gives a process 1,024 files before anybody asks for more: journal, Postgres and links need theirs.
+/// The maximum number of open connections. Each uses a task and up to [`MAX_HEAD_BYTES`] of buffer. The
+/// default limit is 1,024 file descriptors per process, and the journal, Postgres and the peer links need
+/// some of them.
 pub const MAX_CONNECTIONS: usize = 768;
 
-/// How many of them one address may hold, so that one machine cannot keep all others out. An engine's host or
-/// a proxy that stands for many clients fits; a /64 counts as one address in IPv6, because one host has it all.
+/// The maximum number of open connections per address, so that one machine cannot lock out all others. It is
+/// enough for an engine's host or a proxy that serves many clients. An IPv6 /64 counts as one address,
+/// because a single host can own the whole prefix.
 pub const MAX_CONNECTIONS_PER_ADDRESS: usize = 256;
 
-/// How many clients that find no place are waited for at a time, so that each gets its answer once it has asked. Further ones get it
-/// before they ask, and with TLS only a closed connection.
+/// The maximum number of rejected connections for which the server waits for a request before responding with 503.
+/// Beyond this, plain HTTP clients get the response before they send a request, and TLS connections are just
+/// closed.
 pub const MAX_TURNED_AWAY: usize = 64;
 
-/// How long a TLS handshake may take: two round trips and a signature, over a poor link.
+/// The timeout for a TLS handshake: enough for two round trips and a signature over a poor network.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a request's head may take, from the connection's begin or the head's first byte. A head fits in a
-/// few packets.
+/// The timeout for receiving a request head, measured from the start of the connection or from the head's
+/// first byte. A head fits in a few packets.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a connection may rest between two requests. Exporters come once a minute and should find theirs.
+/// The maximum idle time between two requests. Exporters send once per minute and should be able to reuse
+/// their connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// How long a body may stand still, counted while the server waits for it.
+/// The maximum time without progress on a request body. It runs only while the server is waiting for the
+/// body.
 pub const BODY_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a whole body may take. Exporters give up after ten seconds; one that trickles holds no place longer.
+/// The timeout for receiving a whole request body. Exporters give up after 10 s, so a client that trickles
+/// data need not hold a connection longer than this.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a request may take from its head to the begin of its answer.
+/// The maximum time from receiving a request head to starting the response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The same for a request that asks to wait for news: the API's longest wait and the time for the rest.
+/// The request timeout for long polls: the API's maximum wait plus time to process the request.
 pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// How long a client may take no byte of an answer that waits for it.
+/// The maximum time that a client may read nothing while response data is pending.
 pub const ANSWER_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client may take for a whole answer. The largest are four megabytes of plans.
+/// The maximum time for a client to read a whole response. The largest responses are 4 MB of plans.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The longest request target. Ours have at most some hundred bytes.
+/// The maximum length of a request target. The API's own targets are at most a few hundred bytes.
 pub const MAX_TARGET_BYTES: usize = 8 * 1024;
 
-/// The largest head, request line included. Browsers and proxies send at most a few thousand bytes.
+/// The maximum size of a request head, including the request line. Browsers and proxies send at most a few
+/// kilobytes.
 pub const MAX_HEAD_BYTES: usize = 32 * 1024;
 
-/// How many header fields a request may have.
+/// The maximum number of header fields in a request.
 pub const MAX_HEADERS: usize = 64;
 
-/// The largest body. The telemetry door and the documents' routes have smaller ones of their own and say so
-/// in the client's format; this holds for whatever route forgets to.
+/// The maximum size of a request body. The ingest endpoint and the document routes enforce smaller limits and
+/// report them in the client's format. This is the fallback for any route without its own limit.
 pub const MAX_BODY_BYTES: usize = 5 * 1024 * 1024;
 
-/// How long the server waits for more, after an answer that came before the request's end: a client that still writes
-/// would otherwise lose the answer to a reset connection.
+/// The time to wait for more input after responding before the end of the request. Without it, a client that
+/// is still writing would lose the response to a connection reset.
 pub const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How much it reads on within [`BODY_TIMEOUT`]: more than an exporter sends at once whose batches have no limit.
+/// The maximum number of bytes drained after an early response, within [`BODY_TIMEOUT`]. It is more than an
+/// exporter without a batch size limit sends in one request.
 pub const LINGER_BYTES: usize = 64 * 1024 * 1024;
 
-/// How long a shutdown waits for requests under way.
+/// The maximum time that a shutdown waits for requests in flight.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The bounds of one server.
+/// The connection limits and timeouts of one server.
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// [`MAX_CONNECTIONS`].
+    /// The maximum number of open connections. Defaults to [`MAX_CONNECTIONS`].
     pub connections: usize,
-    /// [`MAX_CONNECTIONS_PER_ADDRESS`].
+    /// The maximum number of open connections per address. Defaults to [`MAX_CONNECTIONS_PER_ADDRESS`].
     pub connections_per_address: usize,
-    /// [`HANDSHAKE_TIMEOUT`].
+    /// The timeout for a TLS handshake. Defaults to [`HANDSHAKE_TIMEOUT`].
     pub handshake: Duration,
-    /// [`HEADER_TIMEOUT`].
+    /// The timeout for receiving a request head. Defaults to [`HEADER_TIMEOUT`].
     pub header: Duration,
-    /// [`IDLE_TIMEOUT`].
+    /// The maximum idle time between requests. Defaults to [`IDLE_TIMEOUT`].
     pub idle: Duration,
-    /// [`BODY_STALL_TIMEOUT`].
+    /// The maximum time without progress on a request body. Defaults to [`BODY_STALL_TIMEOUT`].
     pub body_stall: Duration,
-    /// [`BODY_TIMEOUT`].
+    /// The timeout for receiving a whole request body. Defaults to [`BODY_TIMEOUT`].
     pub body: Duration,
-    /// [`REQUEST_TIMEOUT`].
+    /// The timeout for starting a response. Defaults to [`REQUEST_TIMEOUT`].
     pub request: Duration,
-    /// [`LONG_POLL_TIMEOUT`].
+    /// The timeout for starting the response to a long poll. Defaults to [`LONG_POLL_TIMEOUT`].
     pub long_poll: Duration,
-    /// [`ANSWER_STALL_TIMEOUT`].
+    /// The maximum time without progress on writing a response. Defaults to [`ANSWER_STALL_TIMEOUT`].
     pub answer_stall: Duration,
-    /// [`ANSWER_TIMEOUT`].
+    /// The timeout for writing a whole response. Defaults to [`ANSWER_TIMEOUT`].
     pub answer: Duration,
-    /// [`DRAIN_TIMEOUT`].
+    /// The time that a shutdown waits for requests in flight. Defaults to [`DRAIN_TIMEOUT`].
     pub drain: Duration,
 }
 

@@ -1,6 +1,7 @@
-//! What a server counts: connections, and what its bounds ended, by kind. For `/metrics`.
+//! A server's counters for `/metrics`: connections, requests, and terminations by reason.
 //!
-//! It keeps nothing of a client. Invariant: whatever a bound ends is counted once, under one kind.
+//! No per-client data is stored. Invariant: each terminated connection or request is counted once, under one
+//! reason.
 
 use std::sync::{
     Arc,
@@ -14,47 +15,47 @@ use prometheus_client::{
 };
 use strum::{IntoStaticStr, VariantArray};
 
-/// Which bound ended a connection or a request, or what was wrong with it.
+/// The reason the server terminated a connection or a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum Cut {
-    /// All connections are taken.
+    /// The server has reached its connection limit.
     Full,
-    /// The address has all of its connections.
+    /// The client's address has reached its connection limit.
     AddressFull,
     /// The TLS handshake took too long.
     HandshakeTimeout,
     /// The TLS handshake failed.
     HandshakeFailed,
-    /// A request's head took too long.
+    /// The request head did not arrive in time.
     HeaderTimeout,
-    /// No further request came.
+    /// The connection was idle for too long.
     IdleTimeout,
-    /// A body stood still.
+    /// The request body stopped making progress.
     BodyStalled,
-    /// A body took too long.
+    /// The whole request body did not arrive in time.
     BodyTimeout,
-    /// A request was not answered in time.
+    /// The handler did not produce a response in time.
     RequestTimeout,
-    /// The client did not take its answer.
+    /// The client did not read the response in time.
     AnswerNotTaken,
-    /// The head is too large or has too many fields.
+    /// The request head is too large or has too many fields.
     HeadTooLarge,
-    /// The target is too long.
+    /// The request target is too long.
     TargetTooLong,
-    /// The body is too large.
+    /// The request body is too large.
     BodyTooLarge,
-    /// It is not an HTTP/1 request.
+    /// The request is not valid HTTP/1.
     Malformed,
-    /// It was under way when the server stopped.
+    /// The connection was still active when the server stopped.
     Stopped,
 }
 
 impl Cut {
-    /// Every kind.
+    /// All termination reasons.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// Its name as a label.
+    /// Returns the reason as a metric label value.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -71,7 +72,7 @@ pub struct HttpCounters {
 }
 
 impl HttpCounters {
-    /// Counts what a bound ended.
+    /// Counts a connection or request that was terminated for this reason.
     pub(super) fn cut(&self, cut: Cut) {
         self.cut[cut as usize].fetch_add(1, Relaxed);
     }
@@ -92,20 +93,20 @@ impl HttpCounters {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    /// How often a bound of this kind ended something.
+    /// Returns the number of connections and requests terminated for this reason.
     #[must_use]
     pub fn of(&self, cut: Cut) -> u64 {
         self.cut[cut as usize].load(Relaxed)
     }
 
-    /// How many connections are held.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn open_connections(&self) -> u64 {
         self.open.load(Relaxed)
     }
 }
 
-/// The counters for a registry of metrics.
+/// A collector that exposes a server's counters to a metrics registry.
 #[derive(Clone, Debug)]
 pub struct HttpMetrics(pub Arc<HttpCounters>);
 

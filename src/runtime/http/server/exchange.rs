@@ -1,7 +1,7 @@
-//! One request and its answer, bounded: the target's length, the body's size, its pace, and the whole time.
+//! Enforces the limits on one request: the target's length, the body's size and progress, and the total time.
 //!
-//! It serves no route. Invariant: an exchange ends within its bound even if the body never does and the route
-//! never answers.
+//! This module implements no routes. Invariant: a request finishes within its timeout even if the body never
+//! ends and the handler never responds.
 
 use std::{
     convert::Infallible,
@@ -31,7 +31,7 @@ use super::{
 /// The paths to which OpenLineage clients post. These clients retry on 429, so timeouts here return that status.
 pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"];
 
-/// Answers the requests of one connection.
+/// The service that handles the requests of one connection.
 #[derive(Clone, Debug)]
 pub(super) struct Exchange {
     pub(super) router: Router,
@@ -61,7 +61,8 @@ impl Exchange {
         let is_lineage = LINEAGE_PATHS.contains(&request.uri().path());
         let mut response = match self.refused(&request) {
             Some(Cut::BodyTooLarge) if request.method() == axum::http::Method::POST => {
-                // The route gets a body that fails at once, so that it can record what the client lost.
+                // Call the handler with a body that fails immediately, so that it can record the client's
+                // data loss.
                 let unreadable = request.map(|_| Body::new(Limited::new(Body::from("?"), 0)));
                 drop(self.router.call(unreadable).await);
                 self.refuse(Cut::BodyTooLarge)
@@ -82,13 +83,13 @@ impl Exchange {
             }
         };
         if is_lineage && response.status() == StatusCode::SERVICE_UNAVAILABLE {
-            // OpenLineage's client would try again, and hold its task up meanwhile.
+            // The OpenLineage client would retry a 503 and block its task in the meantime.
             *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             response.headers_mut().remove(header::RETRY_AFTER);
         }
         let early = !pace.state().ended;
         if early {
-            // What is left of the body must not be taken for the next request.
+            // Close the connection, so that the unread rest of the body is not parsed as the next request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         self.watch.exchange_ends(early);
@@ -143,7 +144,7 @@ impl Exchange {
     }
 }
 
-/// How a body comes in.
+/// The progress of receiving a request body.
 #[derive(Debug)]
 struct Pace {
     state: Mutex<PaceState>,
@@ -151,9 +152,9 @@ struct Pace {
 
 #[derive(Debug)]
 struct PaceState {
-    /// When it was first asked for.
+    /// When the handler first polled the body.
     begun: Option<Instant>,
-    /// Since when the server waits for more of it.
+    /// When the server started waiting for the next part of the body.
     waiting: Option<Instant>,
     ended: bool,
 }
@@ -164,16 +165,16 @@ impl Pace {
     }
 
     fn state(&self) -> MutexGuard<'_, PaceState> {
-        // Nothing panics while it holds the lock.
+        // Poisoning is not a concern, because nothing panics while holding this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends when the body has outstayed a bound. A body that a route does not ask for stands still by the
-    /// route's choice, not the client's.
+    /// Resolves when the body exceeds one of its timeouts. Time during which the handler is not reading the
+    /// body does not count as a stall by the client.
     async fn overdue(&self, bounds: &Bounds) -> Cut {
         loop {
             let now = Instant::now();
-            // Waiting can begin at any moment, so a deadline is never further away than this look.
+            // A stall can start at any moment, so check again after at most one stall timeout.
             let mut next = now + bounds.body_stall;
             {
                 let state = self.state();
@@ -192,7 +193,7 @@ impl Pace {
     }
 }
 
-/// A body that notes its pace.
+/// A request body that records its progress.
 struct Paced {
     body: Limited<Incoming>,
     pace: Arc<Pace>,

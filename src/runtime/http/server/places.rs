@@ -1,8 +1,7 @@
-//! Who holds how many connections. It refuses, and nobody waits: a queue for places would be one more thing
-//! to fill.
+//! Limits the number of connections, in total and per address. Excess connections are rejected rather than
+//! queued, because a queue would be another resource to exhaust.
 //!
-//! Invariant: no address and no sum of addresses holds more places than its bound, and a place that is dropped
-//! is free again.
+//! Invariant: neither limit is ever exceeded, and dropping a permit releases it.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +11,7 @@ use std::{
 
 use super::{Bounds, Cut, HttpCounters};
 
-/// The places of one server.
+/// The connection permits of one server.
 #[derive(Debug)]
 pub(super) struct Places {
     most: usize,
@@ -27,7 +26,7 @@ struct Held {
     by_address: BTreeMap<IpAddr, usize>,
 }
 
-/// A place that is held until it is dropped.
+/// A permit for one connection, released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     places: Arc<Places>,
@@ -40,7 +39,7 @@ impl Places {
         Arc::new(Self { most, most_per_address, held: Mutex::default(), counters })
     }
 
-    /// A place for this address, or why there is none.
+    /// Acquires a permit for this address, or returns the limit that was reached.
     pub(super) fn take(self: &Arc<Self>, address: IpAddr) -> Result<Place, Cut> {
         let address = host_of(address);
         let mut held = self.held();
@@ -58,7 +57,7 @@ impl Places {
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
-        // Nothing panics while it holds the lock.
+        // Poisoning is not a concern, because nothing panics while holding this lock.
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -77,7 +76,8 @@ impl Drop for Place {
     }
 }
 
-/// What one host has: an IPv4 address, however it is written, or the 64 bits that networks give to a host.
+/// Normalises an address to identify one host: an IPv4 address, even if IPv6-mapped, or the /64 prefix of an
+/// IPv6 address.
 fn host_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),

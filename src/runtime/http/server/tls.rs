@@ -1,8 +1,9 @@
-//! The server's certificate: read from PEM files, and read again when they change.
+//! The server's certificate, loaded from PEM files and reloaded when they change.
 //!
-//! Links between replicas have keys and rules of their own; this is for clients. Invariant: a server that was
-//! told to use TLS never serves without it, and a certificate that cannot be read or has expired leaves the last one in use. Only at
-//! the start an expired one is taken: a replica without clients still votes.
+//! This is only for client connections. Links between replicas use separate keys and rules. Invariant: a
+//! server configured for TLS never serves plain HTTP, and if a new certificate is unreadable or expired, the
+//! previous one stays in use. An expired certificate is accepted only at startup, because a replica that
+//! clients cannot reach can still vote.
 
 use std::{
     fmt, io,
@@ -28,59 +29,59 @@ use quorate_types::{UnixMillis, Utc};
 
 const LOG_TARGET: &str = "quorate::http::server::tls";
 
-/// Where certificate and key are.
+/// The paths of the server's certificate and private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate and what leads to its authority (PEM).
+    /// The PEM file with the certificate chain.
     pub certificate: PathBuf,
-    /// Its key (PEM), kept as a secret.
+    /// The PEM file with the private key. It must have secret-file permissions.
     pub key: PathBuf,
 }
 
-/// Why there is no TLS.
+/// An error from loading the server's certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     Unreadable {
-        /// Which.
+        /// The file that could not be read.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// The key cannot be read, or others can read it.
+    /// The key file is unreadable, or readable by other users.
     #[error(transparent)]
     Secret(#[from] SecretFileError),
-    /// A file holds no PEM of the kind.
+    /// A file does not contain the expected PEM data.
     #[error("{} holds no {what} in PEM form: {why}", path.display())]
     Malformed {
-        /// Which.
+        /// The malformed file.
         path: PathBuf,
-        /// What it should hold.
+        /// The expected content: `certificate` or `key`.
         what: &'static str,
-        /// What the parser says.
+        /// The parser's error message.
         why: String,
     },
-    /// Clients would refuse it.
+    /// The certificate has expired, so clients would reject it.
     #[error("{}: the certificate has expired on {}", path.display(), Utc(*at))]
     Expired {
-        /// The certificate.
+        /// The certificate file's path.
         path: PathBuf,
-        /// When.
+        /// The certificate's expiry time.
         at: UnixMillis,
     },
-    /// The two do not fit.
+    /// The TLS library rejected the certificate and key, for example because they do not match.
     #[error("{}: {why}", path.display())]
     Refused {
-        /// The certificate.
+        /// The certificate file's path.
         path: PathBuf,
-        /// What is wrong.
+        /// The TLS library's error.
         why: rustls::Error,
     },
 }
 
-/// A certificate in use.
+/// A handle to the server's current certificate.
 #[derive(Clone)]
 pub struct Tls {
     newest: watch::Receiver<Loaded>,
@@ -98,10 +99,10 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads certificate and key, and follows their changes.
+    /// Loads the certificate and key, and reloads them whenever they change.
     ///
     /// # Errors
-    /// [`TlsError`] says which file is wrong, and how.
+    /// Returns [`TlsError`] if a file is unreadable or invalid.
     pub fn start(files: TlsFiles) -> Result<Self, TlsError> {
         let paths = vec![files.certificate.clone(), files.key.clone()];
         let has_one = AtomicBool::new(false);
@@ -126,17 +127,18 @@ impl Tls {
         self.newest.borrow().acceptor.clone()
     }
 
-    /// When the certificate in use expires.
+    /// Returns when the current certificate expires.
     #[must_use]
     pub fn expires(&self) -> Option<UnixMillis> {
         self.newest.borrow().expires
     }
 }
 
-/// After every date that a certificate can name.
+/// A time after any date that a certificate can contain.
 const YEAR_10000: Duration = Duration::from_secs(253_402_300_800);
 
-/// When a certificate expires: the library tells it to whoever asks for a time at which it has.
+/// Returns a certificate's expiry time. webpki reveals it only in an expiry error, so this verifies the
+/// certificate at a time in the far future.
 fn end_of(certificate: &CertificateDer<'_>) -> Option<UnixMillis> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
     let at = UnixTime::since_unix_epoch(YEAR_10000);
@@ -167,7 +169,8 @@ fn read(files: &TlsFiles) -> Result<Loaded, TlsError> {
     let expires = chain.first().and_then(end_of);
     let refused = |why| TlsError::Refused { path: files.certificate.clone(), why };
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        // TLS 1.3, and 1.2 for engines whose runtimes are older; rustls has only its suites with forward secrecy.
+        // Allow TLS 1.3, and 1.2 for engines with older runtimes. rustls supports only the 1.2 suites that
+        // have forward secrecy.
         .with_safe_default_protocol_versions()
         .map_err(refused)?
         .with_no_client_auth()
@@ -207,7 +210,7 @@ mod tests {
         newest.changed().await.expect("it is followed");
         assert_eq!(tls.expires(), expires);
         files(folder.path(), "expired");
-        // The log tells why; two looks at the files later it is still the last good one.
+        // The reload error is only logged. After two more polls, the last valid certificate is still in use.
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
         assert_eq!(tls.expires(), expires);
     }

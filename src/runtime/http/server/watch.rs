@@ -1,8 +1,8 @@
-//! What one connection is doing, and since when: the phases of a request, seen from the bytes that pass and
-//! from the exchange that answers it.
+//! Tracks the phase of one connection and its deadline, based on the bytes read and written and on the start
+//! and end of each request.
 //!
-//! It reads and writes nothing itself. Invariant: outside an exchange, which has bounds of its own, a
-//! connection always has a deadline.
+//! This module performs no I/O itself. Invariant: a connection always has a deadline, except while a request
+//! is being handled, when the request's own timeouts apply.
 
 use std::{
     pin::Pin,
@@ -20,23 +20,25 @@ use tokio_rustls::server::TlsStream;
 
 use super::{Bounds, Cut};
 
-/// A phase that ends late is noticed within this time; looking is cheap.
+/// The interval at which deadlines are checked, and so the maximum delay in noticing a timeout. Checking is
+/// cheap.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Where a connection stands between two answers.
+/// A connection's phase in the request-response cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The head of a request is awaited or arrives: the first of the connection, or one whose first byte came.
+    /// Receiving a request head. This phase starts when the connection opens, or with the first byte of a
+    /// later request.
     Head,
-    /// A request is read and answered.
+    /// Reading the request body and running the handler.
     Exchange,
-    /// Its answer is being written.
+    /// Writing the response.
     Answer,
-    /// Nothing is under way.
+    /// Waiting for the next request.
     Idle,
 }
 
-/// An answer that the client has not taken yet.
+/// The timestamps of response data that the client has not read yet.
 #[derive(Clone, Copy, Debug)]
 struct Unsent {
     since: Instant,
@@ -48,11 +50,11 @@ struct State {
     phase: Phase,
     since: Instant,
     unsent: Option<Unsent>,
-    /// The answer came before the request's end.
+    /// Whether a response was sent before the request was fully read.
     early: bool,
 }
 
-/// What one connection is doing.
+/// The current phase and deadlines of one connection.
 #[derive(Debug)]
 pub(super) struct Watch {
     bounds: Arc<Bounds>,
@@ -66,7 +68,7 @@ impl Watch {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it holds the lock.
+        // Poisoning is not a concern, because nothing panics while holding this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,18 +77,18 @@ impl Watch {
         (state.phase, state.since) = (phase, Instant::now());
     }
 
-    /// A request's head is complete.
+    /// Records that a complete request head was received.
     pub(super) fn exchange_begins(&self) {
         self.enter(Phase::Exchange);
     }
 
-    /// The answer is made; `early` when the request's body has not been read to its end.
+    /// Records that the response is ready. `early` is true if the request body was not fully read.
     pub(super) fn exchange_ends(&self, early: bool) {
         self.enter(Phase::Answer);
         self.state().early |= early;
     }
 
-    /// Whether an answer came before its request's end.
+    /// Returns whether a response was sent before its request was fully read.
     pub(super) fn answered_early(&self) -> bool {
         self.state().early
     }
@@ -133,7 +135,7 @@ impl Watch {
         reading.into_iter().chain(writing).min_by_key(|(at, _)| *at)
     }
 
-    /// Ends when the connection has outstayed a bound.
+    /// Resolves when the connection misses a deadline.
     pub(super) async fn overdue(&self) -> Cut {
         loop {
             let now = Instant::now();
@@ -149,7 +151,7 @@ impl Watch {
     }
 }
 
-/// The bytes of a connection, encrypted or not.
+/// A connection's byte stream, either plain TCP or TLS.
 #[derive(Debug)]
 pub(super) enum Transport {
     Plain(TcpStream),
@@ -164,9 +166,9 @@ impl Transport {
         }
     }
 
-    /// Gives up what the client has not taken: the system would otherwise keep it for minutes.
+    /// Discards unsent data when the socket is closed. The kernel would otherwise keep it for minutes.
     pub(super) fn forget_unsent(&self) {
-        // Without it the connection ends all the same, only later.
+        // If this fails, the connection still closes, only later.
         let _ = self.tcp().set_zero_linger();
     }
 }
@@ -211,7 +213,7 @@ impl AsyncWrite for Transport {
     }
 }
 
-/// A transport that tells the watch of the bytes that pass.
+/// A transport that reports its reads and writes to the connection's deadline tracker.
 #[derive(Debug)]
 pub(super) struct Watched {
     pub(super) transport: Transport,

@@ -1,4 +1,4 @@
-//! Cycle traces as a collector sees them: a real OTLP decoder behind a real socket.
+//! Tests of cycle traces against a real OTLP decoder on a real socket.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use super::{CycleTracer, Stage, system_time, trace_id};
 use crate::telemetry::export;
 use quorate_types::{CycleNumber, Digest, UnixMillis};
 
-/// A collector on loopback: its address and the requests that it decodes.
+/// Starts a collector on loopback, and returns its address and a channel of the decoded requests.
 async fn collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
     async fn take(
         State(requests): State<mpsc::Sender<ExportTraceServiceRequest>>,
@@ -38,7 +38,7 @@ async fn collector() -> (String, mpsc::Receiver<ExportTraceServiceRequest>) {
     (address, receiver)
 }
 
-/// Every span that came, with the name of its process.
+/// Returns every span received, with the name of the process that sent it.
 fn spans(requests: &mut mpsc::Receiver<ExportTraceServiceRequest>) -> Vec<(String, Span)> {
     let mut found = Vec::new();
     while let Ok(request) = requests.try_recv() {
@@ -131,7 +131,7 @@ fn a_stage_never_ends_before_it_starts() {
 
 #[tokio::test]
 async fn a_failing_collector_is_marked_down_and_does_not_block_recording() {
-    // The collector answers 404 on this path.
+    // The collector responds with 404 on this path.
     let (address, _requests) = collector().await;
     let exporter = export::start(&format!("{address}/missing"), "r0").expect("the address is valid");
     let tracer = CycleTracer::new(Some(exporter.clone()));
