@@ -1,21 +1,28 @@
-//! Certify: signatures over documents that every replica derives alone become certificates.
+//! Builds certificates from signatures over documents that each replica derives independently.
 //!
-//! Replicas exchange [`Endorsement`]s: a signature with the digest of what was signed, never the bytes. A
-//! signature counts here only for the very bytes that this replica derived itself, so nobody can make it
-//! certify what it would not have said. It works the same whichever consensus protocol runs.
+//! Replicas exchange [`Endorsement`]s, which contain a signature and the document's digest but never the
+//! document. A signature only counts if it covers exactly the bytes that this replica derived, so no peer can
+//! make it certify a document that it would not have produced. Certification is independent of the consensus
+//! protocol.
 //!
-//! - **CERT-1** A replica endorses one digest per subject; the journal holds it before the signature leaves.
-//! - **CERT-2** An endorsement counts iff its digest is the own one and its signature verifies over the own bytes.
-//! - **CERT-3** One per peer and subject; early ones wait, of each peer those that are due next: numbers far ahead push none of
-//!   them out. A head that is derived ends the wait of older ones of its shard.
-//! - **CERT-4** A quorum of equal endorsements is the certificate, made once.
-//! - **CERT-5** A verified member's endorsement of another digest is reported once per peer and subject; the rest goes on.
-//! - **CERT-6** Of old plans and advice, and of those that were derived before this replica's state began as a
-//!   checkpoint gave it, it is not known here what was derived: endorsements of them are neither kept nor reported.
-//!   What was derived here before it began so counts no more, and what peers said of it waits to be derived again.
-//! - **CERT-7** An endorsement carries a pledge as well: a signature over subject and digest alone, and nothing counts
-//!   without a valid one. The document's signature covers bytes that others do not have; two pledges of one
-//!   replica with different digests for one subject are evidence that anybody can verify.
+//! - **CERT-1** A replica endorses one digest per subject. The digest is written to the journal before the
+//!   signature is sent.
+//! - **CERT-2** An endorsement counts if and only if its digest matches the locally derived document and its
+//!   signature verifies over that document.
+//! - **CERT-3** One endorsement counts per peer and subject. Endorsements that arrive early are buffered per
+//!   peer. The lowest numbers are kept, so numbers far in the future cannot evict the ones needed next.
+//!   Deriving a head drops the buffered endorsements of older heads of the same shard.
+//! - **CERT-4** A quorum of matching endorsements forms the certificate, which is created once.
+//! - **CERT-5** If a verified member endorses a different digest, this is reported once per peer and subject,
+//!   and collection continues.
+//! - **CERT-6** This replica has no record of what it derived for old plans and advice, or for those that
+//!   precede the checkpoint from which its state was restored. Endorsements of these are neither stored nor
+//!   reported. A restore discards the documents derived before it, and buffers the peers' endorsements until
+//!   the documents are derived again.
+//! - **CERT-7** An endorsement also carries a *pledge*: a signature over only the subject and digest. An
+//!   endorsement without a valid pledge does not count. Third parties cannot verify the document signature
+//!   because they lack the document. But two pledges from one replica with different digests for one subject
+//!   are evidence that anyone can verify.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -28,31 +35,33 @@ use quorate_types::{
     SignedStatement, StatementKind, pae, statement_bytes,
 };
 
-/// How many subjects of a kind are collected at once in any cluster, and how many endorsements of subjects that are not derived here
-/// yet wait per peer and kind. A large cluster has more room, see [`Collector::expect`].
+/// The minimum capacity, both for open subjects per kind and for buffered early endorsements per peer and
+/// kind. Large clusters use a higher capacity, see [`Collector::expect`].
 const LEAST_ROOM: usize = 512;
 
-/// How many of them may be of one target, shard or policy: a plan lapses within two or three cycles, and a head is superseded
-/// by the next one.
+/// The maximum number of open subjects per target, shard or policy. Few are needed, because a plan expires
+/// within two or three cycles and each head supersedes the previous one.
 const MAX_OPEN_PER_NAME: usize = 16;
 
-/// How many unfounded endorsements are remembered per peer, so that each is told once.
+/// How many endorsements with no matching local document are remembered per peer, so that each is reported
+/// only once.
 pub const MAX_UNFOUNDED_PER_PEER: usize = 256;
 
-/// For how many subjects two pledges of one peer are told: the first proves all that the others would.
+/// The maximum number of subjects per peer for which conflicting pledges are reported. The first report
+/// already proves the misbehaviour.
 const MAX_PROVEN_PER_PEER: usize = 16;
 
-/// The longest name that a subject may have: the longest that a target may have.
+/// The maximum length of a subject's name, which equals the maximum length of a target's name.
 pub const MAX_SUBJECT_NAME_BYTES: usize = 128;
 
-/// What a signature is about: a kind of document and its place in that kind's order.
+/// Identifies the document that is endorsed, by kind, sequence number and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Subject {
     /// The document's kind.
     pub kind: SubjectKind,
-    /// The place in the kind's order: a plan's or an advice's control cycle, a head's number. Larger is newer.
+    /// The sequence number: the control cycle of a plan or advice, or the number of a head. Larger is newer.
     pub number: u64,
-    /// Of what: a target, a shard or a policy.
+    /// The name of the target, shard or policy that the document applies to.
     pub of: String,
 }
 
@@ -63,12 +72,12 @@ pub enum SubjectKind {
     Plan,
     /// A head.
     Head,
-    /// The plan that a policy in shadow would have made.
+    /// The plan that a policy in shadow mode would have produced.
     Advice,
 }
 
 impl SubjectKind {
-    /// Whether its documents are derived in the control cycle that their number names, or never.
+    /// Returns whether documents of this kind can only be derived in the control cycle given by their number.
     const fn is_decided(self) -> bool {
         match self {
             Self::Plan | Self::Advice => true,
@@ -77,23 +86,23 @@ impl SubjectKind {
     }
 }
 
-/// One replica's signature over a document, by digest.
+/// One replica's signature over a document, which is identified by its digest.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Endorsement {
-    /// What it is about.
+    /// The identifier of the endorsed document.
     pub subject: Subject,
     /// SHA-256 of the document's body.
     pub digest: Digest,
-    /// Who signs.
+    /// The replica that signed the document.
     pub signer: ReplicaIndex,
-    /// Its signature over the body's pre-authentication encoding.
+    /// The signature over the pre-authentication encoding of the document's body.
     pub signature: Signature,
-    /// Its signature over subject and digest (rule CERT-7).
+    /// The signature over only the subject and digest (rule CERT-7).
     pub pledge: Signature,
 }
 
 impl Endorsement {
-    /// The endorsement of a document's body.
+    /// Signs a document's body and returns the endorsement.
     #[must_use]
     pub fn sign(
         subject: Subject,
@@ -108,63 +117,65 @@ impl Endorsement {
         Self { subject, digest, signer, signature, pledge }
     }
 
-    /// The pledge with the bytes that it signs.
+    /// Returns the pledge together with the bytes that it signs.
     fn pledged(&self, committee: &Committee) -> SignedStatement {
         let bytes = pledge_bytes(committee, &self.subject, self.digest);
         SignedStatement { bytes, signature: self.pledge }
     }
 }
 
-/// The bytes that a pledge signs: the statement of an endorsement, in the domain of no protocol.
+/// Returns the bytes that a pledge signs: the subject and digest, in a signing domain that is independent of
+/// the consensus protocol.
 #[must_use]
 pub fn pledge_bytes(committee: &Committee, subject: &Subject, digest: Digest) -> Vec<u8> {
     let body = borsh::to_vec(&(subject, digest)).expect("writing to memory does not fail");
     statement_bytes(StatementKind::Endorsement, &committee.domain(0), &body)
 }
 
-/// What the collector has to say after an input.
+/// An event that the collector produces in response to an input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Certification {
-    /// A quorum has endorsed the own bytes.
+    /// A quorum has endorsed the locally derived document.
     Certified {
-        /// What it is about.
+        /// The identifier of the certified document.
         subject: Subject,
         /// The document with its certificate.
         envelope: Envelope,
     },
-    /// A replica endorses something else than this one.
+    /// A peer endorsed a document that this replica did not derive.
     Contradicted {
-        /// What it is about.
+        /// The identifier of the disputed document.
         subject: Subject,
-        /// Who.
+        /// The peer that sent the conflicting endorsement.
         by: ReplicaIndex,
-        /// The digest that it names.
+        /// The digest that the peer endorsed.
         theirs: Digest,
-        /// The digest of what was derived here; `None` when nothing was derived for the subject.
+        /// The digest of the locally derived document, or `None` if no document was derived for the subject.
         ours: Option<Digest>,
     },
-    /// A replica pledged two digests for one subject (rule CERT-7).
+    /// Evidence that a replica signed two different digests for one subject (rule CERT-7).
     Proven(Evidence),
 }
 
-/// Why a peer's endorsement is not taken.
+/// The reason why a peer's endorsement was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndorsementError {
-    /// The signer is not the peer whose link it came over.
+    /// The claimed signer is not the peer that sent the endorsement.
     #[error("{from} sent an endorsement in the name of {signer}")]
     InAnothersName {
-        /// Whose link.
+        /// The peer that sent the endorsement.
         from: ReplicaIndex,
-        /// The signer it names.
+        /// The signer claimed in the endorsement.
         signer: ReplicaIndex,
     },
-    /// It names something longer than any name.
+    /// The subject's name exceeds the length limit.
     #[error("{0} sent an endorsement with a name longer than {MAX_SUBJECT_NAME_BYTES} bytes")]
     NameTooLong(ReplicaIndex),
-    /// It names a target or shard that the cluster does not have.
+    /// The subject refers to a target or shard that does not exist in the cluster.
     #[error("{0} sent an endorsement of a target or shard that this cluster does not have")]
     UnknownSubject(ReplicaIndex),
-    /// The pledge does not verify, or the signature over the own bytes although the digest is the same.
+    /// The pledge is invalid, or the digest matches but the signature does not verify over the local
+    /// document.
     #[error("the endorsement of {0} does not verify")]
     BadSignature(ReplicaIndex),
 }
@@ -182,14 +193,14 @@ struct Open {
 }
 
 impl Open {
-    /// Takes this replica's own endorsement.
+    /// Adds this replica's own endorsement.
     fn endorse(&mut self, own: Endorsement) {
         self.signatures.insert(own.signer, own.signature);
         self.pledged.insert(own.signer, Box::new(own));
     }
 }
 
-/// Collects endorsements of what this replica derived.
+/// Collects endorsements of the documents that this replica has derived.
 #[derive(Debug)]
 pub struct Collector {
     committee: Arc<Committee>,
@@ -197,23 +208,23 @@ pub struct Collector {
     open: BTreeMap<Subject, Open>,
     /// The numbers of the open subjects, by kind and name.
     numbers: BTreeMap<(SubjectKind, String), BTreeSet<u64>>,
-    /// How many of each kind are open.
+    /// The number of open subjects of each kind.
     open_of_kind: [usize; 3],
-    /// How many may be, and how many early endorsements of a kind one peer may have.
+    /// The limit on open subjects per kind, and on buffered early endorsements per peer and kind.
     room: usize,
     early: BTreeMap<(ReplicaIndex, SubjectKind), BTreeMap<Subject, Endorsement>>,
-    /// Up to which control cycle this replica has derived all its plans.
+    /// The last control cycle for which this replica has derived all its plans.
     settled_cycle: u64,
-    /// Up to which control cycle it is not known what was derived.
+    /// The last control cycle for which there is no record of what was derived (rule CERT-6).
     passed_cycle: u64,
-    /// Endorsements of what was not derived here that were told already.
+    /// Endorsements that match no local document and have already been reported.
     told: BTreeMap<ReplicaIndex, BTreeMap<Subject, Endorsement>>,
-    /// For which subjects a peer's two pledges were told.
+    /// For each peer, the subjects for which conflicting pledges have been reported.
     proven: BTreeMap<ReplicaIndex, BTreeSet<Subject>>,
 }
 
 impl Collector {
-    /// An empty collector of this replica.
+    /// Creates an empty collector for replica `me`.
     #[must_use]
     pub const fn new(committee: Arc<Committee>, me: ReplicaIndex) -> Self {
         Self {
@@ -231,22 +242,23 @@ impl Collector {
         }
     }
 
-    /// Makes room for two control cycles with so many documents of a kind each.
+    /// Sets the capacity to hold two control cycles, each with `documents` documents per kind.
     pub fn expect(&mut self, documents: usize) {
         self.room = LEAST_ROOM.max(2 * documents);
     }
 
-    /// How many subjects of a kind are collected at once.
+    /// Returns the maximum number of open subjects per kind.
     #[must_use]
     pub const fn room(&self) -> usize {
         self.room
     }
 
-    /// Endorses a document that was derived here (rule CERT-1): gives the signature to broadcast, once the journal
-    /// holds subject and digest, and what the endorsements that waited for it add up to.
+    /// Endorses a locally derived document (rule CERT-1). Returns the endorsement and the events caused by
+    /// buffered early endorsements. The caller must write the subject and digest to the journal before it
+    /// broadcasts the endorsement.
     ///
-    /// The same subject again gives the same endorsement when the bytes are the same, and `None` when they
-    /// are not: one replica never endorses two digests for one subject.
+    /// A repeated call for the same subject returns the same endorsement if the body is unchanged, and `None`
+    /// otherwise. A replica never endorses two digests for one subject.
     pub fn endorse(
         &mut self,
         subject: &Subject,
@@ -265,7 +277,7 @@ impl Collector {
         Some((endorsement, self.take_early(subject)))
     }
 
-    /// Collects endorsements of a document that was derived here, without endorsing it.
+    /// Starts collecting endorsements of a locally derived document, without endorsing it.
     pub fn collect(&mut self, subject: &Subject, document_type: &str, body: Vec<u8>) -> Vec<Certification> {
         self.begin(subject, document_type, body);
         self.take_early(subject)
@@ -288,7 +300,7 @@ impl Collector {
         })
     }
 
-    /// Counts the endorsements that were here before the document.
+    /// Counts the buffered endorsements that arrived before the document was derived.
     fn take_early(&mut self, subject: &Subject) -> Vec<Certification> {
         let waiting: Vec<Endorsement> =
             self.early.values_mut().filter_map(|of_peer| of_peer.remove(subject)).collect();
@@ -299,17 +311,19 @@ impl Collector {
         }
         let mut said = Vec::new();
         for early in waiting {
-            // A bad signature that came early is dropped like one that comes late; its peer is known by it.
+            // A buffered endorsement with an invalid signature is dropped, just like one that arrives later.
+            // The error is discarded here.
             said.extend(self.count(early).unwrap_or_default());
         }
         said.extend(self.certify(subject));
         said
     }
 
-    /// Takes a peer's endorsement (rules CERT-2, CERT-3, CERT-7).
+    /// Processes an endorsement from a peer (rules CERT-2, CERT-3, CERT-7).
     ///
     /// # Errors
-    /// [`EndorsementError`] when it is in another's name or does not verify.
+    /// Returns [`EndorsementError`] if the sender is not the signer, the subject's name is too long, or a
+    /// signature is invalid.
     pub fn receive(
         &mut self,
         from: ReplicaIndex,
@@ -337,7 +351,8 @@ impl Collector {
             let proven = self.proven.entry(from).or_default();
             let is_new = proven.len() < MAX_PROVEN_PER_PEER && proven.insert(endorsement.subject.clone());
             let mut said: Vec<_> = is_new.then_some(Certification::Proven(evidence)).into_iter().collect();
-            // The first one stays where it is; the other is told of like any that was not derived here.
+            // The first endorsement is kept. The second is reported like any other that differs from the
+            // local document.
             if self.open.contains_key(&endorsement.subject) {
                 said.extend(self.count(endorsement)?);
             }
@@ -359,7 +374,8 @@ impl Collector {
         Ok(Vec::new())
     }
 
-    /// Rule CERT-3: past the bound, the furthest goes.
+    /// Buffers an early endorsement. If the buffer is full, drops the one furthest in the future (rule
+    /// CERT-3).
     fn keep_early(&mut self, endorsement: Endorsement) {
         let early = self.early.entry((endorsement.signer, endorsement.subject.kind)).or_default();
         early.insert(endorsement.subject.clone(), endorsement);
@@ -368,7 +384,8 @@ impl Collector {
         }
     }
 
-    /// All plans and advice up to this control cycle were derived: whoever endorses another one has derived something else.
+    /// Records that all plans and advice up to `cycle` have been derived. Reports buffered endorsements for
+    /// those cycles as contradictions, because their signers must have derived something else.
     pub fn settle_plans(&mut self, cycle: u64) -> Vec<Certification> {
         self.settled_cycle = self.settled_cycle.max(cycle);
         self.shrink(SubjectKind::Plan);
@@ -384,9 +401,9 @@ impl Collector {
         unfounded.into_iter().filter_map(|endorsement| self.unfounded(endorsement)).collect()
     }
 
-    /// The state begins anew after this control cycle, whatever it was (rule CERT-6).
+    /// Resets the collector after the state was replaced with the state at the end of `cycle` (rule CERT-6).
     pub fn begin_after(&mut self, cycle: u64) {
-        // Heads of the past are not derived again, and those to come are superseded within a slot.
+        // Past heads are not derived again, and future ones are superseded within a slot.
         let decided = |(subject, _): &(Subject, Open)| subject.kind.is_decided();
         let open = std::mem::take(&mut self.open).into_iter().filter(decided);
         let pledged = open.flat_map(|(_, open)| open.pledged.into_values().map(|boxed| *boxed));
@@ -401,7 +418,8 @@ impl Collector {
         }
     }
 
-    /// What was derived until this control cycle is not known here (rule CERT-6).
+    /// Records that the documents derived up to `cycle` are unknown, and drops buffered endorsements of them
+    /// (rule CERT-6).
     fn pass_plans(&mut self, cycle: u64) {
         if cycle <= self.passed_cycle {
             return;
@@ -417,7 +435,7 @@ impl Collector {
         subject.kind.is_decided() && subject.number <= self.passed_cycle
     }
 
-    /// The signer's first endorsement for the subject that is still known.
+    /// Returns the first endorsement from the same signer for the same subject, if it is still stored.
     fn known(&self, endorsement: &Endorsement) -> Option<&Endorsement> {
         let Endorsement { subject, signer, .. } = endorsement;
         let open = self.open.get(subject).and_then(|open| open.pledged.get(signer)).map(Box::as_ref);
@@ -435,7 +453,7 @@ impl Collector {
         self.open.range(first..).next().filter(|(subject, _)| subject.kind == kind)
     }
 
-    /// Closes the oldest subject of the name or of the kind when a new one needs its place.
+    /// Closes the oldest subject with the same name or kind if a new subject would exceed a limit.
     fn make_room(&mut self, subject: &Subject) {
         let numbers = self.numbers.get(&(subject.kind, subject.of.clone()));
         if let Some(&number) =
@@ -449,7 +467,7 @@ impl Collector {
         }
     }
 
-    /// Gives back the memory that a cycle with many documents took, once they are certified or have lapsed.
+    /// Frees memory after a cycle with many documents, once they are certified or have expired.
     fn shrink(&mut self, kind: SubjectKind) {
         while self.open_of_kind[kind as usize] > LEAST_ROOM
             && let Some((oldest, open)) = self.oldest(kind)
@@ -460,7 +478,8 @@ impl Collector {
         }
     }
 
-    /// Plans that were derived and are no longer open cannot be told from those that never were (rule CERT-6).
+    /// Removes an open subject. A closed plan is indistinguishable from one that was never derived, so its
+    /// cycle is forgotten (rule CERT-6).
     fn close(&mut self, subject: Subject) {
         self.open.remove(&subject);
         let Subject { kind, number, of } = subject;
@@ -476,8 +495,8 @@ impl Collector {
         }
     }
 
-    /// Rule CERT-5 for what was not derived here. Its signature cannot be checked without the bytes, but the link that
-    /// it came over is the signer's own.
+    /// Reports an endorsement that matches no local document, once (rule CERT-5). Its document signature
+    /// cannot be checked without the document, but it arrived on the signer's own connection.
     fn unfounded(&mut self, endorsement: Endorsement) -> Option<Certification> {
         let Endorsement { subject, signer, digest, .. } = endorsement.clone();
         let told = self.told.entry(signer).or_default();
@@ -491,7 +510,7 @@ impl Collector {
         Some(Certification::Contradicted { subject, by: signer, theirs: digest, ours: None })
     }
 
-    /// How many bytes of documents, names and signatures are held.
+    /// Returns the number of bytes used by stored documents, names and signatures.
     #[cfg(any(test, feature = "testing"))]
     pub fn memory_bytes(&self) -> usize {
         let open = self.open.iter().map(|(subject, open)| {
@@ -503,8 +522,8 @@ impl Collector {
         open.chain(early).chain(told).sum()
     }
 
-    /// The most endorsements that are kept of one peer's: those that wait for what they are about, and unfounded ones
-    /// that were told.
+    /// Returns the largest number of endorsements stored for any one peer, either buffered as early or
+    /// remembered as unmatched.
     #[must_use]
     pub fn most_of_one_peer(&self) -> usize {
         let of_peer =
@@ -513,8 +532,8 @@ impl Collector {
         waiting.max(self.told.values().map(BTreeMap::len).max().unwrap_or(0))
     }
 
-    /// This replica's own endorsements of the newest subjects, and of all of the newest control cycle:
-    /// what a peer that comes back may lack.
+    /// Returns this replica's endorsements that a reconnecting peer may have missed: those of the newest
+    /// subjects, and all of the newest control cycle.
     #[must_use]
     pub fn own(&self) -> Vec<Endorsement> {
         const NEWEST_PER_KIND: usize = 32;
@@ -564,7 +583,7 @@ impl Collector {
         Ok(Vec::new())
     }
 
-    /// Makes the certificate once a quorum is here (rule CERT-4).
+    /// Creates the certificate once a quorum has signed (rule CERT-4).
     fn certify(&mut self, subject: &Subject) -> Option<Certification> {
         let open = self.open.get_mut(subject)?;
         if open.certified || open.signatures.len() < self.committee.size().quorum() {
@@ -656,7 +675,7 @@ mod tests {
         let claimed = Endorsement { signer: ReplicaIndex::new(1), ..stolen };
         let refused = collector.receive(ReplicaIndex::new(1), claimed);
         assert_eq!(refused, Err(EndorsementError::BadSignature(ReplicaIndex::new(1))));
-        // Its pledge is right, and its signature of the document is not.
+        // The pledge is valid, but the document signature is not.
         let other = Endorsement { signature: keys()[1].sign(b"other"), ..endorsement_of(1, b"plan") };
         let refused = collector.receive(ReplicaIndex::new(1), other);
         assert_eq!(refused, Err(EndorsementError::BadSignature(ReplicaIndex::new(1))));
@@ -687,7 +706,8 @@ mod tests {
         assert!(matches!(said.as_slice(), [Certification::Proven(_)]), "the first one waits still: {said:?}");
     }
 
-    /// What a collector of replica 0 that knows the subject says of these endorsements of replica 1, in order.
+    /// Sends replica 0 an endorsement of each body from replica 1, and returns the proven offenders. If
+    /// `knows` is set, replica 0 derives the document first.
     fn proven(knows: bool, bodies: &[&[u8]]) -> Vec<ReplicaIndex> {
         let mut collector = Collector::new(committee(), ReplicaIndex::new(0));
         if knows {

@@ -1,168 +1,195 @@
-//! The bounds on everything a peer or a client can make a replica hold, each with its reason.
+//! Limits on the resources that a peer or client can make a replica use, each with its rationale.
 
 use quorate_types::Millis;
 
-/// The most bytes a command may have: a report of 10,000 series at some 300 bytes.
+/// The maximum size of a command in bytes. It fits a report of 10,000 series at about 300 bytes each.
 pub const MAX_COMMAND_BYTES: usize = 3 * 1024 * 1024;
 
-/// The most bytes of commands in one block: two of the largest, and well below a link's largest frame.
+/// The maximum bytes of commands in one block. It fits two maximum-size commands, and is well below a link's
+/// maximum frame size.
 pub const MAX_BLOCK_BYTES: usize = 6 * 1024 * 1024;
 
-/// How small a leader's blocks become while views fail, and by how much they grow with each commit (rule CONS-D3).
+/// The floor of a leader's block size limit while views fail, and the amount by which each commit raises the
+/// limit (rule CONS-D3).
 pub const LEAST_BLOCK_ROOM: usize = 64 * 1024;
 
-/// The most commands in one block: beyond that, a block's latency grows faster than its throughput.
+/// The maximum number of commands in one block. Beyond it, latency grows faster than throughput.
 pub const MAX_BLOCK_COMMANDS: usize = 4_096;
 
-/// The most commands of its own that wait from one submitter, and of one peer all that it passes on: some four full
-/// blocks.
+/// The maximum number of pending commands that a submitter created itself, and that one peer may forward in
+/// total. It is about four full blocks.
 pub const MAX_PENDING_COMMANDS: usize = 16_384;
 
-/// The most bytes of such commands.
+/// The maximum bytes of pending commands that a submitter created itself, and that one peer may forward in
+/// total.
 pub const MAX_PENDING_BYTES: usize = 32 * 1024 * 1024;
 
-/// The most ordinary commands that wait from one submitter: those of one full block, so that what the submitter
-/// hands in after them waits behind one block's worth at most.
+/// The maximum number of pending ordinary commands per submitter. It is one full block, so the submitter's
+/// later commands wait behind at most one block.
 pub const MAX_ORDINARY_COMMANDS: usize = MAX_BLOCK_COMMANDS;
 
-/// The most bytes of ordinary commands that wait from one submitter, for the same reason.
+/// The maximum bytes of pending ordinary commands per submitter. It is one full block, so the submitter's
+/// later commands wait behind at most one block.
 pub const MAX_ORDINARY_BYTES: usize = MAX_BLOCK_BYTES;
 
-/// The most urgent commands that wait from one submitter: people send them, one by one.
+/// The maximum number of pending urgent commands per submitter. It is small because people send them one at a
+/// time.
 pub const MAX_URGENT_COMMANDS: usize = 256;
 
-/// The most bytes of urgent commands that wait from one submitter.
+/// The maximum bytes of pending urgent commands per submitter.
 pub const MAX_URGENT_BYTES: usize = 1024 * 1024;
 
-/// How many committed commands are remembered at least, so that a late copy is not ordered again: half a second at
-/// the highest load, while copies arrive within milliseconds. A copy later than that is ordered twice,
-/// which the fold refuses as a duplicate.
+/// The minimum number of committed commands that are remembered for deduplication.
+///
+/// It covers half a second at peak load, while duplicates arrive within milliseconds. A later duplicate is
+/// ordered twice, and the fold rejects the second copy.
 pub const REMEMBERED_COMMANDS: usize = 100_000;
 
-/// For how many later blocks a committed command is remembered: a quarter of an hour at rest, so that what a quiet cluster
-/// keeps does not grow for hours.
+/// The number of blocks for which a committed command is remembered for deduplication. That is about 15
+/// minutes in an idle cluster, so its memory does not keep growing for hours.
 pub const REMEMBERED_BLOCKS: u64 = 1_024;
 
-/// How many committed blocks may wait for the application, before peers' messages do (rule CONS-L1):
-/// together less than two checkpoint intervals, so that fast and slow replicas name states that are near each other.
+/// The maximum number of committed blocks queued for the application before the replica stops reading peer
+/// messages (rule CONS-L1).
+///
+/// It is less than two checkpoint intervals, so fast and slow replicas report states at nearby heights.
 pub const MAX_WAITING_BLOCKS: usize = 128;
 
-/// The most bytes of those blocks: four of the largest.
+/// The maximum bytes of committed blocks queued for the application: four maximum-size blocks.
 pub const MAX_WAITING_BYTES: usize = 4 * MAX_BLOCK_BYTES;
 
-/// How many newest committed blocks stay in memory to answer fetches; older ones are read from the journal.
+/// The number of recently committed blocks kept in memory to serve fetches. Older blocks are read from the
+/// journal.
 pub const COMMITTED_BLOCKS_IN_MEMORY: usize = 64;
 
-/// The most bytes of those blocks, the newest one aside: what one answer to a fetch may carry, so that a replica that
-/// missed a moment is served from memory, and large reports do not fill it.
+/// The maximum bytes of committed blocks kept in memory, not counting the newest block.
+///
+/// It equals one fetch response, so a briefly lagging replica is served from memory, and large reports do not
+/// fill memory.
 pub const COMMITTED_BYTES_IN_MEMORY: usize = MAX_FETCHED_BYTES;
 
-/// The most uncommitted blocks in memory. Past it, those that the highest certificate does not build on go.
+/// The maximum number of uncommitted blocks in memory. Beyond it, blocks that are not on the highest
+/// certificate's chain are dropped.
 pub const MAX_TREE_BLOCKS: usize = 1_024;
 
-/// The bytes of certified, uncommitted blocks from which a HotStuff leader proposes only empty ones: one more than a full pipeline.
+/// The bytes of certified but uncommitted blocks at which a HotStuff leader switches to empty blocks. It is
+/// one block more than a full pipeline.
 pub const MAX_UNCOMMITTED_BYTES: usize = 4 * MAX_BLOCK_BYTES;
 
-/// The most blocks in one answer to a fetch.
+/// The maximum number of blocks in one fetch response.
 pub const MAX_FETCHED_BLOCKS: usize = 128;
 
-/// The most bytes of blocks in one answer to a fetch, the first block aside.
+/// The maximum bytes of blocks in one fetch response. The first block is always included.
 pub const MAX_FETCHED_BYTES: usize = MAX_BLOCK_BYTES;
 
-/// The most blocks that whoever follows the log is given at once: consensus waits while they are read.
+/// The maximum number of blocks returned to a log reader at once. Consensus is blocked while they are read.
 pub const MAX_READ_BLOCKS: usize = 32;
 
-/// The most bytes of blocks in one such piece, the last block aside.
+/// The maximum bytes of blocks returned to a log reader at once, not counting the last block.
 pub const MAX_READ_BYTES: usize = 1024 * 1024;
 
-/// How long a fetch waits for its answer before the next peer is asked.
+/// How long a fetch waits for a response before it tries the next peer.
 pub const FETCH_DEADLINE: Millis = Millis::new(500);
 
-/// How often that time doubles while nothing helps, once with each round of the peers: an answer of the largest size
-/// takes four seconds at 12 Mbit/s, and all that is asked for meanwhile travels on the same line.
+/// How many times the fetch deadline can double, once per pass over the peers without a useful response.
+///
+/// A maximum-size response takes 4 s at 12 Mbit/s, and any retries in that time compete for the same
+/// bandwidth.
 pub const MAX_FETCH_DOUBLINGS: u32 = 3;
 
-/// A peer's requests for blocks are answered at most this often.
+/// The minimum interval between responses to one peer's block requests.
 pub const FETCH_ANSWER_INTERVAL: Millis = Millis::new(5);
 
-/// After an answer, a peer waits a millisecond for each so many bytes of it: some 60 MiB a second and peer are
-/// more than its link carries, and a small part of a core.
+/// The rate limit on fetch responses to one peer, in bytes per millisecond. At about 60 MiB/s per peer, it
+/// exceeds the link's bandwidth and uses a small part of one CPU core.
 pub const FETCH_ANSWER_BYTES_PER_MS: usize = 64 * 1024;
 
-/// A peer's stale messages are answered at most this often.
+/// The minimum interval between responses to one peer's stale messages.
 pub const STALE_ANSWER_INTERVAL: Millis = Millis::new(100);
 
-/// The most bytes of a batch of new commands, unless it has only one: a vote waits behind it for 2 ms at 1 Gbit/s.
+/// The maximum bytes in a batch of new commands, unless it holds a single command. A full batch delays a vote
+/// by 2 ms at 1 Gbit/s.
 pub const BATCH_BYTES: usize = 256 * 1024;
 
-/// The most commands in one gossip message, and their bytes: small enough not to delay votes on a link.
+/// The maximum number of commands in one gossip message. It is small enough not to delay votes on the same
+/// link.
 pub const MAX_GOSSIP_COMMANDS: usize = 1_024;
 
-/// The most bytes of commands in one gossip message, the first command aside.
+/// The maximum bytes of commands in one gossip message. The first command is always included.
 pub const MAX_GOSSIP_BYTES: usize = 1024 * 1024;
 
-/// The most bytes of a snapshot's chunk: small enough to be proven, sent and asked for again by itself.
+/// The maximum size of a snapshot chunk in bytes. It is small enough for each chunk to be verified, sent and
+/// retried separately.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 
-/// The most bytes of a snapshot: a state of this size no longer travels or loads in the time of an interval, and
-/// it still fits the memory of the machine that must hold it.
+/// The maximum size of a snapshot in bytes. A state this large can no longer be transferred or loaded within
+/// one checkpoint interval, but it still fits in memory.
 pub const MAX_SNAPSHOT_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// The most chunks of a snapshot: as many full ones as the bytes allow.
+/// The maximum number of chunks in a snapshot: the maximum snapshot size divided by the chunk size.
 pub const MAX_SNAPSHOT_CHUNKS: u32 = 4_096;
 
-/// How many checkpoint heights wait for the application to name its state, and how many certificates for a state
-/// to be compared with: an application that is further behind than these catches up without checkpoints.
+/// The maximum number of checkpoint heights waiting for the application's state, and of certificates waiting
+/// to be compared with it. An application that lags further catches up without checkpoints.
 pub const MAX_OPEN_CHECKPOINTS: usize = 64;
 
-/// How many snapshots wait in memory for their certificate: that of the newest checkpoint, and the one before.
+/// The maximum number of snapshots held in memory while they wait for a certificate: the newest checkpoint's
+/// and the previous one's.
 pub const MAX_NAMED_SNAPSHOTS: usize = 2;
 
-/// How many checkpoints the journal keeps while the application still needs what is below them: at the default interval
-/// more blocks than the lag of a database at which plans are held, so that this is said first. Past it they go, and
-/// whoever follows the journal has a gap.
+/// The maximum number of checkpoints that the journal retains while the application still needs the blocks
+/// below them.
+///
+/// At the default interval this covers more blocks than the database lag at which plans are held, so that
+/// condition is reported first. Older checkpoints are deleted, which leaves a gap for readers of the journal.
 pub const MAX_KEPT_CHECKPOINTS: usize = 42;
 
-/// How large the journal may become while it does so: for some, 42 intervals of the largest blocks are more than the disk has.
+/// The maximum journal size in bytes while it retains checkpoints for a lagging application. On some
+/// machines, 42 intervals of maximum-size blocks would not fit on the disk.
 pub const MAX_KEPT_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
-/// How many checkpoints the journal keeps while peers take the state of the oldest: it stays for four checkpoints more than it
-/// would, if it was asked for since each of them. At the default interval that is longer than the largest state
-/// travels; past it whoever still takes it begins again at a newer one, so that nobody can make a journal grow.
+/// The maximum number of checkpoints that the journal retains while peers download the oldest one's state.
+///
+/// The oldest is kept for up to four extra checkpoints, provided that it was requested after each of them. At
+/// the default interval, that is longer than the largest state takes to transfer. A peer that is still
+/// downloading then restarts from a newer checkpoint, so no peer can make the journal grow without bound.
 pub const MAX_CHECKPOINTS_WHILE_SENT: usize = 6;
 
-/// The most chunks in one answer of a state transfer.
+/// The maximum number of chunks in one state transfer response.
 pub const MAX_SENT_CHUNKS: usize = 64;
 
-/// The most bytes of chunks in one answer, the first chunk aside: votes wait behind it on the link for some
-/// milliseconds.
+/// The maximum bytes of chunks in one response. The first chunk is always included. A full response delays
+/// votes on the same link by a few milliseconds.
 pub const MAX_SENT_CHUNKS_BYTES: usize = 1024 * 1024;
 
-/// How far ahead of its pace a peer's requests for chunks are answered: some four answers.
+/// The burst allowance for one peer's chunk requests: how far it may run ahead of its rate limit. It covers
+/// about four responses.
 pub const CHUNK_CREDIT: Millis = Millis::new(64);
 
-/// How long a request for chunks waits for its answer before the next peer is asked.
+/// How long a chunk request waits for a response before it tries the next peer.
 pub const TRANSFER_DEADLINE: Millis = Millis::new(500);
 
-/// How long a replica waits for a checkpoint's certificate before it sends its own statement again: several times what
-/// the others' applications take to name their states.
+/// How long a replica waits for a checkpoint certificate before it resends its checkpoint vote. It is several
+/// times as long as the peers' applications take to report their states.
 pub const CHECKPOINT_RESEND_INTERVAL: Millis = Millis::from_secs(2);
 
-/// How often it does: messages that are lost that often in a row are lost with their link, and whoever connects anew gets
-/// the statement anyway.
+/// The maximum number of times that a checkpoint vote is resent. Losing this many in a row means that the
+/// link is down, and a peer receives the vote anyway when it reconnects.
 pub const MAX_CHECKPOINT_RESENDS: u32 = 8;
 
-/// How many of its newest checkpoint statements are kept of each replica: one that is complete and one that is
-/// not yet.
+/// The number of recent checkpoint votes kept per replica: one for a certified checkpoint, and one for the
+/// next.
 pub const KEPT_CHECKPOINT_VOTES: usize = 2;
 
-/// The least interval between checkpoints that a cluster is founded with. A height is certified only if the slowest replica of a
-/// quorum names its state before the fastest one has named two later ones, because only the newest two statements of each are
-/// kept. Under steady load the slowest application is as far behind as may be: as many blocks as wait for it, and an answer to
-/// a fetch more. Two intervals are no shorter than that. With much less, no state is certified until the load ends, and the
-/// journals grow.
+/// The minimum checkpoint interval for a new cluster.
+///
+/// Only the two newest checkpoint votes of each replica are kept. A height is therefore certified only if the
+/// slowest replica of a quorum reports its state before the fastest has reported two later ones. Under
+/// sustained load, the slowest application lags by the maximum: a full queue of blocks plus one fetch
+/// response. Two intervals must cover that lag. With a much shorter interval, no state is certified until the
+/// load ends, and the journals grow.
 pub const LEAST_CHECKPOINT_INTERVAL: u64 = ((MAX_WAITING_BLOCKS + MAX_FETCHED_BLOCKS) / 2) as u64;
 
-/// How many heights above the newest committed one a primary of PBFT works on at once: one for each of the three steps of a height, and one that
-/// is on its way.
+/// The number of heights above the committed one that a PBFT primary has in flight: one for each of the three
+/// phases, and one in transit.
 pub const PBFT_WINDOW: u64 = 4;

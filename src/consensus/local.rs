@@ -1,7 +1,8 @@
-//! A committee in one process, over a network that loses, delays and garbles on virtual time: to try consensus, and to test what is
-//! built on it.
+//! An in-process committee on a simulated network that drops, delays and corrupts messages in virtual time.
+//! Use it to try out consensus and to test code built on it.
 //!
-//! Its replicas keep all in memory and never restart; `quorate-sim` is for that. Invariant: equal seeds and calls give equal results.
+//! The replicas keep everything in memory and never restart. Use `quorate-sim` to test restarts. Invariant:
+//! the same seed and calls give the same results.
 
 use std::{
     collections::{BTreeMap, btree_map::OccupiedEntry},
@@ -14,59 +15,59 @@ use crate::{
 };
 use quorate_types::{Committee, CommitteeError, Digest, Epoch, Millis, Protocol, ReplicaIndex, SecretKey};
 
-/// After so long nothing more is expected: the longest views and many of them fit.
+/// How long to wait for a commit, in virtual time. This is enough for many views with the longest timeout.
 const PATIENCE: Millis = Millis::from_secs(3_600);
 
-/// What the network does to a message.
+/// The fault settings of the simulated network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conditions {
-    /// Of a thousand messages, so many are lost.
+    /// The number of messages lost per thousand.
     pub lost: u64,
-    /// Of a thousand, so many arrive with a changed byte.
+    /// The number of messages per thousand that arrive with a corrupted byte.
     pub garbled: u64,
-    /// The longest that one takes; each takes a time of its own, so they overtake each other.
+    /// The maximum delay. Each message gets a random delay, so messages can be reordered.
     pub delay: Millis,
-    /// How many are on their way to a replica at most: the oldest give way to new ones.
+    /// The maximum number of messages in flight to one replica. Beyond that, the oldest are dropped.
     pub queue: usize,
 }
 
 impl Conditions {
-    /// All messages arrive, within two milliseconds.
+    /// A reliable network that delivers every message within 2 ms.
     pub const CALM: Self = Self { lost: 0, garbled: 0, delay: Millis::new(2), queue: usize::MAX };
-    /// A bad day.
+    /// An unreliable network with 5% loss, 2% corruption and delays of up to 80 ms.
     pub const STORMY: Self = Self { lost: 50, garbled: 20, delay: Millis::new(80), queue: 256 };
 }
 
-/// In what a replica differs from an honest one.
+/// The behaviour of a simulated replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behaviour {
-    /// In nothing.
+    /// The replica follows the protocol.
     Honest,
-    /// It says nothing.
+    /// The replica sends no messages.
     Silent,
-    /// All that it says leaves so much later.
+    /// Every message from the replica is delayed by this duration.
     Late(Millis),
-    /// Half of what it says is garbled, and its signatures with it.
+    /// Half of the replica's messages are corrupted, which also invalidates their signatures.
     Byzantine,
 }
 
-/// What all replicas sent together.
+/// The total traffic sent by all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Messages, each once for each receiver.
+    /// The number of messages, counted once per receiver.
     pub messages: u64,
-    /// Their bytes.
+    /// The total size of the messages.
     pub bytes: u64,
 }
 
-/// A message on its way.
+/// An encoded message in the simulated network.
 #[derive(Clone, Debug)]
 struct Underway {
     from: ReplicaIndex,
     bytes: Vec<u8>,
 }
 
-/// The committee.
+/// A committee of replicas that runs in one process on a simulated network.
 #[derive(Debug)]
 pub struct LocalCommittee {
     committee: Arc<Committee>,
@@ -75,27 +76,30 @@ pub struct LocalCommittee {
     now: Millis,
     sent: u64,
     cores: Vec<Core>,
-    /// By arrival, for each replica.
+    /// The messages in flight to each replica, ordered by arrival time.
     queues: Vec<BTreeMap<(Millis, u64), Underway>>,
-    /// All that each has committed, lowest first, and how much of it was taken.
+    /// For each replica, its committed blocks in order and how many of them the caller has taken.
     committed: Vec<(Vec<CommittedBlock>, usize)>,
     behaviours: Vec<Behaviour>,
     traffic: Traffic,
-    /// The command that is agreed on, and where it is committed.
+    /// The digest of the command that `agree` is waiting for. `found` holds the block in which each replica
+    /// committed it.
     awaited: Option<Digest>,
     found: BTreeMap<ReplicaIndex, CommittedBlock>,
 }
 
-/// Nobody committed a command within an hour of virtual time: more replicas are gone than the committee bears, or too much is lost.
+/// The error returned when a command is not committed within an hour of virtual time. Either more replicas
+/// are faulty than the committee tolerates, or too many messages are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not every honest replica committed the command within an hour of virtual time")]
 pub struct NotCommitted;
 
 impl LocalCommittee {
-    /// So many replicas that agree by this protocol. The seed decides what happens to which message.
+    /// Creates a committee of `replicas` replicas that run `protocol`. The seed determines which messages are
+    /// dropped, delayed or corrupted.
     ///
     /// # Errors
-    /// [`CommitteeError`] when no committee has that many replicas.
+    /// Returns [`CommitteeError`] if `replicas` is not a valid committee size.
     pub fn new(
         protocol: Protocol,
         replicas: u16,
@@ -129,52 +133,53 @@ impl LocalCommittee {
         })
     }
 
-    /// Who decides: what certificates are verified against.
+    /// Returns the committee against which certificates are verified.
     #[must_use]
     pub fn committee(&self) -> &Committee {
         &self.committee
     }
 
-    /// The virtual time since the beginning.
+    /// Returns the virtual time since the committee was created.
     #[must_use]
     pub const fn now(&self) -> Millis {
         self.now
     }
 
-    /// From now on this replica behaves so. At most f may be other than honest, or nothing is decided.
+    /// Sets a replica's behaviour from now on. If more than f replicas are faulty, nothing is committed.
     pub fn behave(&mut self, replica: ReplicaIndex, behaviour: Behaviour) {
         self.behaviours[replica.as_usize()] = behaviour;
     }
 
-    /// From now on all replicas wait for leaders with this caution.
+    /// Makes all replicas apply `caution`, which shortens how long they wait for certain leaders.
     pub fn heed(&mut self, caution: &Caution) {
         for core in &mut self.cores {
-            // Only messages and commands are ever refused.
+            // Only messages and commands can be rejected.
             let _ = core.handle(self.now, Input::Caution(caution.clone()));
         }
     }
 
-    /// What was sent since the beginning.
+    /// Returns the traffic sent since the committee was created.
     #[must_use]
     pub const fn traffic(&self) -> Traffic {
         self.traffic
     }
 
-    /// Hands a command in at a replica, and lets time pass until every honest one has committed it. Gives the block that has it, as the
-    /// replica committed it, with its certificate.
+    /// Submits a command to replica `at`, and advances time until every honest replica has committed it.
+    /// Returns the block that contains the command and its certificate, as committed by that replica.
     ///
     /// # Errors
-    /// [`NotCommitted`].
+    /// Returns [`NotCommitted`] if an honest replica has not committed the command within an hour of virtual
+    /// time.
     pub fn agree(&mut self, at: ReplicaIndex, command: &Command) -> Result<CommittedBlock, NotCommitted> {
         let until = self.now.plus(PATIENCE);
         (self.awaited, self.found) = (Some(command.digest()), BTreeMap::new());
-        // One that finds no room is not committed, either.
+        // If the mempool is full, the command is not committed and the wait below fails.
         let _ = self.give(at, Input::Submit(command.clone()));
         let is_honest = |replica: &ReplicaIndex| self.behaviours[replica.as_usize()] == Behaviour::Honest;
         let honest: Vec<_> = self.committee.replicas().filter(is_honest).collect();
         while !honest.iter().all(|replica| self.found.contains_key(replica)) {
             if self.now > until || !self.step() {
-                // It may have been committed before this call.
+                // The command may have been committed before this call.
                 for replica in &honest {
                     let mut blocks = self.committed[replica.as_usize()].0.iter();
                     let earlier = blocks.find(|it| it.block.payload().commands().contains(command));
@@ -186,14 +191,14 @@ impl LocalCommittee {
         found.get(&at).or_else(|| found.get(honest.first()?)).cloned().ok_or(NotCommitted)
     }
 
-    /// What a replica has committed and nobody has taken yet, lowest first.
+    /// Returns the blocks that a replica has committed since the previous call, lowest first.
     pub fn take_committed(&mut self, replica: ReplicaIndex) -> impl Iterator<Item = CommittedBlock> + '_ {
         let (committed, taken) = &mut self.committed[replica.as_usize()];
         let from = std::mem::replace(taken, committed.len());
         committed[from..].iter().cloned()
     }
 
-    /// The next thing that happens: a message arrives, or a timer ends. `false` when all is at rest.
+    /// Processes the next message arrival or timer. Returns `false` if no events remain.
     fn step(&mut self) -> bool {
         let arrivals = self.queues.iter().map(|queue| queue.first_key_value().map(|((due, _), _)| *due));
         let timers = self.cores.iter().map(Core::next_timeout);
@@ -206,13 +211,13 @@ impl LocalCommittee {
         let arrived =
             queue.first_entry().filter(|first| first.key().0 <= self.now).map(OccupiedEntry::remove);
         let input = match arrived {
-            // What does not decode, a link would drop.
+            // Drop a message that does not decode, as a real connection would.
             Some(Underway { from, bytes }) => {
                 borsh::from_slice(&bytes).ok().map(|message| Input::Message { from, message })
             }
             None => Some(Input::Timer),
         };
-        // A message that is refused changes nothing.
+        // A rejected message has no effect.
         let _ = input.map(|input| self.give(replica, input));
         true
     }
@@ -240,7 +245,7 @@ impl LocalCommittee {
                     let answer = PeerAnswer::of(self.committee.protocol(), blocks).into_message();
                     answer.into_iter().for_each(|answer| self.send(to, peer, &answer));
                 }
-                // Without a journal and an application there is nothing to write or to name.
+                // There is no journal or application here, so nothing needs to be written or checkpointed.
                 Output::Persist(_)
                 | Output::Append(_)
                 | Output::ServeChunks { .. }
@@ -280,7 +285,8 @@ impl LocalCommittee {
         }
     }
 
-    /// A number below a bound, from the seed, the message's number and what it is for.
+    /// Returns a pseudo-random number less than `below`, derived from the seed, the message number and the
+    /// label `what`.
     fn draw(&self, what: &str, below: u64) -> u64 {
         let digest = Digest::of_value(&(self.seed, self.sent, what));
         digest.as_bytes().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)) % below

@@ -1,5 +1,7 @@
-//! What replicas say to each other. Decoding gives unverified values; `verify` checks a message's own
-//! signature, and the core checks the certificates inside.
+//! The messages that replicas exchange.
+//!
+//! Decoded messages are unverified. `verify` checks a message's own signature, and the core checks the
+//! certificates inside it.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
@@ -25,55 +27,55 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, Height, ReplicaIndex, Signature, View};
 
-/// Anything that one replica sends another for consensus.
+/// A consensus message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Message {
-    /// A leader's block for its view.
+    /// A leader's proposed block for its view.
     Proposal(Proposal),
     /// A vote for a block.
     Vote(Vote),
-    /// A view that ended without a certificate, as one replica saw it.
+    /// A replica's notice that a view timed out without a certificate.
     Timeout(Timeout),
     /// The newest certificates, for a peer that is behind.
     Certificates(Certificates),
-    /// Commands that wait to be ordered.
+    /// Commands that are waiting to be ordered.
     Commands(#[borsh(deserialize_with = "batch")] Vec<Command>),
-    /// Asks for blocks below a certified one.
+    /// A request for the blocks up to a certified one.
     BlockRequest(BlockRequest),
-    /// Answers with a certified chain.
+    /// A response to a block request, with a certified chain.
     BlockResponse(BlockResponse),
-    /// A statement about the state after a block (rule CONS-K1).
+    /// A signed vote on the application state after a block (rule CONS-K1).
     CheckpointVote(CheckpointVote),
     /// A certified checkpoint (rule CONS-K2).
     Checkpoint(StableCheckpoint),
-    /// What was asked for is gone (rule CONS-K4).
+    /// A response that the requested blocks or chunks were deleted (rule CONS-K4).
     Gone(Gone),
-    /// Asks for chunks of a checkpoint's snapshot (rule CONS-K4).
+    /// A request for chunks of a checkpoint's snapshot (rule CONS-K4).
     ChunkRequest(ChunkRequest),
-    /// Answers with proven chunks.
+    /// A response to a chunk request, with a proof for each chunk.
     Chunks(Chunks),
-    /// Some of the peer's commands are committed, by their digests (rule CONS-D1).
+    /// The digests of commands that the recipient sent and that are already committed (rule CONS-D1).
     Committed(#[borsh(deserialize_with = "committed_commands")] Vec<Digest>),
-    /// What is said in PBFT alone.
+    /// A PBFT-specific message.
     Pbft(PbftMessage),
 }
 
-/// A leader's block (rule HS-B2). The signer is the block's proposer.
+/// A block proposed and signed by the leader of a view (rule HS-B2).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Proposal {
-    /// The block; its view is the proposal's.
+    /// The proposed block. Its view is the proposal's view.
     pub block: Arc<Block>,
-    /// The timeout certificate of the view before, when the justification is older.
+    /// The previous view's timeout certificate, if the block's justification is older than that view.
     pub entry: Option<TimeoutCertificate>,
-    /// The proposer's signature over view, block and the digest of the certificates' bytes.
+    /// The proposer's signature over the view, the block and the digest of the certificates' bytes.
     pub signature: Signature,
 }
 
 impl Proposal {
-    /// Checks the proposer's signature; the certificates inside are not checked here.
+    /// Verifies the proposer's signature, but not the certificates inside the proposal.
     ///
     /// # Errors
-    /// [`CertificateError`] when it is not a member's.
+    /// Returns [`CertificateError`] if the proposer is not a committee member or the signature is invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         let certificates = self.certificates_digest();
         let statement = proposal_statement(committee, self.block.view(), self.block.id(), certificates);
@@ -81,47 +83,48 @@ impl Proposal {
         Ok(Verified::vouch(self))
     }
 
-    /// SHA-256 of [`Self::certificates_bytes`], which the signature covers.
+    /// Returns the SHA-256 digest of [`Self::certificates_bytes`], which the signature covers.
     #[must_use]
     pub fn certificates_digest(&self) -> Digest {
         Digest::of(&self.certificates_bytes())
     }
 
-    /// The canonical bytes of the certificates: the justification and the entry.
+    /// Returns the canonical encoding of the proposal's certificates: the justification and the entry TC.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn certificates_bytes(&self) -> Vec<u8> {
         certificates_bytes(self.block.justify(), self.entry.as_ref())
     }
 }
 
-/// The canonical bytes of a proposal's certificates.
+/// Returns the canonical encoding of a proposal's certificates.
 pub(crate) fn certificates_bytes(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -> Vec<u8> {
     borsh::to_vec(&(justify, entry)).expect("writing to memory does not fail")
 }
 
-/// A timeout (rule HS-P3).
+/// A replica's signed notice that it timed out in a view (rule HS-P3).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Timeout {
-    /// The view that ended.
+    /// The view that timed out.
     pub view: View,
-    /// The sender's highest QC; its view is signed.
+    /// The sender's highest QC. The signature covers only its view.
     pub high_qc: QuorumCertificate,
-    /// The TC by which the sender entered the view; absent when it was the highest QC.
+    /// The TC with which the sender entered the view, or `None` if it entered with its highest QC.
     pub entry: Option<TimeoutCertificate>,
-    /// Who timed out.
+    /// The replica that timed out.
     pub sender: ReplicaIndex,
-    /// Its signature over the view and the highest QC's view.
+    /// The sender's signature over the view and the highest QC's view.
     pub signature: Signature,
 }
 
 impl Timeout {
-    /// Checks the sender's signature; the certificates inside are not checked here.
+    /// Verifies the sender's signature, but not the certificates inside the timeout.
     ///
     /// # Errors
-    /// [`CertificateError`] when it is not a member's.
+    /// Returns [`CertificateError`] if the sender is not a committee member, the signature is invalid, or the
+    /// QC is not from an earlier view.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         let statement = timeout_statement(committee, self.view, self.high_qc.view);
         check_signature(committee, self.sender, &statement, &self.signature)?;
@@ -135,72 +138,72 @@ impl Timeout {
 /// The newest certificates of a replica (rule HS-P6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Certificates {
-    /// Its highest QC.
+    /// The replica's highest QC.
     pub high_qc: QuorumCertificate,
-    /// The TC of a later view than that, when it has one.
+    /// The replica's highest TC, if it is from a later view than the highest QC.
     pub high_tc: Option<TimeoutCertificate>,
 }
 
-/// Asks for the blocks from above a height up to a certified block (rule CONS-F1).
+/// A request for the blocks above a height, up to a certified block (rule CONS-F1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct BlockRequest {
-    /// A block that the asker holds a QC for.
+    /// The last block to fetch. The requester holds a QC for it.
     pub target: BlockId,
-    /// Its height.
+    /// The height of the target block.
     pub target_height: Height,
-    /// The asker's newest committed height.
+    /// The height above which blocks are requested, usually the requester's newest committed height.
     pub above: Height,
 }
 
-/// A chain of blocks, lowest first, each the parent of the next (rule CONS-F1).
+/// A fetch response: a chain of blocks, lowest first, each the parent of the next (rule CONS-F1).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct BlockResponse {
-    /// The blocks.
+    /// The blocks of the chain, lowest first.
     #[borsh(deserialize_with = "fetched_blocks")]
     pub blocks: Vec<Arc<Block>>,
-    /// A certificate of the last of them.
+    /// The certificate of the last block.
     pub tip: QuorumCertificate,
 }
 
-/// What one replica asked another for.
+/// A request from one replica to another for blocks or snapshot chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Asked {
-    /// Blocks.
+    /// A request for blocks.
     Blocks(BlockRequest),
-    /// Chunks of a snapshot.
+    /// A request for snapshot chunks.
     Chunks(ChunkRequest),
 }
 
-/// Answers that what was asked for is no longer here (rule CONS-K4).
+/// A response that the requested blocks or chunks have been deleted (rule CONS-K4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Gone {
-    /// What was asked for, as it was asked.
+    /// A copy of the request that this responds to.
     pub asked: Asked,
-    /// The newest certified checkpoint that is here: above it.
+    /// The responder's newest certified checkpoint, which is above the requested data.
     pub checkpoint: StableCheckpoint,
 }
 
-/// Asks for the chunks of a certified snapshot from a place on (rule CONS-K4).
+/// A request for the chunks of a certified snapshot, starting at an index (rule CONS-K4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ChunkRequest {
     /// The checkpoint's height.
     pub height: Height,
-    /// The snapshot's root.
+    /// The snapshot's Merkle root.
     pub root: Digest,
-    /// The first chunk's place.
+    /// The index of the first requested chunk.
     pub first: u32,
 }
 
-/// Chunks of a snapshot, each with its proof (rule CONS-K4).
+/// A response with snapshot chunks, each with its inclusion proof (rule CONS-K4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Chunks {
     /// The checkpoint's height.
     pub height: Height,
-    /// The snapshot's root.
+    /// The snapshot's Merkle root.
     pub root: Digest,
-    /// The first chunk's place.
+    /// The index of the first chunk.
     pub first: u32,
-    /// The chunks, one place after the other.
+    /// The chunks, with consecutive indexes.
     #[borsh(deserialize_with = "sent_chunks")]
     pub chunks: Vec<ProvenChunk>,
 }

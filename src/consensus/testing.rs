@@ -1,4 +1,4 @@
-//! Values with private fields, for the tests of other crates.
+//! Constructors for types with private fields, for use in other crates' tests.
 
 use crate::{HotStuffSafety, QuorumCertificate};
 use quorate_types::View;

@@ -1,23 +1,28 @@
-//! Proposals name batches by digest, so that a command crosses each link once.
+//! Shrinks proposals by referencing command batches by digest, so that a command crosses each link only once.
 //!
-//! [`Batches`] stands between a [`Core`](crate::Core) and its links, for every protocol. It is sans-IO as well, and keeps nothing across a
-//! restart. Invariant: the core gets whole proposals, which it verifies and makes durable like any other. So nothing here can change
-//! what is decided, only when.
+//! [`Batches`] sits between a [`Core`](crate::Core) and the network, for every protocol. Like the core it is
+//! sans-IO, and it persists nothing across a restart. Invariant: the core only receives full proposals, which
+//! it verifies and makes durable as usual. So this module can delay a decision but cannot change it.
 //!
 //! # Rules
 //!
-//! - **BATCH-1** A replica keeps the batches that it sends and receives (CONS-D5) by the digest of their commands, which it computes itself.
-//!   It keeps each until its last command is committed, within bounds for each submitter. Small batches are not kept, so a lone command
-//!   travels inside the block. One that is larger than any submitter sends is refused.
-//! - **BATCH-2** A leader sends a new proposal as an *outline*: runs of commands from batches that it keeps are named, the others are
-//!   carried. A proposal that is sent again is whole.
-//! - **BATCH-3** The receiver puts the block together. An outline that reaches past a batch or past the limits of a block is refused. One
-//!   that names other commands than its leader signed for gives another block, which the core refuses.
-//! - **BATCH-4** An outline waits a moment for a batch that is still on its way, and its sender's votes and proposals wait behind it. Then
-//!   the receiver gives it up and tells the leader the missing digests.
-//! - **BATCH-5** The leader answers with the whole proposal, once. For a while it names no batch of their submitters to that peer, and for
-//!   twice as long each further time. So a submitter that withholds a batch, or sends it in two forms, costs the committee a few round
-//!   trips, and no view.
+//! - **BATCH-1** A replica stores the batches that it sends and receives (CONS-D5), keyed by a digest of
+//!   their commands that it computes itself. It keeps each batch until its last command is committed, subject
+//!   to a per-submitter quota. Small batches are not stored, so a single command is sent inline in the block.
+//!   A batch above the size limit for submitters is rejected.
+//! - **BATCH-2** A leader sends a new proposal as an *outline*. Runs of commands from stored batches are
+//!   replaced by references, and all other commands are sent inline. A retransmitted proposal is sent in
+//!   full.
+//! - **BATCH-3** The receiver reassembles the block. It rejects an outline that points past the end of a
+//!   batch or exceeds the block limits. An outline that references different commands than the leader signed
+//!   yields a different block, which the core rejects.
+//! - **BATCH-4** An outline waits briefly for a batch that is still in flight, and later votes and proposals
+//!   from the same sender queue behind it. On timeout the receiver drops the outline and sends the missing
+//!   digests to the leader.
+//! - **BATCH-5** The leader replies once with the full proposal. For a penalty period, it sends that peer all
+//!   commands from the submitters of the missing batches inline. The period doubles on each repeat. So a
+//!   submitter that withholds a batch, or sends two versions of it, costs the committee a few round trips but
+//!   no view change.
 
 mod outline;
 mod store;
@@ -40,37 +45,40 @@ use quorate_types::{Digest, Height, Millis, ReplicaIndex};
 pub use store::Run;
 use store::Store;
 
-/// The fewest bytes of a batch that is worth naming: less fits into the packet that carries the proposal.
+/// The minimum size of a batch that is referenced by digest. A smaller batch fits into the same packet as the
+/// proposal.
 pub const LEAST_NAMED_BYTES: usize = 1024;
 
-/// How long an outline waits (BATCH-4). A batch comes straight from its submitter and its name by way of the leader, so it is late only
-/// by what a scheduler or a queue adds.
+/// How long an outline waits for a missing batch (BATCH-4). The batch comes directly from its submitter while
+/// the reference goes through the leader, so only scheduling or queueing delays can make the batch late.
 const WAIT: Millis = Millis::new(20);
 
-/// How many messages of a peer wait at most: all that a primary says within its watermarks, several times over.
+/// The maximum number of queued messages per peer. This is several times the number that a primary sends
+/// within its watermarks.
 const MAX_HELD: usize = 32;
 
-/// For how long a submitter's commands are carried after the first missing batch, which may be an accident, and at most (BATCH-5).
+/// How long a submitter's commands are sent inline after its first missing batch (BATCH-5). It is short,
+/// because one miss may be an accident. The penalty doubles up to `LONGEST_PENALTY`.
 const FIRST_PENALTY: Millis = Millis::new(50);
 const LONGEST_PENALTY: Millis = Millis::from_secs(60);
 
-/// So long after a penalty has ended, the next is the first again.
+/// How long after a penalty expires the backoff resets to `FIRST_PENALTY`.
 const PROBATION: Millis = Millis::from_secs(5);
 
-/// What the driver must do, in order.
+/// An action for the driver. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchOutput {
-    /// Give the core this peer's message.
+    /// Deliver this peer's message to the core.
     Deliver(ReplicaIndex, Message),
-    /// Tell this leader what is missing.
+    /// Send this leader the digests of the missing batches.
     Ask(ReplicaIndex, BatchMessage),
-    /// Send this peer the whole proposal.
+    /// Send this peer the full proposal.
     Answer(ReplicaIndex, Message),
-    /// Count this against the peer.
+    /// Record a rejected message from this peer.
     Refuse(ReplicaIndex, Rejected),
 }
 
-/// One replica's batches, and the proposals that wait for some.
+/// A replica's stored batches, and the proposals that are waiting for a missing batch.
 #[derive(Debug)]
 pub struct Batches {
     me: ReplicaIndex,
@@ -82,13 +90,14 @@ pub struct Batches {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Its messages that wait, each with its deadline (BATCH-4). A whole one is an outline without runs.
+    /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an outline
+    /// without runs.
     held: VecDeque<(Millis, Outline)>,
-    /// The newest proposal that it was sent.
+    /// The slot of the newest proposal sent to the peer.
     newest: Option<Slot>,
-    /// The proposals that it may ask for, with the submitter of each named batch.
+    /// The proposals that the peer may request in full, with the submitter of each referenced batch.
     outlined: BTreeMap<Slot, (Message, BTreeMap<Digest, ReplicaIndex>)>,
-    /// By submitter.
+    /// The penalty for each submitter (BATCH-5).
     penalties: BTreeMap<ReplicaIndex, Penalty>,
 }
 
@@ -109,21 +118,23 @@ impl Penalty {
 }
 
 impl Batches {
-    /// Names batches of at least so many bytes, usually [`LEAST_NAMED_BYTES`]. All replicas of a committee should use the same number.
+    /// Creates an instance that references batches of at least `least_bytes` bytes, usually
+    /// [`LEAST_NAMED_BYTES`]. All replicas of a committee should use the same value.
     #[must_use]
     pub fn new(me: ReplicaIndex, least_bytes: usize) -> Self {
         let store = Store::new(least_bytes);
         Self { me, store, committed: Height::ZERO, peers: BTreeMap::new(), outputs: VecDeque::new() }
     }
 
-    /// The core sends a message, to one peer or to all.
+    /// Records a message that the core sends to one peer or to all.
     pub fn sent(&mut self, now: Millis, message: &Message) {
         if let Message::Commands(commands) = message {
             self.store.keep(now, self.me, commands); // BATCH-1
         }
     }
 
-    /// What a peer is sent in place of the core's message, if that has a shorter form (rule BATCH-2).
+    /// Returns the outline to send to a peer instead of `message`, or `None` if the message must be sent in
+    /// full (rule BATCH-2).
     pub fn outline(&mut self, now: Millis, to: ReplicaIndex, message: &Message) -> Option<BatchMessage> {
         let block = proposed(message)?;
         let (slot, peer) = (slot_of(block), self.peers.entry(to).or_default());
@@ -147,7 +158,7 @@ impl Batches {
         Some(BatchMessage::Outline(Box::new(Outline::of(message, runs))))
     }
 
-    /// A peer's message for the core has arrived.
+    /// Handles a peer's message that is addressed to the core.
     pub fn receive(&mut self, now: Millis, from: ReplicaIndex, message: Message) {
         let is_vote = matches!(
             message,
@@ -167,7 +178,7 @@ impl Batches {
         self.release(None);
     }
 
-    /// A peer's message about batches has arrived.
+    /// Handles an outline or a missing-batch request from a peer.
     pub fn handle(&mut self, now: Millis, from: ReplicaIndex, message: BatchMessage) {
         match message {
             BatchMessage::Outline(outline) if proposed(&outline.message).is_some() => {
@@ -188,28 +199,29 @@ impl Batches {
         }
     }
 
-    /// The core has committed a block.
+    /// Drops the batches and proposals that are no longer needed now that the core has committed `block`.
     pub fn committed(&mut self, now: Millis, block: &Block) {
         self.committed = block.height();
         self.store.forget(now, block.payload().commands());
-        // A peer that is further behind fetches committed blocks.
+        // A peer that is further behind fetches committed blocks instead.
         let is_recent =
             |slot: &Slot| slot.height.number().saturating_add(2 * PBFT_WINDOW) > block.height().number();
         self.peers.values_mut().for_each(|peer| peer.outlined.retain(|slot, _| is_recent(slot)));
     }
 
-    /// When to call [`Self::handle_timer`]; `None` while nothing waits.
+    /// Returns when to call [`Self::handle_timer`], or `None` if no outline is waiting.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Millis> {
         self.peers.values().filter_map(|peer| peer.held.front()).map(|(deadline, _)| *deadline).min()
     }
 
-    /// Gives up the outlines whose time is over. Call it after all that has arrived is handed in: their batches may be among that.
+    /// Drops the outlines that have timed out. Pass in all received messages first, because they may contain
+    /// the missing batches.
     pub fn handle_timer(&mut self, now: Millis) {
         self.release(Some(now));
     }
 
-    /// The next thing to do; `None` when all is done.
+    /// Returns the next action for the driver, or `None` if there is none.
     pub fn poll_output(&mut self) -> Option<BatchOutput> {
         self.outputs.pop_front()
     }
@@ -219,7 +231,8 @@ impl Batches {
         self.release(None);
     }
 
-    /// Rules BATCH-3 and BATCH-4.
+    /// Delivers queued messages whose batches are available, and drops outlines that cannot wait any longer
+    /// (rules BATCH-3 and BATCH-4).
     fn release(&mut self, timer: Option<Millis>) {
         for (from, Peer { held, .. }) in &mut self.peers {
             while let Some((deadline, outline)) = held.pop_front() {

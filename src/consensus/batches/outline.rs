@@ -1,6 +1,7 @@
-//! A proposal without the commands that its receiver has, and the way back (rules BATCH-2, BATCH-3).
+//! Converts a proposal to an outline, which omits commands that the receiver already has, and back again
+//! (rules BATCH-2, BATCH-3).
 //!
-//! Nobody signs an outline. Invariant: a block that is put together keeps the limits of one that is decoded.
+//! Outlines are not signed. Invariant: a reassembled block is subject to the same limits as a decoded block.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
@@ -18,33 +19,33 @@ use crate::{
 };
 use quorate_types::Digest;
 
-/// What replicas say to each other about batches.
+/// A replica-to-replica message of the batch protocol.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum BatchMessage {
-    /// A proposal that names batches.
+    /// A proposal that references batches by digest.
     Outline(Box<Outline>),
-    /// Asks for the whole proposal (rule BATCH-4).
+    /// A request for the full proposal (rule BATCH-4).
     Missing {
-        /// Its block's view and height.
+        /// The view and height of the proposed block.
         slot: Slot,
-        /// The batches that did not come.
+        /// The digests of the batches that did not arrive.
         #[borsh(deserialize_with = "one_a_command")]
         batches: Vec<Digest>,
     },
 }
 
-/// A proposal that names batches.
+/// A proposal in which runs of commands are replaced by references to batches.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Outline {
-    /// The proposal, whose block has only the commands that are in no run.
+    /// The proposal. Its block contains only the commands that no run covers.
     pub message: Message,
-    /// The runs, in the block's order.
+    /// The referenced runs of commands, in block order.
     #[borsh(deserialize_with = "one_a_command")]
     pub runs: Vec<Run>,
 }
 
 impl Outline {
-    /// A proposal without these runs of its commands.
+    /// Builds an outline by removing the commands in `runs` from a full proposal.
     pub(super) fn of(whole: &Message, runs: Vec<Run>) -> Self {
         let (commands, mut carried, mut next) = (commands_of(whole), Vec::new(), 0);
         for run in &runs {
@@ -59,7 +60,7 @@ impl Outline {
         self.runs.iter().map(|run| run.batch).filter(|batch| store.get(batch).is_none())
     }
 
-    /// The whole proposal; `None` when a run is out of order or out of bounds.
+    /// Reassembles the full proposal. Returns `None` if a run is out of order or out of bounds.
     pub(super) fn fill(self, store: &Store) -> Option<Message> {
         if self.runs.is_empty() {
             return Some(self.message);
@@ -78,7 +79,7 @@ impl Outline {
     }
 }
 
-/// The block that a message proposes, in any protocol.
+/// Returns the block that a message proposes, for any protocol.
 pub(super) fn proposed(message: &Message) -> Option<&Block> {
     let (Message::Proposal(Proposal { block, .. })
     | Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. }))) = message

@@ -1,7 +1,8 @@
-//! The batches that a replica keeps, and where a block's commands lie in them (rule BATCH-1).
+//! Stores a replica's batches and locates a block's commands in them (rule BATCH-1).
 //!
-//! Only a few commands of each batch are indexed, its *anchors*; a run is found by one of them and then followed both ways. Invariant: a
-//! submitter's batches push out only its own.
+//! Only a few commands of each batch, its *anchors*, are indexed. A run is found through an anchor and then
+//! extended in both directions. Invariant: a submitter's batches can only evict batches from the same
+//! submitter.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -15,22 +16,24 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex};
 
-/// The distance between anchors: a shorter run from the middle of a batch may be missed, and is carried then.
+/// The number of bytes between anchors. A shorter run from the middle of a batch may be missed, in which case
+/// it is sent inline.
 const ANCHOR_BYTES: usize = 32 * 1024;
 
-/// How long a batch is kept that no block ends, as one that came after its commit: longer than the longest view.
+/// How long a batch is kept if no committed block removes it, for example because it arrived after the
+/// commit. This is longer than the longest view.
 const LIFETIME: Millis = Millis::from_secs(10);
 
-/// Commands that follow each other both in a batch and in a block.
+/// A sequence of commands that are consecutive both in a batch and in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Run {
-    /// The place of the first one in the block.
+    /// The index of the run's first command in the block.
     pub at: u16,
-    /// The batch.
+    /// The digest of the batch that contains the commands.
     pub batch: Digest,
-    /// The place of the first one in the batch.
+    /// The index of the run's first command in the batch.
     pub first: u16,
-    /// How many they are.
+    /// The number of commands in the run.
     pub count: u16,
 }
 
@@ -48,10 +51,10 @@ struct Batch {
     anchors: Vec<Digest>,
 }
 
-/// What is kept of one submitter.
+/// The batches stored for one submitter, and their total size.
 #[derive(Debug, Default)]
 struct Account {
-    /// Oldest first, each with the end of its life.
+    /// The expiry time and digest of each batch, oldest first.
     batches: VecDeque<(Millis, Digest)>,
     commands: usize,
     bytes: usize,
@@ -61,7 +64,7 @@ struct Account {
 pub(super) struct Store {
     least_bytes: usize,
     batches: BTreeMap<Digest, Batch>,
-    /// By a command's digest: the first batch that had it, and its place there.
+    /// Maps an anchor command's digest to the first batch that contained it and its index in that batch.
     anchors: BTreeMap<Digest, (Digest, usize)>,
     accounts: BTreeMap<ReplicaIndex, Account>,
 }
@@ -98,7 +101,8 @@ impl Store {
         self.trim(now);
     }
 
-    /// The runs of a block's commands, in order, each with its batch's submitter.
+    /// Finds the runs of a block's commands that match stored batches. Returns them in block order, each with
+    /// the batch's submitter.
     pub(super) fn runs(&self, commands: &[Command]) -> Vec<(ReplicaIndex, Run)> {
         let commands = &commands[..commands.len().min(u16::MAX.into())];
         let short = |number| u16::try_from(number).expect("neither blocks nor batches are longer");
@@ -122,7 +126,7 @@ impl Store {
         runs
     }
 
-    /// Drops the batches that end in these committed commands.
+    /// Drops the batches whose last command is among these committed commands.
     pub(super) fn forget(&mut self, now: Millis, committed: &[Command]) {
         for (_, run) in self.runs(committed) {
             if self.get(&run.batch).is_some_and(|batch| batch.len() == run.in_batch().end) {

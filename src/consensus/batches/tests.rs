@@ -1,4 +1,4 @@
-//! A submitter, a leader and a peer, with messages handed over by hand.
+//! Tests with a submitter, a leader and a peer. Messages are delivered manually.
 
 use proptest::{collection::vec, prelude::*};
 use std::{ops::Range, sync::Arc};

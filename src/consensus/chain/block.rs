@@ -1,5 +1,4 @@
-//! Blocks and their payloads. A block is immutable; its identity is a digest that never covers
-//! signature bytes.
+//! Blocks and their payloads. A block is immutable. Its ID is a digest that never covers signature bytes.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{collections::BTreeMap, sync::Arc};
@@ -15,13 +14,13 @@ use quorate_types::{Digest, Height, ReplicaIndex, View};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Payload {
     commands: Vec<Command>,
-    /// For each command whose body an earlier one has: the place of the first that has it.
+    /// Maps the index of each command with a duplicate body to the index of the first command with that body.
     repeats: BTreeMap<usize, usize>,
     size_bytes: usize,
 }
 
 impl Payload {
-    /// A payload of these commands. The caller keeps within the limits: see [`crate::limits`].
+    /// Creates a payload from commands. The caller must respect the limits in [`crate::limits`].
     #[must_use]
     pub fn new(mut commands: Vec<Command>) -> Self {
         compact(&mut commands);
@@ -31,25 +30,25 @@ impl Payload {
         Self { commands, repeats, size_bytes }
     }
 
-    /// The commands, in order.
+    /// Returns the commands in order.
     #[must_use]
     pub fn commands(&self) -> &[Command] {
         &self.commands
     }
 
-    /// Whether there is none.
+    /// Returns whether the payload has no commands.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// How many bytes the commands have, equal bodies counted once, as they are carried.
+    /// Returns the total size of the commands. Identical bodies count once, as on the wire.
     #[must_use]
     pub const fn size_bytes(&self) -> usize {
         self.size_bytes
     }
 
-    /// The digest that a block's identity covers.
+    /// Returns the digest of the commands, which is part of the block's ID.
     #[must_use]
     pub fn digest(&self) -> Digest {
         digest_of_all(&self.commands)
@@ -57,7 +56,8 @@ impl Payload {
 }
 
 fn repeated_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
-    // Large blocks seldom have any, and sorting numbers shows that in a tenth of a map's time.
+    // Large blocks rarely contain duplicates. Sorting digest prefixes rules them out in a tenth of the time
+    // that a map takes.
     let mut words: Vec<_> = commands.iter().map(|command| command.body_digest().first_words()[0]).collect();
     words.sort_unstable();
     if words.windows(2).all(|pair| pair[0] != pair[1]) {
@@ -96,7 +96,7 @@ impl BorshDeserialize for Payload {
         }
         let bodies: Vec<(Digest, Arc<[u8]>)> =
             bodies.into_iter().map(|body| (Digest::of(&body), Arc::from(body))).collect();
-        // Only the encoding that `serialize` writes is taken: distinct bodies, in the order of first use.
+        // Only accept the canonical encoding that `serialize` writes: distinct bodies, in order of first use.
         let mut used = 0;
         let mut commands = Vec::with_capacity(rows.len());
         for (head, place) in rows {
@@ -119,8 +119,8 @@ impl BorshDeserialize for Payload {
     }
 }
 
-/// A list as borsh writes it, refused before it is read when it claims more items than there may be: a small item
-/// costs far more than its bytes.
+/// Reads a borsh-encoded list, and rejects it up front if its length prefix exceeds `most`. A small item uses
+/// far more memory than its encoded size.
 pub(crate) fn bounded_list<T: BorshDeserialize, R: io::Read>(
     reader: &mut R,
     most: usize,
@@ -132,7 +132,7 @@ pub(crate) fn bounded_list<T: BorshDeserialize, R: io::Read>(
     (0..claimed).map(|_| T::deserialize_reader(reader)).collect()
 }
 
-/// A block (rule HS-B1).
+/// A block of commands in the consensus chain (rule HS-B1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     height: Height,
@@ -143,25 +143,25 @@ pub struct Block {
     id: BlockId,
 }
 
-/// What a block's identity covers: whoever is shown it knows where the block belongs without the block.
+/// The fields that a block's ID covers. The header is enough to locate the block in the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Header {
     /// The block's height.
     pub height: Height,
-    /// The view it was proposed in.
+    /// The view in which the block was proposed.
     pub view: View,
-    /// Who proposed it.
+    /// The replica that proposed the block.
     pub proposer: ReplicaIndex,
-    /// The block before it.
+    /// The ID of the parent block.
     pub parent: BlockId,
-    /// The view of that one's certificate.
+    /// The view of the parent block's certificate.
     pub justify_view: View,
-    /// The digest of its commands.
+    /// The digest of the block's commands.
     pub payload: Digest,
 }
 
 impl Header {
-    /// The identity of the block that has it.
+    /// Returns the ID of the block with this header.
     #[must_use]
     pub fn id(&self) -> BlockId {
         Digest::of_value(self)
@@ -169,8 +169,8 @@ impl Header {
 }
 
 impl Block {
-    /// A block on top of the one that `justify` certifies. Cluster and epoch are bound by the chain, which
-    /// begins at their own genesis.
+    /// Creates a child of the block that `justify` certifies. The block is bound to a cluster and epoch
+    /// through its ancestors, because each chain starts at a distinct genesis.
     #[must_use]
     pub fn new(view: View, proposer: ReplicaIndex, justify: QuorumCertificate, payload: Payload) -> Self {
         let height = justify.height.next();
@@ -179,7 +179,7 @@ impl Block {
         block
     }
 
-    /// What its identity covers.
+    /// Returns the header, which holds the fields that the block's ID covers.
     #[must_use]
     pub fn header(&self) -> Header {
         Header {
@@ -192,49 +192,50 @@ impl Block {
         }
     }
 
-    /// Its identity.
+    /// Returns the block's ID.
     #[must_use]
     pub const fn id(&self) -> BlockId {
         self.id
     }
 
-    /// Its distance from genesis.
+    /// Returns the block's distance from genesis.
     #[must_use]
     pub const fn height(&self) -> Height {
         self.height
     }
 
-    /// The view it was proposed in.
+    /// Returns the view in which the block was proposed.
     #[must_use]
     pub const fn view(&self) -> View {
         self.view
     }
 
-    /// Who proposed it.
+    /// Returns the replica that proposed the block.
     #[must_use]
     pub const fn proposer(&self) -> ReplicaIndex {
         self.proposer
     }
 
-    /// The block before it.
+    /// Returns the ID of the parent block.
     #[must_use]
     pub const fn parent(&self) -> BlockId {
         self.justify.block
     }
 
-    /// The certificate of the block before it.
+    /// Returns the certificate of the parent block.
     #[must_use]
     pub const fn justify(&self) -> &QuorumCertificate {
         &self.justify
     }
 
-    /// Its commands.
+    /// Returns the block's commands.
     #[must_use]
     pub const fn payload(&self) -> &Payload {
         &self.payload
     }
 
-    /// The same block with another quorum's bytes of the same certificate; the identity does not change.
+    /// Replaces the parent certificate with an equivalent one signed by another quorum. The block's ID does
+    /// not change.
     #[must_use]
     pub(crate) fn with_justify(mut self, justify: QuorumCertificate) -> Self {
         debug_assert!(justify.same_statement(&self.justify), "another certificate");
@@ -242,7 +243,7 @@ impl Block {
         self
     }
 
-    /// How many bytes its commands have.
+    /// Returns the total size of the block's commands.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.payload.size_bytes()
@@ -259,7 +260,7 @@ impl BorshSerialize for Block {
 }
 
 impl BorshDeserialize for Block {
-    /// The identity is computed again: bytes cannot claim one.
+    /// Recomputes the block's ID, so that the sender cannot forge it.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let view = View::deserialize_reader(reader)?;
         let proposer = ReplicaIndex::deserialize_reader(reader)?;

@@ -1,8 +1,8 @@
-//! Commands, and how they lie in memory.
+//! Commands and their memory layout.
 //!
-//! The commands of a batch stay in the bytes in which they came, their *page*. That spares each its copy and its allocations, and keeps
-//! the digests that are looked at together next to each other. Invariant: after [`compact`], a list of commands is at least half of
-//! each page that it keeps alive.
+//! The commands of a batch stay in the buffer in which they were received, called a *page*. This avoids a
+//! copy and allocations per command, and keeps digests that are accessed together adjacent in memory.
+//! Invariant: after [`compact`], a list of commands uses at least half of each page that it keeps alive.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use bytes::Bytes;
@@ -11,10 +11,11 @@ use std::{collections::BTreeSet, fmt, ops::Range, sync::Arc};
 use crate::limits::{MAX_COMMAND_BYTES, MAX_GOSSIP_COMMANDS};
 use quorate_types::{Digest, Hasher};
 
-/// The bytes of a length, in borsh.
+/// The size of a borsh length prefix.
 const LENGTH_BYTES: usize = 4;
 
-/// A command: two byte strings without meaning here. Equal bodies are carried once per block.
+/// A command to be ordered. It has a head and a body, both opaque to consensus. Identical bodies are sent
+/// once per block.
 #[derive(Clone)]
 pub struct Command(Stored);
 
@@ -47,7 +48,7 @@ struct Digests {
 }
 
 impl Page {
-    /// The commands whose heads and bodies lie at these places.
+    /// Creates commands whose heads and bodies are the given ranges of `bytes`.
     fn commands(
         bytes: Bytes,
         places: Vec<(Range<usize>, Range<usize>)>,
@@ -72,22 +73,22 @@ impl Digests {
     }
 }
 
-/// A command that is not taken.
+/// The reason why a command is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
-    /// It is larger than any command may be.
+    /// The command exceeds the maximum command size.
     #[error("the command has {got} bytes; at most {MAX_COMMAND_BYTES} are allowed")]
     TooLarge {
-        /// Its size.
+        /// The command's size in bytes.
         got: usize,
     },
 }
 
 impl Command {
-    /// A command of a head of its own and a body that others may share.
+    /// Creates a command from a head and a body. Several commands may share the same body.
     ///
     /// # Errors
-    /// [`CommandError::TooLarge`].
+    /// Returns [`CommandError::TooLarge`] if the command exceeds the size limit.
     pub fn new(head: impl Into<Arc<[u8]>>, body: impl Into<Arc<[u8]>>) -> Result<Self, CommandError> {
         let (head, body) = (head.into(), body.into());
         check_size(head.len() + body.len())?;
@@ -95,10 +96,11 @@ impl Command {
         Ok(Self::with_body_digest(head, body, body_digest))
     }
 
-    /// Commands of these heads and bodies, in one piece of memory: for many small ones that is much cheaper than [`Self::new`].
+    /// Creates commands from `(head, body)` pairs in one shared buffer. For many small commands this is much
+    /// cheaper than [`Self::new`].
     ///
     /// # Errors
-    /// [`CommandError::TooLarge`].
+    /// Returns [`CommandError::TooLarge`] if a command exceeds the size limit.
     pub fn many(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
         let parts = || parts.iter().map(|(head, body)| (head.as_ref(), body.as_ref()));
         let mut bytes = Vec::with_capacity(parts().map(|(head, body)| head.len() + body.len()).sum());
@@ -121,7 +123,7 @@ impl Command {
         }
     }
 
-    /// The submitter's part.
+    /// Returns the head, which is the part specific to the submitter.
     #[must_use]
     pub fn head(&self) -> &[u8] {
         match &self.0 {
@@ -130,7 +132,7 @@ impl Command {
         }
     }
 
-    /// The part that may be shared.
+    /// Returns the body, which other commands may share.
     #[must_use]
     pub fn body(&self) -> &[u8] {
         match &self.0 {
@@ -139,19 +141,20 @@ impl Command {
         }
     }
 
-    /// SHA-256 of the body. Whoever looks for equal bodies compares these: thousands of commands may share megabytes.
+    /// Returns the SHA-256 of the body. Compare these to find identical bodies, because thousands of commands
+    /// may share a body of several megabytes.
     #[must_use]
     pub fn body_digest(&self) -> Digest {
         self.digests().body
     }
 
-    /// SHA-256 of the body's digest and the head: the command's identity.
+    /// Returns the command's ID: the SHA-256 of the body's digest and the head.
     #[must_use]
     pub fn digest(&self) -> Digest {
         self.digests().command
     }
 
-    /// How many bytes it has.
+    /// Returns the combined size of the head and body.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.head().len() + self.body().len()
@@ -160,7 +163,7 @@ impl Command {
 
 impl PartialEq for Command {
     fn eq(&self, other: &Self) -> bool {
-        // Most that are compared are clones, whose memory need not be read.
+        // Most comparisons are between clones, for which a pointer check avoids reading memory.
         std::ptr::eq(self.digests(), other.digests()) || self.digest() == other.digest()
     }
 }
@@ -187,13 +190,13 @@ impl BorshDeserialize for Command {
     }
 }
 
-/// SHA-256 of the commands' digests, in order.
+/// Returns the SHA-256 of the commands' digests, in order.
 pub(crate) fn digest_of_all(commands: &[Command]) -> Digest {
     let digests: Vec<_> = commands.iter().map(|command| *command.digest().as_bytes()).collect();
     Digest::of(digests.as_flattened())
 }
 
-/// The commands of a batch, from the whole of its bytes as borsh writes them; `None` for anything else.
+/// Decodes a borsh-encoded batch of commands. Returns `None` unless `bytes` is exactly one valid batch.
 #[must_use]
 pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
     let number_at = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
@@ -209,7 +212,8 @@ pub fn read_batch(bytes: Bytes) -> Option<Vec<Command>> {
     (end == bytes.len()).then(|| Page::commands(bytes, places))?.ok()
 }
 
-/// Copies commands out of the pages of which they are less than half. Otherwise a peer could have a page kept for each byte.
+/// Copies commands out of any page of which they use less than half. Otherwise a peer could keep a whole page
+/// alive with a one-byte command.
 pub(crate) fn compact(commands: &mut [Command]) {
     let follows = |one: &Command, next: &Command| match (&one.0, &next.0) {
         (Stored::InPage(page, row), Stored::InPage(same, later)) => Arc::ptr_eq(page, same) && row < later,
@@ -230,7 +234,7 @@ pub(crate) fn compact(commands: &mut [Command]) {
     }
 }
 
-/// Returns the memory that these commands keep alive, with the whole of each page.
+/// Returns the memory that these commands keep alive, counting each page in full.
 pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usize {
     let mut pages = BTreeSet::new();
     let held = |command: &Command| match &command.0 {
@@ -241,7 +245,7 @@ pub(crate) fn held_bytes<'a>(commands: impl Iterator<Item = &'a Command>) -> usi
     commands.map(held).sum()
 }
 
-/// The memory of so many commands in a page.
+/// Returns the memory used by a page with `bytes` bytes of data and `commands` commands.
 pub const fn weight(bytes: usize, commands: usize) -> usize {
     bytes + commands * size_of::<Row>()
 }

@@ -1,4 +1,4 @@
-//! What is ordered: commands, the blocks that carry them, and the tree of blocks.
+//! The data that consensus orders: commands, the blocks that contain them, and the block tree.
 
 pub(super) mod block;
 pub(super) mod command;

@@ -1,7 +1,8 @@
-//! The block tree: committed blocks end in one tip, uncommitted ones grow from it.
+//! The block tree. Committed blocks form a chain that ends at the tip, and uncommitted blocks branch from the
+//! tip.
 //!
-//! Invariant: the committed chain only grows, by direct parents, each height once, but where it begins at a
-//! certified checkpoint.
+//! Invariant: the committed chain only grows, one direct child at a time, and each height is committed once.
+//! The only exception is a jump to a certified checkpoint.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -16,12 +17,12 @@ use crate::{
 };
 use quorate_types::{Committee, Height, ReplicaIndex, View};
 
-/// A committed block with a certificate of it.
+/// A committed block and its quorum certificate.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CommittedBlock {
-    /// The block.
+    /// The committed block.
     pub block: Arc<Block>,
-    /// A quorum's votes for it.
+    /// A quorum's votes for the block.
     pub certificate: QuorumCertificate,
 }
 
@@ -31,7 +32,7 @@ pub(crate) struct BlockTree {
     committed_id: BlockId,
     committed_view: View,
     recent: VecDeque<CommittedBlock>,
-    /// Bytes of the commands in `recent`.
+    /// The total size of the commands in `recent`.
     recent_bytes: usize,
     uncommitted: BTreeMap<BlockId, Arc<Block>>,
 }
@@ -61,7 +62,7 @@ impl BlockTree {
         self.committed_view
     }
 
-    /// An uncommitted block, or one of the newest committed ones.
+    /// Looks up a block among the uncommitted and the recently committed blocks.
     pub(crate) fn get(&self, id: BlockId) -> Option<&Arc<Block>> {
         self.uncommitted.get(&id).or_else(|| self.recent_block(id).map(|committed| &committed.block))
     }
@@ -70,17 +71,18 @@ impl BlockTree {
         self.recent.iter().rev().find(|committed| committed.block.id() == id)
     }
 
-    /// The lowest committed height in memory; one above the tip when there is none.
+    /// Returns the lowest committed height in memory, or the height above the tip if no committed block is in
+    /// memory.
     pub(crate) fn lowest_in_memory(&self) -> Height {
         self.recent.front().map_or_else(|| self.committed_height.next(), |committed| committed.block.height())
     }
 
-    /// The newest committed blocks above a height, lowest first.
+    /// Returns the committed blocks in memory above `height`, lowest first.
     pub(crate) fn recent_above(&self, height: Height) -> impl Iterator<Item = &CommittedBlock> {
         self.recent.iter().filter(move |committed| committed.block.height() > height)
     }
 
-    /// A certificate for a block: that of a child in the tree, or the one it was committed with.
+    /// Returns a certificate for a block, taken from a child in the tree or from the block's commit.
     pub(crate) fn certificate_of(&self, id: BlockId) -> Option<&QuorumCertificate> {
         self.uncommitted
             .values()
@@ -97,8 +99,8 @@ impl BlockTree {
         self.uncommitted.insert(block.id(), block);
     }
 
-    /// The blocks from above the committed tip up to this one, lowest first; `None` when an ancestor is
-    /// missing or the block does not descend from the tip.
+    /// Returns the blocks after the committed tip up to and including `id`, lowest first. Returns `None` if
+    /// an ancestor is missing or the block does not descend from the tip.
     pub(crate) fn path(&self, id: BlockId) -> Option<Vec<Arc<Block>>> {
         let mut path = Vec::new();
         let mut at = id;
@@ -111,7 +113,7 @@ impl BlockTree {
         Some(path)
     }
 
-    /// The commands of all uncommitted blocks with their proposers, for a replica that starts again.
+    /// Returns the commands of all uncommitted blocks with their proposers. Used after a restart.
     pub(crate) fn uncommitted_commands(&self) -> Vec<(ReplicaIndex, Command)> {
         self.uncommitted
             .values()
@@ -121,7 +123,7 @@ impl BlockTree {
             .collect()
     }
 
-    /// Moves the tip to a block that is committed and not here, with all below it.
+    /// Moves the tip to a committed block that is not stored locally, skipping all blocks up to it.
     pub(crate) fn begin_at(&mut self, height: Height, view: View, id: BlockId) {
         assert!(height > self.committed_height, "the committed chain only grows");
         (self.committed_height, self.committed_view, self.committed_id) = (height, view, id);
@@ -130,7 +132,8 @@ impl BlockTree {
         self.uncommitted.retain(|_, block| block.height() > height);
     }
 
-    /// Gives up the committed blocks up to a height below the newest one: nobody is served them any more.
+    /// Drops committed blocks up to `height`, except for the newest one. They can no longer be served to
+    /// peers.
     pub(crate) fn forget_through(&mut self, height: Height) {
         while self.recent.len() > 1
             && self.recent.front().is_some_and(|oldest| oldest.block.height() <= height)
@@ -145,7 +148,7 @@ impl BlockTree {
         }
     }
 
-    /// The uncommitted blocks, lowest first.
+    /// Returns the uncommitted blocks, lowest first.
     pub(crate) fn uncommitted(&self) -> Vec<Arc<Block>> {
         let above = |block: &&Arc<Block>| block.height() > self.committed_height;
         let mut blocks: Vec<_> = self.uncommitted.values().filter(above).cloned().collect();
@@ -153,17 +156,17 @@ impl BlockTree {
         blocks
     }
 
-    /// The newest committed block.
+    /// Returns the ID of the newest committed block.
     pub(crate) const fn committed_id(&self) -> BlockId {
         self.committed_id
     }
 
-    /// The certificate of the newest committed block, if that is in memory.
+    /// Returns the certificate of the newest committed block, if it is in memory.
     pub(crate) fn tip_certificate(&self) -> Option<&QuorumCertificate> {
         self.recent.back().map(|committed| &committed.certificate)
     }
 
-    /// Moves the tip to the next block of the path.
+    /// Commits `block`, which must be a child of the tip, and makes it the new tip.
     pub(crate) fn commit(&mut self, block: Arc<Block>, certificate: QuorumCertificate) -> CommittedBlock {
         assert_eq!(block.parent(), self.committed_id, "a committed block's parent is the tip");
         assert_eq!(block.height(), self.committed_height.next(), "heights rise by one");
@@ -174,7 +177,8 @@ impl BlockTree {
         self.recent_bytes += block.size_bytes();
         let committed = CommittedBlock { block, certificate };
         self.recent.push_back(committed.clone());
-        // The newest one stays whatever its size: the next block's parent and its certificate are asked for.
+        // Always keep the newest block, whatever its size. It is needed as the next block's parent, along
+        // with its certificate.
         while self.recent.len() > 1
             && (self.recent.len() > COMMITTED_BLOCKS_IN_MEMORY
                 || self.recent_bytes > COMMITTED_BYTES_IN_MEMORY)
@@ -184,13 +188,14 @@ impl BlockTree {
         committed
     }
 
-    /// Drops the uncommitted blocks that are not among these.
+    /// Drops the uncommitted blocks that are not in `open`.
     pub(crate) fn keep(&mut self, open: &BTreeSet<BlockId>) {
         let height = self.committed_height;
         self.uncommitted.retain(|id, block| block.height() > height && open.contains(id));
     }
 
-    /// Drops what can never be committed any more, and past the bound what `keep` does not build on.
+    /// Drops blocks that can no longer be committed. If the tree is still too large, keeps only `keep` and
+    /// its ancestors.
     pub(crate) fn prune(&mut self, keep: BlockId) {
         let height = self.committed_height;
         self.uncommitted.retain(|_, block| block.height() > height);
@@ -212,14 +217,14 @@ mod tests {
     use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, View};
     use std::sync::Arc;
 
-    /// Commits a chain of blocks of so many bytes each, and gives how many stay in memory.
+    /// Commits `blocks` blocks of `block_bytes` bytes each, and returns how many stay in memory.
     fn kept_of(blocks: u64, block_bytes: usize) -> usize {
         let key = SecretKey::from_seed(&[1; 32]).public();
         let committee = Committee::new(Digest::of(b"test"), Epoch::new(1), vec![key]).expect("one key");
         let mut tree = BlockTree::new(&committee);
         let mut justify = QuorumCertificate::genesis(&committee);
         for number in 1..=blocks {
-            // A single command may not be as large as the block.
+            // Use two commands, because a single command cannot be as large as a block.
             let half = [vec![0; block_bytes / 2], vec![1; block_bytes - block_bytes / 2]];
             let commands = half.map(|body| Command::new(Vec::new(), body).expect("small"));
             let payload = Payload::new(commands.to_vec());

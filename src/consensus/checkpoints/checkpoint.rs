@@ -1,8 +1,8 @@
-//! Checkpoints: signed statements about the state after a committed block, and certificates of them (rules CONS-K1,
-//! CONS-K2). Decoding gives unverified values.
+//! Checkpoints: signed statements about the state after a committed block, and their certificates (rules
+//! CONS-K1, CONS-K2). Decoded values are unverified.
 //!
-//! It neither decides what is signed nor when. Invariant: nothing that a receiver uses stays outside what was
-//! signed.
+//! This module does not decide what to sign or when. Invariant: every field that a receiver uses is covered
+//! by a signature.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -12,21 +12,22 @@ use crate::voting::certificate::{
 };
 use quorate_types::{Committee, Height, Protocol, ReplicaIndex, Signature, StatementKind, View};
 
-/// What is said at a checkpoint: the state after a committed block.
+/// Identifies a committed block and the application state after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Checkpoint {
     /// The block's height.
     pub height: Height,
     /// The block's view.
     pub view: View,
-    /// The block.
+    /// The block's ID.
     pub block: BlockId,
-    /// The application's state after it.
+    /// The application state after the block.
     pub state: SnapshotId,
 }
 
 impl Checkpoint {
-    /// Whether this is a certificate of its block. In PBFT a block may have been decided in a later view than its own.
+    /// Returns whether `qc` certifies this checkpoint's block. In PBFT, a block may be decided in a later
+    /// view than it was proposed in.
     pub(crate) fn is_on(&self, qc: &QuorumCertificate, committee: &Committee) -> bool {
         let same_view = qc.view == self.view || committee.protocol() == Protocol::Pbft && qc.view > self.view;
         same_view && (qc.height, qc.block) == (self.height, self.block)
@@ -37,14 +38,14 @@ pub(crate) fn checkpoint_statement(committee: &Committee, checkpoint: &Checkpoin
     statement(committee, StatementKind::Checkpoint, checkpoint)
 }
 
-/// One replica's statement (rule CONS-K1).
+/// One replica's signed vote for a checkpoint (rule CONS-K1).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CheckpointVote {
-    /// What it says.
+    /// The checkpoint that is voted for.
     pub checkpoint: Checkpoint,
-    /// Who says it.
+    /// The replica that signed the vote.
     pub voter: ReplicaIndex,
-    /// Its signature.
+    /// The voter's signature over the checkpoint.
     pub signature: Signature,
 }
 
@@ -52,7 +53,7 @@ impl CheckpointVote {
     /// Checks the voter's signature.
     ///
     /// # Errors
-    /// [`CertificateError`] when it is not a member's.
+    /// Returns [`CertificateError`] if the vote is not signed by a committee member.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         let statement = checkpoint_statement(committee, &self.checkpoint);
         check_signature(committee, self.voter, &statement, &self.signature)?;
@@ -60,21 +61,22 @@ impl CheckpointVote {
     }
 }
 
-/// A quorum's equal statements (rule CONS-K2). Its identity is the checkpoint, never its bytes.
+/// A quorum of votes for the same checkpoint (rule CONS-K2). It is identified by the checkpoint, never by its
+/// encoded bytes.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CheckpointCertificate {
-    /// What they say.
+    /// The certified checkpoint.
     pub checkpoint: Checkpoint,
-    /// Their signatures by signer, in ascending order.
+    /// The signatures, in ascending order of signer.
     pub signatures: Vec<(ReplicaIndex, Signature)>,
 }
 
 impl CheckpointCertificate {
-    /// Checks the signatures of a quorum of distinct members. The state that an epoch begins with needs none: its committee
-    /// is founded on it.
+    /// Checks that a quorum of distinct members signed the checkpoint. An epoch's initial state needs no
+    /// signatures, because it is part of the committee's definition.
     ///
     /// # Errors
-    /// [`CertificateError`] says what is wrong.
+    /// Returns [`CertificateError`] if the signers or a signature are invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         if self.checkpoint.view == View::ZERO {
             let genesis =
@@ -94,17 +96,19 @@ impl CheckpointCertificate {
     }
 }
 
-/// A checkpoint that a quorum certified, with a certificate of its block: all that is needed to begin there.
+/// A certified checkpoint and the certificate of its block. Together they let a replica start from that
+/// block.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct StableCheckpoint {
-    /// The quorum's statements about the state.
+    /// A quorum's votes for the state.
     pub certificate: CheckpointCertificate,
     /// The quorum's votes for the block.
     pub qc: QuorumCertificate,
 }
 
 impl StableCheckpoint {
-    /// The state that an epoch after the first begins with (rules CONS-E1 and CONS-E3); `None` for the first.
+    /// Returns the checkpoint of an epoch's initial state (rules CONS-E1 and CONS-E3), or `None` for the
+    /// first epoch.
     #[must_use]
     pub fn genesis(committee: &Committee) -> Option<Verified<Self>> {
         let state = SnapshotId::of_origin(committee.origin()?);
@@ -114,22 +118,22 @@ impl StableCheckpoint {
         Some(Verified::vouch(Self { certificate, qc }))
     }
 
-    /// What was certified.
+    /// Returns the certified checkpoint.
     #[must_use]
     pub const fn checkpoint(&self) -> &Checkpoint {
         &self.certificate.checkpoint
     }
 
-    /// Its height.
+    /// Returns the checkpoint's height.
     #[must_use]
     pub const fn height(&self) -> Height {
         self.certificate.checkpoint.height
     }
 
-    /// Checks both certificates, and that they are of one block.
+    /// Checks that both certificates are valid and refer to the same block.
     ///
     /// # Errors
-    /// [`CertificateError`] says what is wrong.
+    /// Returns [`CertificateError`] if a certificate is invalid or the blocks differ.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         if !self.checkpoint().is_on(&self.qc, committee) {
             return Err(CertificateError::AnotherBlock);
@@ -142,7 +146,7 @@ impl StableCheckpoint {
 
 #[cfg(any(test, feature = "testing"))]
 impl StableCheckpoint {
-    /// What replicas with these keys, the first of the committee, sign for a checkpoint.
+    /// Signs a checkpoint and its block with `keys`, which must belong to the first members of the committee.
     pub fn signed(committee: &Committee, checkpoint: Checkpoint, keys: &[quorate_types::SecretKey]) -> Self {
         let Checkpoint { height, view, block, .. } = checkpoint;
         let sign = |statement: Vec<u8>| {

@@ -1,7 +1,7 @@
-//! What a replica says at last in an epoch that it closes, because the quorum is lost (rule CONS-E4).
+//! A replica's final statement in an epoch that it closes because the quorum is lost (rule CONS-E4).
 //!
-//! It does not say whether the epoch is over: so many closings do that the others are no quorum. Invariant: a closing that
-//! verifies names a block that a quorum has voted for.
+//! A single statement does not end the epoch. The epoch ends once so many replicas have closed it that the
+//! rest cannot form a quorum. Invariant: a verified statement refers to a block that a quorum has voted for.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -9,13 +9,14 @@ use super::checkpoint::CheckpointVote;
 use crate::voting::certificate::{CertificateError, QuorumCertificate, Verified};
 use quorate_types::{Committee, View};
 
-/// The view that a replica is silent up to in an epoch that it has closed: all of them.
+/// The view up to which a replica signs nothing once it has closed an epoch. It covers all views.
 pub const CLOSED: View = View::new(u64::MAX);
 
-/// One replica's newest committed block and the state after it.
+/// A replica's final statement when it closes an epoch: its newest committed block and the state after that
+/// block.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Closing {
-    /// Its statement about the state.
+    /// The replica's signed vote for the state.
     pub vote: CheckpointVote,
     /// The quorum's votes for the block.
     pub qc: QuorumCertificate,
@@ -25,7 +26,7 @@ impl Closing {
     /// Checks the replica's signature and the block's certificate.
     ///
     /// # Errors
-    /// [`CertificateError`] says what is wrong.
+    /// Returns [`CertificateError`] if either is invalid, or if they refer to different blocks.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         if !self.vote.checkpoint.is_on(&self.qc, committee) {
             return Err(CertificateError::AnotherBlock);

@@ -1,6 +1,7 @@
-//! Who carries the state in which an epoch ends into the next one (rule CONS-E2).
+//! The replicas that carry an epoch's final state into the next epoch (rule CONS-E2).
 //!
-//! Invariant: where [`Heirs`] are enough, an honest member of the next committee has the state, as long as no more than its f are faulty.
+//! Invariant: if enough [`Heirs`] have signed, an honest member of the next committee has the state, provided
+//! that at most f of its members are faulty.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +9,17 @@ use super::checkpoint::CheckpointCertificate;
 use crate::chain::tree::CommittedBlock;
 use quorate_types::{Committee, ReplicaIndex};
 
-/// How an epoch ends: with a block, and a certificate of the state after it that some of those who stay have signed.
+/// The conditions for ending an epoch: its last block, and the replicas of which enough must certify the
+/// state after that block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
-    /// The block.
+    /// The last block of the epoch.
     pub last: CommittedBlock,
-    /// Those who stay.
+    /// The replicas that remain in the next committee.
     pub heirs: Heirs,
 }
 
-/// The replicas that take part in the next epoch, too, and how many of them must have the state.
+/// The replicas that are also in the next epoch's committee, and how many of them must have the final state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heirs {
     members: BTreeSet<ReplicaIndex>,
@@ -25,14 +27,14 @@ pub struct Heirs {
 }
 
 impl Heirs {
-    /// Those of a committee who are in the next one.
+    /// Returns the members of `committee` that are also in `next`.
     #[must_use]
     pub fn of(committee: &Committee, next: &Committee) -> Self {
         let stays = committee.iter().filter(|(_, key)| next.place_of(key).is_some());
         Self { members: stays.map(|(place, _)| place).collect(), needed: next.size().one_honest() }
     }
 
-    /// Whether enough of them have signed.
+    /// Returns whether enough of these replicas have signed the certificate.
     #[must_use]
     pub fn have_signed(&self, certificate: &CheckpointCertificate) -> bool {
         let signers = certificate.signatures.iter().filter(|(signer, _)| self.members.contains(signer));

@@ -1,4 +1,4 @@
-//! Checkpoints of the application state, and the last checkpoint that ends an epoch.
+//! Checkpoints of the application state, including the final checkpoint of an epoch.
 
 pub(super) mod checkpoint;
 pub(super) mod closing;

@@ -1,7 +1,8 @@
-//! Snapshots: an application's state as bytes in chunks, each of which is proven alone against one root.
+//! Snapshots: application state split into chunks, each of which can be verified independently against a
+//! Merkle root.
 //!
-//! It knows nothing of what the bytes mean. Invariant: a [`SnapshotId`] names chunks and bytes within
-//! [`crate::limits`], and a [`ProvenChunk`] that is taken is the certified chunk of that place.
+//! The bytes are opaque to this module. Invariant: the chunk and byte counts of a [`SnapshotId`] are within
+//! [`crate::limits`], and an accepted [`ProvenChunk`] is the certified chunk at that index.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use crate::limits::{MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_CHUNKS, SNAPSHOT_CHUNK_BYTES};
 use quorate_types::{Digest, Height, InclusionProof, MerkleTree, Origin, leaf_hash};
 
-/// What identifies a snapshot: it is signed in a checkpoint.
+/// Identifies a snapshot by its Merkle root and size. Checkpoints sign this value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
 pub struct SnapshotId {
     root: Digest,
@@ -18,31 +19,32 @@ pub struct SnapshotId {
 }
 
 impl SnapshotId {
-    /// The Merkle tree hash over the chunks (RFC 9162, section 2.1.1).
+    /// Returns the Merkle tree hash of the chunks (RFC 9162, section 2.1.1).
     #[must_use]
     pub const fn root(&self) -> Digest {
         self.root
     }
 
-    /// How many chunks there are.
+    /// Returns the number of chunks.
     #[must_use]
     pub const fn chunks(&self) -> u32 {
         self.chunks
     }
 
-    /// How many bytes all chunks have together.
+    /// Returns the total size of all chunks.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The state that an epoch begins with.
+    /// Returns the ID of an epoch's initial state.
     #[must_use]
     pub const fn of_origin(origin: &Origin) -> Self {
         Self { root: origin.root, chunks: origin.chunks, bytes: origin.bytes }
     }
 
-    /// Where the next epoch begins, when this is the state at the last height of one.
+    /// Returns the origin of the next epoch, given that this is the state at `height`, the last height of the
+    /// current epoch.
     #[must_use]
     pub const fn ends_at(self, height: Height) -> Origin {
         Origin { height, leap: 0, root: self.root, chunks: self.chunks, bytes: self.bytes }
@@ -50,7 +52,7 @@ impl SnapshotId {
 }
 
 impl BorshDeserialize for SnapshotId {
-    /// Refuses more chunks or bytes than a snapshot may have.
+    /// Rejects an ID whose chunk or byte count exceeds the snapshot limits.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (root, chunks, bytes) = BorshDeserialize::deserialize_reader(reader)?;
         if chunks > MAX_SNAPSHOT_CHUNKS || bytes > MAX_SNAPSHOT_BYTES {
@@ -61,7 +63,7 @@ impl BorshDeserialize for SnapshotId {
     }
 }
 
-/// A state that is larger than any snapshot.
+/// The error returned when a state exceeds the snapshot size limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a state of {bytes} bytes in {chunks} chunks is larger than a snapshot may be: {MAX_SNAPSHOT_BYTES} bytes in {MAX_SNAPSHOT_CHUNKS} chunks"
@@ -71,7 +73,7 @@ pub struct SnapshotTooLarge {
     bytes: u64,
 }
 
-/// An application's state in chunks. A copy shares them.
+/// Application state split into chunks. Clones share the chunks.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Snapshot {
     chunks: Vec<Arc<[u8]>>,
@@ -79,26 +81,27 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The snapshot of a state's canonical bytes, cut into chunks of [`SNAPSHOT_CHUNK_BYTES`].
+    /// Creates a snapshot by splitting a state's canonical bytes into chunks of [`SNAPSHOT_CHUNK_BYTES`].
     ///
     /// # Errors
-    /// [`SnapshotTooLarge`].
+    /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.
     pub fn of(bytes: &[u8]) -> Result<Self, SnapshotTooLarge> {
         Self::cut(bytes, SNAPSHOT_CHUNK_BYTES)
     }
 
-    /// As [`Self::of`], with chunks of another size, which all replicas must share.
+    /// Creates a snapshot like [`Self::of`], but with a custom chunk size. All replicas must use the same
+    /// size.
     ///
     /// # Errors
-    /// [`SnapshotTooLarge`].
+    /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.
     pub fn cut(bytes: &[u8], chunk_bytes: usize) -> Result<Self, SnapshotTooLarge> {
         Self::of_chunks(bytes.chunks(chunk_bytes.clamp(1, SNAPSHOT_CHUNK_BYTES)).map(Arc::from).collect())
     }
 
-    /// The snapshot of chunks that were cut before.
+    /// Creates a snapshot from existing chunks.
     ///
     /// # Errors
-    /// [`SnapshotTooLarge`].
+    /// Returns [`SnapshotTooLarge`] if the chunks exceed the snapshot limits.
     pub fn of_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         let too_large = SnapshotTooLarge { chunks: chunks.len(), bytes };
@@ -111,19 +114,19 @@ impl Snapshot {
         Ok(Self { chunks, id: SnapshotId { root: tree.root(), chunks: count, bytes } })
     }
 
-    /// What identifies it.
+    /// Returns the snapshot's ID.
     #[must_use]
     pub const fn id(&self) -> SnapshotId {
         self.id
     }
 
-    /// Its chunks, in order.
+    /// Returns the chunks in order.
     #[must_use]
     pub fn chunks(&self) -> &[Arc<[u8]>] {
         &self.chunks
     }
 
-    /// The state's bytes.
+    /// Concatenates the chunks into the state's bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.chunks.concat()
@@ -136,17 +139,17 @@ impl std::fmt::Debug for Snapshot {
     }
 }
 
-/// A chunk on its way, with the proof of its place.
+/// A snapshot chunk with its Merkle inclusion proof, as sent to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize)]
 pub struct ProvenChunk {
-    /// Its bytes.
+    /// The chunk's contents.
     pub bytes: Arc<[u8]>,
-    /// That it stands at its place under the snapshot's root.
+    /// The proof that the chunk is at its index in the snapshot's Merkle tree.
     pub proof: InclusionProof,
 }
 
 impl ProvenChunk {
-    /// Whether this is the chunk of that place of the snapshot.
+    /// Returns whether this is the chunk at index `place` of the snapshot.
     #[must_use]
     pub fn is_chunk_of(&self, snapshot: &SnapshotId, place: u32) -> bool {
         let (place, chunks) = (u64::from(place), u64::from(snapshot.chunks));
@@ -155,7 +158,7 @@ impl ProvenChunk {
 }
 
 impl BorshDeserialize for ProvenChunk {
-    /// Refuses more bytes than a chunk may have.
+    /// Rejects a chunk that exceeds the maximum chunk size.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let bytes = Vec::<u8>::deserialize_reader(reader)?;
         if bytes.len() > SNAPSHOT_CHUNK_BYTES {

@@ -1,8 +1,9 @@
-//! Checkpoints on their way: which heights are due, what the application said of them, whose statements are here,
-//! which certificates wait to be compared, and when the own statement is said again (rules CONS-K1, CONS-K2).
+//! Tracks checkpoints in progress (rules CONS-K1, CONS-K2): the heights that are due, the local state at
+//! each, the votes received, the certificates not yet compared with the local state, and when to resend the
+//! local vote.
 //!
-//! It signs nothing and sends nothing. Invariant: what is kept is bounded by the committee's size and
-//! [`crate::limits`], and a checkpoint is settled once, each higher than the one before.
+//! The tracker does not sign or send anything. Invariants: its memory is bounded by the committee size and
+//! [`crate::limits`]. Each checkpoint becomes stable at most once, in increasing order of height.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,23 +25,24 @@ use quorate_types::{CommitteeSize, Height, Millis, ReplicaIndex, View};
 pub(crate) struct Checkpoints {
     size: CommitteeSize,
     interval: u64,
-    /// Committed heights at which a checkpoint is due and not settled yet.
+    /// The committed heights at which a checkpoint is due but not yet stable.
     due: BTreeMap<Height, Due>,
-    /// The newest statements of each replica, this one among them.
+    /// The newest checkpoint votes of each replica, including this one.
     votes: BTreeMap<ReplicaIndex, BTreeMap<Height, Verified<CheckpointVote>>>,
-    /// Certificates that were not compared with the own state yet.
+    /// Certificates that have not yet been compared with the local state.
     certified: BTreeMap<Height, Verified<CheckpointCertificate>>,
     stable: Option<Verified<StableCheckpoint>>,
-    /// Whose statement about the stable height was heard.
+    /// The replicas whose vote for the stable height has been received.
     heard: BTreeSet<ReplicaIndex>,
-    /// At which height the application last began at another state than its own.
+    /// The height at which the application last replaced its state with a snapshot.
     installed: Height,
-    /// The highest height at which another state was certified than the own, until the application began at one above it.
+    /// The highest height at which the certified state differed from the local state. Cleared once a snapshot
+    /// at or above that height is installed.
     diverged: Option<Height>,
     resend: Option<Resend>,
 }
 
-/// The own newest statement, while no certificate of its height is here.
+/// The retransmission state of this replica's newest vote, while its height has no certificate.
 #[derive(Clone, Copy, Debug)]
 struct Resend {
     height: Height,
@@ -50,20 +52,21 @@ struct Resend {
 
 #[derive(Clone, Debug)]
 struct Due {
-    /// The block's.
+    /// The view of the checkpoint's block.
     view: View,
     qc: QuorumCertificate,
     state: Option<SnapshotId>,
-    /// Who must be among those who certify it, where the epoch ends.
+    /// At the end of an epoch, the replicas of which enough must sign the certificate.
     heirs: Option<Heirs>,
 }
 
-/// What comparing a certificate with the own state showed.
+/// The result of comparing a checkpoint certificate with the local state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Settled {
-    /// They are equal; whether the application must begin there all the same, for an earlier one was another.
+    /// The states match. The flag is set if the application must still install this checkpoint, because an
+    /// earlier one diverged.
     Stable(Verified<StableCheckpoint>, bool),
-    /// They are not.
+    /// The states differ. The second field is the local state.
     Diverged(Verified<StableCheckpoint>, SnapshotId),
 }
 
@@ -83,12 +86,12 @@ impl Checkpoints {
         }
     }
 
-    /// The newest checkpoint whose certified state is the own one.
+    /// Returns the newest checkpoint whose certified state matches the local state.
     pub(crate) const fn stable(&self) -> Option<&Verified<StableCheckpoint>> {
         self.stable.as_ref()
     }
 
-    /// How many heights, statements and certificates are kept.
+    /// Returns the numbers of stored heights, votes and certificates.
     #[cfg(test)]
     pub(crate) fn kept(&self) -> (usize, usize, usize) {
         (self.due.len(), self.votes.values().map(BTreeMap::len).sum(), self.certified.len())
@@ -98,20 +101,20 @@ impl Checkpoints {
         self.stable.as_ref().map_or(Height::ZERO, |stable| stable.get().height())
     }
 
-    /// Whether a checkpoint of this height may still be settled. That of an epoch's last height is where the application says
-    /// (rule CONS-E2), so peers may speak of any.
+    /// Returns whether a checkpoint at `height` can still become stable. Peers may vote for any height,
+    /// because the application chooses an epoch's last height (rule CONS-E2).
     fn is_open(&self, height: Height) -> bool {
         self.interval > 0 && height > self.stable_height()
     }
 
-    /// A block was committed.
+    /// Records a committed block, and schedules a checkpoint if its height is a multiple of the interval.
     pub(crate) fn committed(&mut self, committed: &CommittedBlock) {
         if committed.block.height().number().is_multiple_of(self.interval) {
             self.await_state(committed);
         }
     }
 
-    /// The application names its state after this block.
+    /// Schedules a checkpoint at this block, for which the application will supply its state.
     pub(crate) fn await_state(&mut self, committed: &CommittedBlock) {
         let (height, view) = (committed.block.height(), committed.block.view());
         if self.is_open(height) {
@@ -121,7 +124,7 @@ impl Checkpoints {
         }
     }
 
-    /// The epoch ends with a committed block (rule CONS-E2).
+    /// Schedules the final checkpoint of the epoch (rule CONS-E2).
     pub(crate) fn await_end(&mut self, end: EpochEnd) {
         let height = end.last.block.height();
         self.await_state(&end.last);
@@ -131,15 +134,16 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a certificate for its height can be the one that counts there.
+    /// Returns whether a certificate has the signers required at its height. This only restricts the final
+    /// checkpoint of an epoch.
     fn is_enough(&self, certificate: &CheckpointCertificate) -> bool {
         let due = self.due.get(&certificate.checkpoint.height);
         due.and_then(|due| due.heirs.as_ref()).is_none_or(|heirs| heirs.have_signed(certificate))
     }
 
-    /// The application names its state after a committed block: the statement to sign. `None` when no checkpoint is
-    /// due at that height, its state was named before, or the application does not know yet that it begins at another
-    /// state than the one that it was at.
+    /// Records the application state after a committed block, and returns the checkpoint to sign. Returns
+    /// `None` if no checkpoint is due at `height`, its state is already recorded, or the application has not
+    /// yet installed the latest snapshot.
     pub(crate) fn state_at(
         &mut self,
         height: Height,
@@ -154,7 +158,7 @@ impl Checkpoints {
         Some(Checkpoint { height, view: due.view, block: due.qc.block, state })
     }
 
-    /// Whether a statement is new, so that it is worth a verification.
+    /// Returns whether a vote is new and therefore worth verifying.
     pub(crate) fn wants(&self, vote: &CheckpointVote) -> bool {
         let height = vote.checkpoint.height;
         let kept = self.votes.get(&vote.voter);
@@ -166,7 +170,7 @@ impl Checkpoints {
             && (known.is_some_and(|known| known.get() != vote) || known.is_none() && is_newer)
     }
 
-    /// Counts a statement that is wanted.
+    /// Counts a vote for which `wants` returned `true`.
     pub(crate) fn count(&mut self, vote: Verified<CheckpointVote>) -> Counted {
         let height = vote.get().checkpoint.height;
         let kept = self.votes.entry(vote.get().voter).or_default();
@@ -181,12 +185,12 @@ impl Checkpoints {
         Counted::Yes
     }
 
-    /// The statement that is kept of a replica at a height.
+    /// Returns a replica's stored vote for a height.
     pub(crate) fn vote_of(&self, voter: ReplicaIndex, height: Height) -> Option<&CheckpointVote> {
         self.votes.get(&voter)?.get(&height).map(Verified::get)
     }
 
-    /// Makes the certificate of a height once a quorum says the same.
+    /// Creates the certificate for a height once a quorum has voted for the same checkpoint.
     fn certify(&mut self, height: Height) {
         let mut equal: BTreeMap<&Checkpoint, Vec<&CheckpointVote>> = BTreeMap::new();
         for vote in self.votes.values().filter_map(|kept| kept.get(&height)) {
@@ -196,7 +200,7 @@ impl Checkpoints {
         let Some((checkpoint, votes)) = equal.into_iter().find(|(_, votes)| votes.len() >= quorum) else {
             return;
         };
-        // Where an epoch ends, it counts who has signed.
+        // At the end of an epoch it matters which replicas signed, so include all signatures.
         let most =
             if self.due.get(&height).is_some_and(|due| due.heirs.is_some()) { votes.len() } else { quorum };
         let signatures = votes.iter().take(most).map(|vote| (vote.voter, vote.signature)).collect();
@@ -204,7 +208,7 @@ impl Checkpoints {
         self.keep_certificate(Verified::vouch(certificate));
     }
 
-    /// Whether a certificate for this height says something new.
+    /// Returns whether a certificate for this height is still needed.
     pub(crate) fn wants_certificate(&self, height: Height) -> bool {
         let known = self.certified.get(&height);
         self.is_open(height) && known.is_none_or(|known| !self.is_enough(known.get()))
@@ -218,19 +222,21 @@ impl Checkpoints {
         }
     }
 
-    /// At which height the application last began at another state than its own.
+    /// Returns the height at which the application last replaced its state with a snapshot.
     pub(crate) const fn installed(&self) -> Height {
         self.installed
     }
 
-    /// The application begins at another state: what it named before counts no more.
+    /// Records that the application installs the snapshot at `height`, and discards the states that it
+    /// reported earlier.
     pub(crate) fn begin_at(&mut self, height: Height) {
         self.installed = height;
         self.diverged = self.diverged.filter(|diverged| *diverged > height);
         self.due.values_mut().for_each(|due| due.state = None);
     }
 
-    /// Whether the own statement about this height is to be sent again now: so often, while no certificate is here.
+    /// Returns whether to resend this replica's vote for `height` now. The vote is resent a limited number of
+    /// times while there is no certificate.
     pub(crate) fn resends(&mut self, height: Height, now: Millis) -> bool {
         if self.due.get(&height).is_none_or(|due| due.state.is_none()) {
             self.resend = None;
@@ -252,18 +258,19 @@ impl Checkpoints {
         }
     }
 
-    /// When it is to be sent again.
+    /// Returns when the vote should next be resent.
     pub(crate) fn resend_deadline(&self) -> Option<Millis> {
         self.resend.filter(|resend| resend.sent < MAX_CHECKPOINT_RESENDS).map(|resend| resend.due)
     }
 
-    /// Whether a replica that says something of this height lacks the stable checkpoint: it is behind, or says it again.
+    /// Returns whether a peer that voted for `height` lacks the stable checkpoint, because it is behind or is
+    /// repeating its vote.
     pub(crate) fn lacks_stable(&mut self, from: ReplicaIndex, height: Height) -> bool {
         let stable = self.stable_height();
         height < stable || height == stable && stable > Height::ZERO && !self.heard.insert(from)
     }
 
-    /// Compares the lowest certificate that can be with the own state at its height.
+    /// Compares the lowest certificate for which the local state is known with that state.
     pub(crate) fn settle(&mut self) -> Option<Settled> {
         let comparable = self.certified.iter().find_map(|(height, certificate)| {
             let due = self.due.get(height).filter(|_| self.is_enough(certificate.get()))?;
@@ -282,7 +289,7 @@ impl Checkpoints {
         Some(Settled::Stable(stable, self.diverged.is_some()))
     }
 
-    /// This checkpoint is the newest one; nothing at or below it is open any more.
+    /// Makes this the newest stable checkpoint, and drops everything at or below its height.
     pub(crate) fn settle_at(&mut self, stable: Verified<StableCheckpoint>) {
         let height = stable.get().height();
         if height <= self.stable_height() {
@@ -299,7 +306,7 @@ impl Checkpoints {
     }
 }
 
-/// Drops the lowest heights past the bound.
+/// Drops the lowest heights until at most `most` entries remain.
 fn keep_newest<T>(map: &mut BTreeMap<Height, T>, most: usize) {
     while map.len() > most {
         map.pop_first();

@@ -1,6 +1,7 @@
-//! Finds the peers that have stopped voting, for the status.
+//! Detects peers that have stopped voting, for display in the status.
 //!
-//! This is a local observation, and an honest restart looks the same. So nothing is reported or agreed from it.
+//! This is a local observation, and an honest restart looks the same. So it is never included in reports or
+//! in the replicated state.
 
 use crate::voting::slot::Slot;
 use quorate_types::{Millis, ReplicaIndex};
@@ -13,7 +14,7 @@ const VOTE_DELAY: Millis = Millis::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Attendance {
-    /// By place.
+    /// The missed votes of each replica, by replica index.
     missed: Vec<Option<Missed>>,
 }
 
@@ -22,9 +23,11 @@ pub(crate) struct Attendance {
 struct Missed {
     first: Slot,
     first_at: Millis,
-    /// When a later slot was missed too. One proves nothing: a replica that learns a decision before its proposal does not vote on it.
+    /// When the peer also missed a later slot. A single miss proves nothing, because a replica that receives
+    /// a decision before the proposal does not vote on it.
     second_at: Option<Millis>,
-    /// Whether this replica has given a view up since, and the peer has not. Without a quorum, no later slot comes.
+    /// Whether this replica has since abandoned a view and the peer has not. Without a quorum, there is no
+    /// later slot to miss.
     has_view_failed: bool,
 }
 
@@ -47,24 +50,26 @@ impl Attendance {
         }
     }
 
-    /// Records a peer's vote. An old one that is sent again changes nothing.
+    /// Records a peer's vote. A retransmitted old vote has no effect.
     pub(crate) fn voted(&mut self, peer: ReplicaIndex, slot: Slot) {
         self.missed.get_mut(peer.as_usize()).and_then(|missed| missed.take_if(|missed| missed.first <= slot));
     }
 
-    /// Records that this replica gives its view up.
+    /// Records that this replica has abandoned its view.
     pub(crate) fn view_failed(&mut self) {
         self.missed.iter_mut().flatten().for_each(|missed| missed.has_view_failed = true);
     }
 
-    /// Records that a peer gives a view up. That excuses one missed vote, because the proposal may not have reached it.
+    /// Records that a peer has abandoned a view. This excuses one missed vote, because the proposal may not
+    /// have reached the peer.
     pub(crate) fn gave_up(&mut self, peer: ReplicaIndex) {
         self.missed
             .get_mut(peer.as_usize())
             .and_then(|missed| missed.take_if(|missed| missed.second_at.is_none()));
     }
 
-    /// Forgets what a peer missed while its link was down. The status has shown that as an outage.
+    /// Clears the votes that a peer missed while its connection was down. The status has already shown that
+    /// period as an outage.
     pub(crate) fn reconnected(&mut self, peer: ReplicaIndex) {
         self.missed.get_mut(peer.as_usize()).and_then(Option::take);
     }

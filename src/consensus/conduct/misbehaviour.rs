@@ -1,10 +1,13 @@
-//! The witness: of what replicas sign about views it keeps the newest few statements, and sees when two of one
-//! replica contradict each other, or a proposal's signature covers a certificate that does not verify.
+//! Detects provable misbehaviour. Keeps the most recent signed consensus statements, and produces evidence
+//! when two statements from one replica conflict or when a signed proposal contains an invalid certificate.
 //!
-//! It judges no more than that: whoever is shown the evidence verifies it. Invariants: evidence holds only what its
-//! offender's own signatures cover (CONS-Y3), so nobody can be incriminated by bytes that others put beside them; an honest
-//! replica signs at most one statement of a kind for a view (HS-V1, HS-B3, HS-P3) and sends the stored bytes again (HS-R1), so
-//! equal statements are never evidence; what is kept is bounded, and so is what one replica's offences give.
+//! The recipient of the evidence verifies it independently. Invariants:
+//!
+//! - Evidence contains only bytes that the offender signed (CONS-Y3), so a replica cannot be framed with
+//!   bytes that others attach.
+//! - An honest replica signs at most one statement of each kind per view (HS-V1, HS-B3, HS-P3) and
+//!   retransmits the stored bytes (HS-R1), so identical statements are never evidence.
+//! - The number of stored statements and the amount of evidence per offender are bounded.
 
 use borsh::BorshSerialize;
 use std::{
@@ -27,26 +30,28 @@ use quorate_types::{
     StatementKind, View, statement_bytes,
 };
 
-/// Of how many views before the current one, and in PBFT of how many heights on either side of the newest decided one, statements are
-/// kept: what contradicts them comes with the certificates of the next views, within some round trips.
+/// How many views before the current one statements are kept for. In PBFT, also how many heights on either
+/// side of the newest decided height. Conflicting statements arrive with the certificates of the next views,
+/// within a few round trips.
 const WITNESSED: u64 = 8;
 
-/// How many offences of one kind by one replica are told: the first proves all that the others would.
+/// The maximum number of offences reported per replica and kind. The first report already proves the
+/// misbehaviour.
 pub(crate) const MAX_TOLD: usize = 4;
 
-/// After this long, as many are told again (rule CONS-Y4).
+/// The interval after which the limit on reported offences resets (rule CONS-Y4).
 const TOLD_AGAIN_AFTER: Millis = Millis::from_secs(60);
 
-/// The kinds of offences.
+/// A kind of provable misbehaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Offence {
-    /// Two statements of this kind for one slot.
+    /// Two different statements of this kind for one slot.
     Contradiction(StatementKind),
-    /// A proposal on a certificate that does not verify.
+    /// A proposal that contains an invalid certificate.
     InvalidCertificate,
 }
 
-/// One replica's statement about a slot: of each kind an honest one signs at most one.
+/// A replica's signed statement about a slot. An honest replica signs at most one of each kind per slot.
 #[derive(Clone, Debug)]
 pub(crate) struct Spoken {
     kind: StatementKind,
@@ -56,12 +61,12 @@ pub(crate) struct Spoken {
     signature: Signature,
 }
 
-/// Whether a statement's signature was checked already.
+/// Whether a statement's signature has already been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Checked {
-    /// It verifies.
+    /// The signature is valid.
     Yes,
-    /// It is checked when it would be evidence.
+    /// The signature is only verified if the statement would become evidence.
     No,
 }
 
@@ -77,7 +82,7 @@ impl Spoken {
         Self { kind, slot, signer, body, signature }
     }
 
-    /// A vote of this kind.
+    /// Creates a statement from a vote of the given kind.
     pub(crate) fn vote(kind: StatementKind, vote: &Vote) -> Self {
         let Vote { view, height, block, voter, signature } = vote;
         Self::new(kind, Slot::of(kind, *view, *height), *voter, &(view, height, block), *signature)
@@ -95,7 +100,7 @@ impl Spoken {
         Self::new(StatementKind::Timeout, Slot::view(*view), *sender, &(view, high_qc.view), *signature)
     }
 
-    /// The votes of this kind in a certificate.
+    /// Returns a statement of the given kind for each vote in a quorum certificate.
     pub(crate) fn votes(kind: StatementKind, qc: &QuorumCertificate) -> impl Iterator<Item = Self> {
         let slot = Slot::of(kind, qc.view, qc.height);
         qc.signatures.iter().map(move |(signer, signature)| {
@@ -103,7 +108,7 @@ impl Spoken {
         })
     }
 
-    /// The timeouts in a certificate.
+    /// Returns a statement for each timeout in a timeout certificate.
     pub(crate) fn timeouts(tc: &TimeoutCertificate) -> impl Iterator<Item = Self> {
         tc.timeouts.iter().map(|timeout| {
             let said = (tc.view, timeout.high_qc_view);
@@ -117,19 +122,19 @@ impl Spoken {
     }
 }
 
-/// What this replica has heard others sign.
+/// Stores the statements that replicas have recently signed, and detects conflicts between them.
 #[derive(Clone)]
 pub(crate) struct Witness {
     committee: Arc<Committee>,
-    /// The first statement of each replica and kind that was heard for a slot.
+    /// The first statement received for each slot, replica and kind.
     heard: BTreeMap<Slot, BTreeMap<(ReplicaIndex, StatementKind), Spoken>>,
-    /// For which slots an offence was told.
+    /// The slots for which each offence of each replica has been reported.
     told: BTreeMap<(ReplicaIndex, Offence), BTreeSet<Slot>>,
-    /// When these are forgotten.
+    /// When the record of reported offences is cleared.
     renews: Option<Millis>,
 }
 
-/// Without what it has heard: that decides nothing a replica signs or commits.
+/// Omits the stored statements, because they do not affect what a replica signs or commits.
 impl fmt::Debug for Witness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Witness").finish_non_exhaustive()
@@ -141,7 +146,7 @@ impl Witness {
         Self { committee, heard: BTreeMap::new(), told: BTreeMap::new(), renews: None }
     }
 
-    /// Makes room for further offences once a minute.
+    /// Resets the limit on reported offences once a minute.
     pub(crate) fn renew(&mut self, now: Millis) {
         if self.renews.take_if(|renews| *renews <= now).is_some() {
             self.told.clear();
@@ -150,18 +155,18 @@ impl Witness {
         }
     }
 
-    /// How many statements are kept: for each of few slots at most three a replica.
+    /// Returns the number of stored statements. There are at most three per replica for each of a few slots.
     pub(crate) fn len(&self) -> usize {
         self.heard.values().map(BTreeMap::len).sum()
     }
 
-    /// Forgets the slots far from this one.
+    /// Drops the statements for slots that are far from `current`.
     pub(crate) fn enter(&mut self, current: Slot) {
         self.heard.retain(|slot, _| is_near(*slot, current));
     }
 
-    /// Hears a statement, and says what it proves together with an earlier one of the same replica. One that was not
-    /// checked is kept by nobody.
+    /// Records a statement, and returns evidence if it conflicts with an earlier one from the same replica.
+    /// Unverified statements are never stored.
     pub(crate) fn hear(&mut self, current: Slot, spoken: Spoken, checked: Checked) -> Option<Evidence> {
         if !is_near(spoken.slot, current) {
             return None;
@@ -188,7 +193,8 @@ impl Witness {
         Some(Evidence::contradiction(signer, first, second))
     }
 
-    /// A proposal whose own signature verifies, and whose certificates do not, or give its signer no right to it.
+    /// Returns evidence for a validly signed proposal whose certificates are invalid or do not entitle the
+    /// signer to propose.
     pub(crate) fn invalid_certificate(&mut self, proposal: &Proposal) -> Option<Evidence> {
         let spoken = Spoken::proposal(proposal);
         let (offender, slot) = (spoken.signer, spoken.slot);
@@ -197,7 +203,8 @@ impl Witness {
         }
         let certificates = proposal.certificates_bytes();
         if certificates.len() > MAX_CERTIFICATES_BYTES {
-            // No evidence holds as much, and what is not told must not stand in the way of what can be.
+            // This is too large for evidence. Do not mark it as reported, so that it cannot block offences
+            // that can be reported.
             return None;
         }
         self.told.entry((offender, Offence::InvalidCertificate)).or_default().insert(slot);
@@ -205,7 +212,7 @@ impl Witness {
         Some(Evidence::InvalidCertificate { offender, proposal, certificates })
     }
 
-    /// Two checkpoints of one replica for one height, each of which verifies.
+    /// Returns evidence for two conflicting, verified checkpoint votes from one replica for the same height.
     pub(crate) fn second_checkpoint(
         &mut self,
         first: &CheckpointVote,
@@ -230,7 +237,7 @@ impl Witness {
     }
 }
 
-/// Whether statements about the slot are kept in the current one.
+/// Returns whether `slot` is close enough to `current` for its statements to be kept.
 fn is_near(slot: Slot, current: Slot) -> bool {
     let (view, height) = (slot.view.number(), slot.height.number());
     slot.view <= current.view.next()

@@ -1,4 +1,4 @@
-//! Watching peers: evidence of equivocation, and counts of behaviour that no signature proves.
+//! Monitors peers: collects evidence of equivocation, and counts behaviour that signatures cannot prove.
 
 mod attendance;
 pub(super) mod misbehaviour;

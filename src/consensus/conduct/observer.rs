@@ -1,6 +1,8 @@
-//! The observer: it counts what peers do that no signature proves (rules CONS-O1 to CONS-O3).
+//! Counts peer behaviour that signatures cannot prove, such as late or withheld votes (rules CONS-O1 to
+//! CONS-O3).
 //!
-//! It judges nobody, and nothing that the replica signs or commits depends on it. Invariant: what it keeps is bounded.
+//! The observer only counts. Nothing that the replica signs or commits depends on it. Invariant: its memory
+//! is bounded.
 
 use std::{collections::VecDeque, fmt};
 
@@ -10,31 +12,33 @@ use quorate_types::{
     CommitteeSize, ConductCounter, ConductCounts, Millis, ReplicaIndex, StatementKind, View,
 };
 
-/// For how many of its own votes the peers' are awaited at once. Under load these are a sample, the same for all peers.
+/// The maximum number of local votes for which the peers' matching votes are awaited at once. Under load this
+/// is a sample, which is the same for all peers.
 const MAX_ROUNDS: usize = 32;
 
-/// How many of each peer's newest votes are remembered, which may be ahead of the own ones: a window of PBFT, in both phases.
+/// How many of each peer's newest votes are remembered, since they may arrive before the local vote. This
+/// covers both phases of one PBFT window.
 const REMEMBERED_VOTES: usize = 8;
 
-/// What a vote is given for.
+/// The phase and slot that a vote is cast for.
 pub(crate) type Ballot = (StatementKind, Slot);
 
-/// What this replica has seen of its peers since its start.
+/// The behaviour of peers that this replica has observed since it started.
 #[derive(Clone)]
 pub(crate) struct Observer {
     me: ReplicaIndex,
-    /// A vote that comes so long after the own one is withheld.
+    /// How long after the local vote a peer's missing vote counts as withheld.
     patience: Millis,
     counts: ConductCounts,
     turn: Turn,
-    /// Oldest first.
+    /// The voting rounds that are being timed, oldest first.
     rounds: VecDeque<Round>,
-    /// Each replica's newest votes, by place.
+    /// Each replica's newest votes, by replica index.
     votes: Vec<VecDeque<Ballot>>,
     pub(crate) attendance: Attendance,
 }
 
-/// Without its counts, by which models would tell equal replicas apart.
+/// Omits the counts, because model checkers would otherwise treat equivalent replicas as different states.
 impl fmt::Debug for Observer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Observer").finish_non_exhaustive()
@@ -43,15 +47,15 @@ impl fmt::Debug for Observer {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
-    /// No proposal is awaited.
+    /// The replica is not waiting for a proposal.
     Idle,
-    /// The proposal of this view is awaited since then.
+    /// The replica has been waiting for this view's proposal since the given time.
     Awaited(View, Millis),
-    /// This view was given up: what comes in it counts no more.
+    /// The replica abandoned this view, so a late proposal for it is not counted.
     Missed(View),
 }
 
-/// An own vote, and whose are still awaited for the same ballot.
+/// A vote cast by this replica, and the peers whose matching votes are still outstanding.
 #[derive(Clone)]
 struct Round {
     ballot: Ballot,
@@ -59,13 +63,13 @@ struct Round {
     awaited: Vec<ReplicaIndex>,
 }
 
-/// What the observer needs of a message.
+/// A received message, reduced to what the observer needs.
 #[derive(Clone, Copy)]
 pub(crate) enum Heard {
     Batch,
-    /// Its sender's own vote.
+    /// A vote cast by the message's sender.
     Vote(Ballot),
-    /// Its sender wants the next view.
+    /// The sender wants to move to the next view.
     GaveUp,
     Other,
 }
@@ -119,7 +123,7 @@ impl Observer {
         &self.counts
     }
 
-    /// Rule CONS-O1: a peer's message was handled, while views have this timer.
+    /// Counts a handled message from a peer (rule CONS-O1). `timer` is the current view timeout.
     pub(crate) fn hear(
         &mut self,
         (now, timer): (Millis, Millis),
@@ -155,7 +159,7 @@ impl Observer {
         }
     }
 
-    /// Rule CONS-O2: the replica has voted.
+    /// Starts timing the peers' votes after this replica has voted (rule CONS-O2).
     pub(crate) fn await_votes(&mut self, now: Millis, ballot: Ballot) {
         self.close_rounds(now);
         for (peer, votes) in (0..).map(ReplicaIndex::new).zip(&self.votes) {
@@ -185,7 +189,8 @@ impl Observer {
         votes.push_back(ballot);
     }
 
-    /// A round keeps its place for the whole time, so that good and bad ones are sampled alike.
+    /// Closes the rounds that have timed out, and counts their missing votes as withheld. Every round stays
+    /// open for the full timeout, so that fast and slow rounds are sampled equally.
     fn close_rounds(&mut self, now: Millis) {
         while let Some(round) = self.rounds.pop_front_if(|round| elapsed(round.since, now) >= self.patience) {
             for peer in round.awaited {
@@ -195,7 +200,7 @@ impl Observer {
         }
     }
 
-    /// Rule CONS-O3: whether the replica now waits for a proposal in this view.
+    /// Records whether the replica is now waiting for a proposal in `view` (rule CONS-O3).
     pub(crate) fn await_proposal(&mut self, now: Millis, view: View, is_waiting: bool) {
         self.turn = match self.turn {
             Turn::Missed(missed) if missed == view => return,
@@ -205,7 +210,7 @@ impl Observer {
         };
     }
 
-    /// Rule CONS-O3: a valid, new proposal came in a view with this timer.
+    /// Records a valid new proposal (rule CONS-O3). `timer` is the current view timeout.
     pub(crate) fn take_proposal(&mut self, (now, timer): (Millis, Millis), view: View, leader: ReplicaIndex) {
         let waited = match self.turn {
             Turn::Missed(missed) if missed == view => return,
@@ -216,7 +221,7 @@ impl Observer {
         self.count_turn(leader, is_late(waited, timer).then_some(ConductCounter::ProposalsLate));
     }
 
-    /// Rule CONS-O3: the replica gives the view up.
+    /// Records that the replica has abandoned `view` (rule CONS-O3).
     pub(crate) fn give_up(&mut self, view: View, leader: ReplicaIndex) {
         self.attendance.view_failed();
         if matches!(self.turn, Turn::Awaited(awaited, _) if awaited == view) {
@@ -254,7 +259,7 @@ mod tests {
         Observer::new(ReplicaIndex::new(0), CommitteeSize::new(4).expect("four"), TIMER)
     }
 
-    /// CONS-O2. A step is a time, a view, and whether the vote is the own one.
+    /// Tests CONS-O2. Each step is a time, a view, and whether the vote is this replica's.
     #[test]
     fn a_vote_is_timed_against_the_own_one_for_the_same_slot() {
         type Steps = &'static [(u64, u64, bool)];
@@ -284,7 +289,7 @@ mod tests {
         }
     }
 
-    /// CONS-O3.
+    /// Tests CONS-O3.
     #[test]
     fn a_turn_counts_once_as_timely_late_or_withheld() {
         let mut observer = observer();
@@ -304,7 +309,7 @@ mod tests {
         assert_eq!(counted.map(|counter| observer.counts().get(PEER, counter)), [3, 1, 1]);
     }
 
-    /// CONS-O1.
+    /// Tests CONS-O1.
     #[test]
     fn an_unsound_vote_counts_as_refused_and_not_as_a_vote() {
         let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::view(View::new(1))));

@@ -1,6 +1,7 @@
-//! The core: one replica's consensus by the protocol of its committee, as drivers and models hold it.
+//! The consensus core of one replica, used by drivers and by test models.
 //!
-//! It hands on and adds nothing. Invariant: a committee's core runs its committee's protocol, whatever its peers say.
+//! It only dispatches calls to the state machine of the committee's protocol. Invariant: a core always runs
+//! its committee's protocol, regardless of what peers send.
 
 #[cfg(test)]
 mod tests;
@@ -20,8 +21,10 @@ use crate::{
 };
 use quorate_types::{ConductCounts, Height, Millis, Protocol, ReplicaIndex, View};
 
-/// One replica's consensus. A copy is for models that ask what comes next; a driver runs one, for two of one key are
-/// two replicas that contradict each other.
+/// The consensus state machine of one replica.
+///
+/// Clone it only in test models that explore possible next steps. A driver must run a single instance,
+/// because two cores with the same key would equivocate.
 #[derive(Clone, Debug)]
 pub struct Core(ByProtocol);
 
@@ -31,7 +34,7 @@ enum ByProtocol {
     Pbft(Box<Machine<Pbft>>),
 }
 
-/// Does the same with whichever machine there is.
+/// Evaluates an expression on the core's state machine, whichever protocol it runs.
 macro_rules! with {
     ($core:expr, $machine:ident => $do:expr) => {
         match $core {
@@ -62,58 +65,62 @@ impl Core {
         }
     }
 
-    /// Takes one input at a time on the driver's monotonic clock.
+    /// Processes one input. `now` is the time on the driver's monotonic clock.
     ///
     /// # Errors
-    /// [`Rejected`] when the input is a peer's bad message or a command that finds no room. The state is then
-    /// as before, but for certificates in the message that did verify.
+    /// Returns [`Rejected`] if the input is an invalid peer message, or a command that does not fit in the
+    /// pending queue. The state is then unchanged, except that valid certificates in the message are still
+    /// applied.
     pub fn handle(&mut self, now: Millis, input: Input) -> Result<(), Rejected> {
         with!(&mut self.0, machine => machine.handle(now, input))
     }
 
-    /// The next thing to do, in order; `None` when all is done.
+    /// Returns the next action for the driver to perform, or `None` if there are no more.
     pub fn poll_output(&mut self) -> Option<Output> {
         with!(&mut self.0, machine => machine.poll_output())
     }
 
-    /// When to call [`Self::handle`] with [`Input::Timer`] at the latest; `None` while the replica rests.
+    /// Returns the deadline for calling [`Self::handle`] with [`Input::Timer`], or `None` while the replica
+    /// is idle.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Millis> {
         with!(&self.0, machine => machine.next_timeout())
     }
 
-    /// The current view.
+    /// Returns the current view.
     #[must_use]
     pub fn view(&self) -> View {
         with!(&self.0, machine => machine.view())
     }
 
-    /// The newest committed height.
+    /// Returns the height of the newest committed block.
     #[must_use]
     pub fn committed_height(&self) -> Height {
         with!(&self.0, machine => machine.committed_height())
     }
 
-    /// The highest certificate of a block, which in HotStuff-2 is also the lock.
+    /// Returns the highest known quorum certificate. In HotStuff-2 it is also the lock.
     #[must_use]
     pub fn high_qc(&self) -> &Verified<QuorumCertificate> {
         with!(&self.0, machine => machine.high_qc())
     }
 
-    /// How many commands wait to be committed.
+    /// Returns the number of commands that are waiting to be committed.
     #[must_use]
     pub fn pending_commands(&self) -> usize {
         with!(&self.0, machine => machine.pending_commands())
     }
 
-    /// Returns the bytes that the waiting commands need, and those that they keep alive. It walks all of them, so it is for tests.
+    /// Returns the bytes that the pending commands need, and the bytes that they keep allocated. For tests
+    /// only, because it scans every command.
     #[doc(hidden)]
     #[must_use]
     pub fn pending_memory(&self) -> (usize, usize) {
         with!(&self.0, machine => machine.pending.memory())
     }
 
-    /// What this replica has counted of its peers since its start (rules CONS-O1 to CONS-O3).
+    /// Returns the counters of peer behaviour that this replica has collected since it started (rules CONS-O1
+    /// to CONS-O3).
     #[must_use]
     pub fn observed(&self) -> &ConductCounts {
         with!(&self.0, machine => machine.observed())
@@ -125,57 +132,64 @@ impl Core {
         with!(&self.0, machine => machine.observer.attendance.not_voting(now))
     }
 
-    /// How much is kept of what peers and submitters sent.
+    /// Returns how many votes, blocks and commands from peers and submitters are held in memory.
     #[must_use]
     pub fn buffered(&self) -> Buffered {
         with!(&self.0, machine => machine.buffered())
     }
 
-    /// Whether there is anything to agree on (rules HS-I1 and PBFT-I1).
+    /// Returns whether the replica has work to agree on, as opposed to being idle (rules HS-I1 and PBFT-I1).
     #[must_use]
     pub fn is_awake(&self) -> bool {
         with!(&self.0, machine => machine.is_awake())
     }
 
-    /// The height that a certificate proves to exist above what is here, while a fetch goes on.
+    /// Returns the certified height that the replica is fetching blocks up to, or `None` if no fetch is in
+    /// progress.
     #[must_use]
     pub fn fetching(&self) -> Option<Height> {
         with!(&self.0, machine => machine.fetching())
     }
 
-    /// The view of a statement that this replica signed and its journal does not hold. The journal was lost or
-    /// is an older copy, so the replica signs nothing any more (rule CONS-R2).
+    /// Returns the view of a message that this replica signed but that is missing from its journal, if one
+    /// was seen.
+    ///
+    /// Such a message proves that the journal was lost or restored from an older copy, so the replica stops
+    /// signing (rule CONS-R2).
     #[must_use]
     pub fn forgotten(&self) -> Option<View> {
         with!(&self.0, machine => machine.forgotten())
     }
 
-    /// Whether this replica signs nothing (rules CONS-R2, CONS-R3).
+    /// Returns whether this replica has stopped signing, because its journal was lost or another process uses
+    /// its key (rules CONS-R2, CONS-R3).
     #[must_use]
     pub fn is_silent(&self) -> bool {
         with!(&self.0, machine => machine.is_silent())
     }
 
-    /// How far a state transfer has come, while there is one.
+    /// Returns the progress of the current state transfer, if there is one.
     #[must_use]
     pub fn transfer(&self) -> Option<TransferProgress> {
         with!(&self.0, machine => machine.transfer())
     }
 
-    /// The newest checkpoint whose certified state is this replica's own (rule CONS-K2).
+    /// Returns the newest certified checkpoint that matches this replica's own state (rule CONS-K2).
     #[must_use]
     pub fn stable_checkpoint(&self) -> Option<&StableCheckpoint> {
         with!(&self.0, machine => machine.stable_checkpoint())
     }
 
-    /// The height of the newest state that the application was told to begin at; zero before any. A state that it names
-    /// before it knows of that is not a state of this replica any more.
+    /// Returns the height of the newest checkpoint that the application was asked to load, or zero if there
+    /// is none.
+    ///
+    /// Any state that the application reports before loading that checkpoint is stale.
     #[must_use]
     pub fn installed(&self) -> Height {
         with!(&self.0, machine => machine.installed())
     }
 
-    /// The newest view in which this replica signed anything.
+    /// Returns the newest view in which this replica signed anything.
     #[must_use]
     pub fn signed_view(&self) -> View {
         self.signed_slot().view
@@ -187,8 +201,10 @@ impl Core {
         with!(&self.0, machine => machine.signed_slot())
     }
 
-    /// Closes the epoch, the application's state being this one (rule CONS-E4). What comes of it may leave once all outputs up to here are
-    /// durable. There is none where the journal was lost before: this replica does not know what it has signed.
+    /// Closes the epoch with `state` as the application's final state (rule CONS-E4).
+    ///
+    /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
+    /// lost earlier, because the replica then has no record of what it signed.
     pub fn close(&mut self, state: SnapshotId) -> Option<Closing> {
         with!(&mut self.0, machine => machine.close(state))
     }
@@ -210,34 +226,37 @@ impl Core {
     }
 }
 
-/// A replica that is being read back from its journal.
+/// A builder that restores a [`Core`] by replaying its journal.
 #[derive(Debug)]
 pub struct Recovery(Core);
 
 impl Recovery {
-    /// Begins with an empty past.
+    /// Starts recovery from an empty state.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self(Core::new(config))
     }
 
-    /// Takes the next record. A committed block is given back for the application to apply again.
+    /// Replays the next journal record. If it commits a block, returns that block for the application to
+    /// apply again.
     ///
     /// # Errors
-    /// [`RecoveryError`] when the record contradicts those before it.
+    /// Returns [`RecoveryError`] if the record contradicts earlier records.
     pub fn record(&mut self, record: Record) -> Result<Option<CommittedBlock>, RecoveryError> {
         with!(&mut self.0.0, machine => machine.record(record))
     }
 
-    /// Takes a whole base (rule CONS-K3): a record like any other, which lowers nothing.
+    /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it only advances the
+    /// state.
     ///
     /// # Errors
-    /// As [`Self::record`].
+    /// Fails in the same cases as [`Self::record`].
     pub(crate) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
         with!(&mut self.0.0, machine => machine.base(base))
     }
 
-    /// The replica, in the view that its journal ends in, with its own messages of that view to send again.
+    /// Returns the recovered core. It resumes in the journal's last view, and resends its own messages from
+    /// that view.
     #[must_use]
     pub fn finish(mut self) -> Core {
         with!(&mut self.0.0, machine => machine.finish());

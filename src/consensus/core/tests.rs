@@ -1,4 +1,5 @@
-//! Step tables for the core's rules: four replicas in one process, messages carried by hand.
+//! Step-by-step tests of the core's rules. The replicas run in one process, and the test delivers their
+//! messages.
 
 mod checkpoints;
 mod epochs;
@@ -53,7 +54,7 @@ fn config_by(protocol: Protocol, replicas: u16, place: u16) -> Config {
     }
 }
 
-/// What the proposal of a block without an entry certificate signs.
+/// Returns the bytes that the leader signs to propose `block` without a timeout certificate.
 fn proposal_bytes(committee: &Committee, block: &Block) -> Vec<u8> {
     let certificates = Digest::of(&certificates_bytes(block.justify(), None));
     proposal_statement(committee, block.view(), block.id(), certificates)
@@ -63,22 +64,23 @@ fn command(text: &str) -> Command {
     Command::new(text.as_bytes().to_vec(), Vec::new()).expect("small")
 }
 
-/// Replicas whose messages are all delivered at once, in order, but for those to or from the cut-off ones.
+/// An in-memory cluster that delivers messages instantly and in order, except to or from disconnected
+/// replicas.
 struct Cluster {
     protocol: Protocol,
     now: Millis,
     cores: Vec<Core>,
     journals: Vec<Vec<Record>>,
-    /// Who put out what.
+    /// The evidence emitted so far, with the index of the replica that emitted it.
     evidence: Vec<(u16, Evidence)>,
     commits: Vec<Vec<Digest>>,
     committed: Vec<Vec<CommittedBlock>>,
     stable: Vec<Vec<StableCheckpoint>>,
     diverged: Vec<Vec<StableCheckpoint>>,
     installed: Vec<Vec<Height>>,
-    /// At which checkpoints each was asked to begin anew.
+    /// For each replica, the checkpoint heights at which its application was asked to reload.
     reloads: Vec<Vec<Height>>,
-    /// What all replicas give chunks of.
+    /// The snapshot from which all replicas serve chunks.
     served: Option<Snapshot>,
     cut: Vec<u16>,
     wires: VecDeque<(ReplicaIndex, ReplicaIndex, Message)>,
@@ -150,7 +152,7 @@ impl Cluster {
                     self.installed[usize::from(from)].push(checkpoint.height());
                 }
                 Output::ServeFromJournal { to, request } => {
-                    // Below a stable checkpoint the journal's blocks are gone.
+                    // The journal no longer has the blocks below a stable checkpoint.
                     let said = match self.stable[usize::from(from)].last().cloned() {
                         Some(checkpoint) => {
                             Some(Message::Gone(Gone { asked: Asked::Blocks(request), checkpoint }))
@@ -189,13 +191,14 @@ impl Cluster {
         self.settle();
     }
 
-    /// Runs for so many milliseconds, without the messages that `is_lost` names by sender and receiver.
+    /// Runs the cluster for `millis` milliseconds, and drops the messages for which
+    /// `is_lost(from, to, message)` is true.
     fn run_losing(&mut self, millis: u64, is_lost: impl Fn(u16, u16, &Message) -> bool) {
         let end = self.now.plus(Millis::new(millis));
         loop {
             while let Some((from, to, message)) = self.wires.pop_front() {
                 if !is_lost(from.place(), to.place(), &message) {
-                    // A replica that has missed messages refuses later ones.
+                    // A replica that has missed messages may reject later ones.
                     let _ = self.give(to.place(), Input::Message { from, message });
                 }
             }
@@ -224,7 +227,7 @@ impl Cluster {
     }
 }
 
-/// Two chunks of a snapshot, from the one that is asked for on.
+/// Returns up to two chunks of `snapshot`, starting at the requested index.
 fn chunks_of(snapshot: &Snapshot, request: ChunkRequest) -> Chunks {
     let ChunkRequest { height, root, first } = request;
     let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
@@ -236,7 +239,8 @@ fn chunks_of(snapshot: &Snapshot, request: ChunkRequest) -> Chunks {
     Chunks { height, root, first, chunks: chunks.collect() }
 }
 
-/// The first committed block above the one that a peer has, certified by the next one's justification.
+/// Builds a fetch response with the first committed block above the requested height. The next block's
+/// justification certifies it.
 fn served_from(journal: &[Record], request: &BlockRequest) -> Option<Message> {
     let committed = |height: Height| {
         let id = journal.iter().find_map(|record| {
@@ -271,7 +275,7 @@ fn a_lone_command_commits_at_every_replica_and_then_all_rest() {
 
 #[test]
 fn commands_that_are_submitted_together_travel_together() {
-    // Replica 0 does not lead view 1, so it only spreads what it is given.
+    // Replica 0 does not lead view 1, so it only broadcasts the submitted commands.
     let mut core = Recovery::new(config(4, 0)).finish();
     let large = Command::new(vec![7; MAX_GOSSIP_BYTES], Vec::new()).expect("below the limit");
     for command in [command("one"), command("two"), large, command("three")] {
@@ -339,7 +343,7 @@ fn a_proposal_of_a_view_that_is_over_still_teaches_its_certificate() {
     assert_eq!(cluster.cores[3].high_qc().get().view, View::new(1));
 }
 
-/// CONS-D3.
+/// Tests how the block size limit adapts (rule CONS-D3).
 #[test]
 fn blocks_shrink_once_the_longest_views_fail_and_grow_with_commits() {
     let mut cluster = Cluster::new(4);
@@ -420,7 +424,7 @@ fn a_vote_that_names_another_height_for_the_block_spoils_no_certificate() {
     };
     let signature = key(1).sign(&proposal_bytes(&committee, &block));
     let proposal = Message::Proposal(Proposal { block: Arc::clone(&block), entry: None, signature });
-    // The garbage is of the first voter in order, and so would stand first in the certificate.
+    // The bad vote comes from the voter with the lowest index, so it would be first in the certificate.
     cluster
         .give(3, Input::Message { from: ReplicaIndex::new(0), message: vote(0, Height::new(9)) })
         .expect("it is signed by a member");
@@ -434,7 +438,7 @@ fn a_vote_that_names_another_height_for_the_block_spoils_no_certificate() {
     assert!(high_qc.verify(&committee).is_ok(), "every other replica takes the certificate");
 }
 
-/// A block's certificate by the first quorum of replicas.
+/// Returns a certificate for `block`, signed by the quorum of replicas with the lowest indexes.
 fn certificate(replicas: u16, block: &Block) -> QuorumCertificate {
     let committee = committee(replicas);
     signed_by((0..replicas).take(committee.size().quorum()), &committee, block)
@@ -464,7 +468,7 @@ fn replicas_at_rest_help_one_that_is_awake_to_a_commit_and_rest_again() {
             sender: ReplicaIndex::new(sender),
             signature: key(sender).sign(&timeout_statement(&committee, view, View::ZERO)),
         };
-        // They gave the view up before they crashed, and remember it.
+        // These replicas timed out before they crashed, and their journals record it.
         cluster.journals[usize::from(sender)].push(Record::Timeout(timeout));
         cluster.restart(sender);
     }
@@ -482,7 +486,7 @@ fn a_timeout_of_the_current_view_counts_whatever_old_certificate_comes_with_it()
     let genesis = QuorumCertificate::genesis(&committee);
     let view = View::new(1);
     for sender in [0, 1, 3] {
-        // Nobody signed this certificate; it leads nowhere, so nobody looks.
+        // This certificate has no signatures. It does not lead to a later view, so it is never verified.
         let entry = TimeoutCertificate { view: View::ZERO, timeouts: Vec::new(), high_qc: genesis.clone() };
         let timeout = Timeout {
             view,
@@ -532,7 +536,7 @@ fn commands_of_a_proposal_that_got_no_vote_are_known_to_all_in_the_end() {
         let leader = ReplicaIndex::new(u16::try_from(view % 4).expect("below four"));
         Arc::new(Block::new(View::new(view), leader, justify, payload))
     };
-    // Only replica 3 hears of the second block, and the first one, its parent, nobody sends it.
+    // Only replica 3 receives the second block, and it never receives the parent.
     let parent = block_in(1, QuorumCertificate::genesis(&committee(4)));
     let block = block_in(2, certificate(4, &parent));
     let signature = key(2).sign(&proposal_bytes(&committee(4), &block));
@@ -573,7 +577,7 @@ fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody(
     ));
     let signature = key(1).sign(&proposal_bytes(&committee, &block));
     let high_qc = certificate(4, &block);
-    // All voted in view 1, and three of them gave it up as well before they heard of each other's votes.
+    // All replicas voted in view 1, and three of them also timed out before they received each other's votes.
     let timeouts = [0, 1, 3].map(|sender| SignedTimeoutView {
         signer: ReplicaIndex::new(sender),
         high_qc_view: View::ZERO,
@@ -606,7 +610,8 @@ fn a_replica_with_both_certificates_of_a_view_rests_without_waiting_for_anybody(
 #[test]
 fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     let mut cluster = Cluster::new(4);
-    // In view 1 all vote, but replica 0 hears of no vote and takes the timeout certificate instead.
+    // All replicas vote in view 1, but replica 0 receives no votes and advances with the timeout certificate
+    // instead.
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
     let payload = crate::Payload::new(vec![command("one")]);
@@ -635,7 +640,7 @@ fn a_replica_that_came_into_the_view_without_the_newest_certificate_gets_it() {
     assert!(cluster.wires.contains(&(ReplicaIndex::new(3), from, answer)), "{:?}", cluster.wires);
 }
 
-/// CONS-D3. Every third proposal is lost, so blocks are certified but never three in a row.
+/// Tests rule CONS-D3. Every third proposal is lost, so blocks are certified, but never three in a row.
 #[test]
 fn blocks_that_pile_up_without_a_commit_become_empty() {
     let mut cluster = Cluster::by(Protocol::ChainedHotStuff, 4);

@@ -1,7 +1,7 @@
-//! HotStuff's part in a replica: what it keeps, and its answers to what all protocols are asked.
+//! The HotStuff state of a replica, and its implementation of the `Agreement` trait.
 //!
-//! The steps themselves stand in `steps`, the messages in `handlers`. Invariant: nothing here is in the journal that the safety record
-//! or a certificate does not bring back.
+//! The protocol steps are in `steps`, and the message handlers are in `handlers`. Invariant: all journaled
+//! parts of this state can be restored from the safety record and the certificates.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::{
 };
 use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
-/// The first valid proposal of the current view, kept until its parent is here.
+/// The first valid proposal of the current view, kept until its parent block arrives.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) block: Arc<Block>,
@@ -30,14 +30,14 @@ pub(super) struct Candidate {
     pub(super) entry: Option<Verified<TimeoutCertificate>>,
 }
 
-/// What a replica of either HotStuff has beside what all have.
+/// The replica state that is specific to the two HotStuff variants.
 #[derive(Clone, Debug)]
 pub(crate) struct HotStuff {
     pub(super) safety: SafetyRecord,
     pub(super) pacemaker: Pacemaker,
     pub(super) votes: Votes,
     pub(super) candidate: Option<Candidate>,
-    /// This replica's proposal for the current view, to be sent again.
+    /// This replica's proposal for the current view, kept for resending.
     pub(super) own_proposal: Option<Proposal>,
 }
 
@@ -55,9 +55,11 @@ impl HotStuff {
 }
 
 impl Machine<HotStuff> {
-    /// Whether certificates show that something is unfinished, so that the leader knows it too (rule HS-I1).
+    /// Returns whether the certificates show unfinished work. The leader sees the same certificates, so it is
+    /// active too (rule HS-I1).
     fn are_all_awake(&self) -> bool {
-        // Whoever holds the QC of the view before may hold its TC too, and has nothing to wait for.
+        // A replica that has the previous view's QC has nothing to wait for, even if it also has that view's
+        // TC.
         let entered_by_tc = self.high_qc().get().view.next() != self.view();
         entered_by_tc || self.chain_needs_a_commit()
     }
@@ -65,7 +67,7 @@ impl Machine<HotStuff> {
 
 #[cfg(test)]
 impl Machine<HotStuff> {
-    /// Whether a leader counts as silent (rule HS-P5).
+    /// Returns whether `leader` is marked as silent (rule HS-P5).
     pub(crate) fn misses(&self, leader: ReplicaIndex) -> bool {
         self.protocol.pacemaker.is_silent(leader)
     }
@@ -101,14 +103,14 @@ impl Agreement for Machine<HotStuff> {
         if !self.protocol.pacemaker.timer_ended(now) {
             return;
         }
-        // The end of a silent leader's turn is routine, and not a sign that peers lack commands.
+        // A silent leader's turn is expected to time out, so this is no sign that peers lack commands.
         if self.protocol.pacemaker.is_short_turn() && self.time_out() {
             return;
         }
         if !self.time_out()
             && let Some(timeout) = self.protocol.safety.last_timeout().cloned()
         {
-            // HS-P3: the stored bytes again, with the vote that the leader may have missed.
+            // HS-P3: resend the stored timeout, and the vote that the leader may have missed.
             let vote = self.own_vote_in(timeout.view).cloned();
             self.outputs.extend(vote.map(|vote| Output::Broadcast(Message::Vote(vote))));
             self.outputs.push_back(Output::Broadcast(Message::Timeout(timeout)));
@@ -150,7 +152,8 @@ impl Agreement for Machine<HotStuff> {
         messages
     }
 
-    /// Who is behind is in an earlier view, and hears of it there (rule HS-P6).
+    /// Returns `None`. A lagging peer sends messages for an earlier view, and the responses catch it up (rule
+    /// HS-P6).
     fn position(&self) -> Option<Message> {
         None
     }
@@ -159,7 +162,7 @@ impl Agreement for Machine<HotStuff> {
         self.protocol.pacemaker.view()
     }
 
-    /// Rule HS-I1.
+    /// Returns whether there is a pending command or an unfinished chain (rule HS-I1).
     fn is_awake(&self) -> bool {
         !self.pending.is_empty() || self.are_all_awake()
     }
@@ -172,12 +175,14 @@ impl Agreement for Machine<HotStuff> {
         self.protocol.safety.high_qc()
     }
 
-    /// This replica's own bytes of the highest certificate are kept.
+    /// Verifies `qc`. If it certifies the same block as the highest QC, returns the local copy of that QC
+    /// instead.
     fn verify_qc(&mut self, qc: &QuorumCertificate) -> Result<Verified<QuorumCertificate>, CertificateError> {
         let known = self.high_qc();
         if qc.same_statement(known.get()) {
             let known = known.clone();
-            // Its signatures were not checked, so no more of them than a certificate may have are looked at.
+            // These signatures are unverified, so search them for evidence only if the signer list has a
+            // valid size and order.
             if check_signers(&self.committee, qc.signatures.iter().map(|(signer, _)| *signer)).is_ok() {
                 self.hear(Spoken::votes(StatementKind::Vote, qc), Checked::No);
             }
@@ -189,13 +194,14 @@ impl Agreement for Machine<HotStuff> {
         Ok(verified)
     }
 
-    /// The lock, the view, and what it commits (rules HS-V2, HS-P1, HS-C1).
+    /// Raises the highest QC, advances the view, and commits any blocks that `qc` completes (rules HS-V2,
+    /// HS-P1, HS-C1).
     fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>) {
         if !self.protocol.safety.raise(qc) {
             return;
         }
         if self.enter_after(qc.get().view) {
-            // HS-P5: a quorum had its proposal in time, whenever it comes here.
+            // HS-P5: a quorum received the leader's proposal in time, even if it arrives here late.
             let leader = self.protocol.pacemaker.leader(qc.get().view);
             self.protocol.pacemaker.heard(leader);
             self.protocol.pacemaker.view_succeeded();

@@ -1,4 +1,5 @@
-//! Answers to a fetch: a chain in which each block is certified by the next one's justification (rule CONS-F1).
+//! Builds and verifies fetch responses: chains in which the next block's justification certifies each block
+//! (rule CONS-F1).
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::{
 use quorate_types::ReplicaIndex;
 
 impl Machine<HotStuff> {
-    /// As many of the blocks, lowest first, as have a certificate for the last.
+    /// Returns the longest prefix of `blocks` (lowest first) whose last block has a known certificate.
     pub(super) fn certified_prefix(&self, mut blocks: Vec<Arc<Block>>) -> Option<BlockResponse> {
         while let Some(last) = blocks.last() {
             if let Some(tip) = self.certificate_of(last) {
@@ -33,7 +34,7 @@ impl Machine<HotStuff> {
         self.tree.certificate_of(block.id()).cloned()
     }
 
-    /// Takes in a certified chain (rule CONS-F1).
+    /// Verifies and stores the certified chain in a fetch response (rule CONS-F1).
     pub(super) fn handle_block_response(
         &mut self,
         from: ReplicaIndex,
@@ -52,13 +53,13 @@ impl Machine<HotStuff> {
         Ok(())
     }
 
-    /// The blocks of an answer above what is committed, each with its verified certificate.
+    /// Returns the response's blocks above the committed height, each with its verified certificate.
     fn verify_chain(&mut self, response: BlockResponse) -> Result<Vec<CertifiedBlock>, Rejected> {
         let BlockResponse { mut blocks, tip } = response;
         if blocks.is_empty() || blocks.len() > MAX_FETCHED_BLOCKS {
             return Err(Rejected::BrokenChain);
         }
-        // Some were committed since they were asked for, perhaps all.
+        // Some or all of the blocks may have been committed since the request was sent.
         blocks.retain(|block| block.height() > self.tree.committed_height());
         let Some(first) = blocks.first() else { return Ok(Vec::new()) };
         if self.tree.path(first.parent()).is_none() {

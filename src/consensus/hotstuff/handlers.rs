@@ -1,4 +1,4 @@
-//! One handler per message. Each first absorbs the certificates inside (rule HS-P2).
+//! HotStuff message handlers. Each one first applies the certificates in its message (rule HS-P2).
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_types::{Millis, ReplicaIndex, StatementKind};
 
-/// Votes this many views back are the usual surplus of a pipeline and need no answer.
+/// How many views a vote must lag before it gets a response. Smaller delays are normal in a pipeline.
 const USUAL_LATENESS_VIEWS: u64 = 3;
 
 impl Machine<HotStuff> {
@@ -37,7 +37,7 @@ impl Machine<HotStuff> {
         let view = proposal.block.view();
         let leader = self.protocol.pacemaker.leader(view);
         let proposal = proposal.verify(&self.committee)?;
-        // HS-P2: certificates first, whatever the view.
+        // HS-P2: apply the certificates before checking the view.
         let (justify, entry) =
             self.absorb_certificates_of(&proposal).inspect_err(|_| self.accuse(&proposal))?;
         self.hear([Spoken::proposal(proposal.get())], Checked::Yes);
@@ -48,7 +48,7 @@ impl Machine<HotStuff> {
             return Ok(());
         }
         if view > self.view() {
-            self.accuse(&proposal); // Certificates that enter its view would have led there.
+            self.accuse(&proposal); // Valid certificates would have advanced this replica to that view.
             return Err(Rejected::ViewAhead);
         }
         check_proposal(self.committee.protocol(), &block, leader, &justify, entry.as_ref())
@@ -57,7 +57,7 @@ impl Machine<HotStuff> {
             Some(known) if known.block.id() == block.id() => Ok(()),
             Some(_) => Err(Rejected::SecondProposal),
             None => {
-                self.protocol.pacemaker.heard(leader); // HS-P5: new, and of this view.
+                self.protocol.pacemaker.heard(leader); // HS-P5: a new proposal for the current view.
                 self.observer.take_proposal((now, self.usual_timer()), view, leader);
                 self.wait_for_commands_of(&block);
                 self.protocol.candidate = Some(Candidate { block, justify, entry });
@@ -66,7 +66,7 @@ impl Machine<HotStuff> {
         }
     }
 
-    /// Rule CONS-Y2.
+    /// Emits evidence against the signer of an invalid proposal (rule CONS-Y2).
     fn accuse(&mut self, proposal: &Verified<Proposal>) {
         let evidence = self.witness.invalid_certificate(proposal.get());
         self.outputs.extend(evidence.map(|evidence| Output::Evidence(Box::new(evidence))));
@@ -86,7 +86,7 @@ impl Machine<HotStuff> {
         Ok((justify, entry))
     }
 
-    /// A block whose votes were faster than itself: it need not be fetched.
+    /// Stores a block that arrived after its own certificate, so that it need not be fetched.
     fn take_overtaken_block(&mut self, block: &Arc<Block>) {
         let certificate = self.protocol.safety.high_qc().clone();
         if certificate.get().block == block.id() && self.tree.path(block.parent()).is_some() {
@@ -96,7 +96,7 @@ impl Machine<HotStuff> {
         }
     }
 
-    /// As for a QC, for a TC (rule CONS-R2).
+    /// Searches a TC for signatures of this replica that are missing from its journal (rule CONS-R2).
     fn look_for_own_timeout(&mut self, tc: &TimeoutCertificate) {
         self.hear(Spoken::timeouts(tc), Checked::Yes);
         self.hear(Spoken::votes(StatementKind::Vote, &tc.high_qc), Checked::Yes);
@@ -152,15 +152,17 @@ impl Machine<HotStuff> {
         }
         let mut timeout = timeout.verify(&self.committee)?.into_inner();
         self.hear([Spoken::timeout(&timeout)], Checked::Yes);
-        // HS-P2: certificates first, whatever the view.
+        // HS-P2: apply the certificates before checking the view.
         let high_qc = self.verify_qc(&timeout.high_qc)?;
         self.absorb_qc(&high_qc);
         timeout.high_qc = high_qc.into_inner();
-        // It has served, and no signature covers it: kept with the timeout it could be of any size.
+        // Drop the TC after use. No signature covers it, so a peer could make the stored timeout arbitrarily
+        // large.
         if let Some(tc) = timeout.entry.take() {
             self.take_tc(&tc)?;
         }
-        // A peer of the same view whose highest certificate is older may wait for what the others rest upon.
+        // A peer in the same view with an older QC may be waiting for a commit that the other, now idle,
+        // replicas have seen.
         if timeout.view < self.view() || timeout.high_qc.view < self.protocol.safety.high_qc().get().view {
             self.answer_certificates(now, from);
         }
@@ -174,8 +176,10 @@ impl Machine<HotStuff> {
         Ok(())
     }
 
-    /// Whether a timeout can change anything here: it is of this view or a later one, or carries a certificate that is
-    /// news (rule HS-P6) or has a vote of this replica which its journal does not know (rule CONS-R2).
+    /// Returns whether a timeout can change this replica's state.
+    ///
+    /// It can if it is for the current or a later view, carries a newer certificate (rule HS-P6), or contains
+    /// a vote of this replica that is missing from the journal (rule CONS-R2).
     fn teaches(&self, timeout: &Timeout) -> bool {
         let Timeout { view, high_qc, entry, .. } = timeout;
         *view >= self.view()
@@ -186,7 +190,7 @@ impl Machine<HotStuff> {
     }
 
     pub(super) fn handle_certificates(&mut self, certificates: Certificates) -> Result<(), Rejected> {
-        // One that is not higher teaches nothing and need not be verified.
+        // A QC that is not higher changes nothing, so it need not be verified.
         if certificates.high_qc.view > self.protocol.safety.high_qc().get().view {
             let qc = self.verify_qc(&certificates.high_qc)?;
             self.absorb_qc(&qc);
@@ -194,8 +198,10 @@ impl Machine<HotStuff> {
         certificates.high_tc.map_or(Ok(()), |tc| self.take_tc(&tc))
     }
 
-    /// Takes in a TC that leads to a later view. Another one says nothing new: its highest QC is not above that
-    /// of an honest sender, which comes with it. In a bad hour each peer repeats its own, so none is checked in vain.
+    /// Verifies and applies a TC if it leads to a later view.
+    ///
+    /// An older TC adds nothing, because its highest QC is not above the QC that an honest sender includes
+    /// with it. Peers repeat such TCs during an outage, so skipping them avoids useless signature checks.
     fn take_tc(&mut self, tc: &TimeoutCertificate) -> Result<(), Rejected> {
         if tc.view >= self.view() {
             let tc = tc.clone().verify(&self.committee)?;
@@ -205,7 +211,8 @@ impl Machine<HotStuff> {
         Ok(())
     }
 
-    /// A TC of a view below the current entry's can neither lead anywhere nor justify a proposal: `None`.
+    /// Verifies a TC. Returns `None` if it is older than the previous view, because it then cannot advance
+    /// the view or justify a proposal.
     fn verify_tc(
         &mut self,
         tc: TimeoutCertificate,
@@ -219,7 +226,8 @@ impl Machine<HotStuff> {
     }
 }
 
-/// The block with the bytes of the certificate that was checked: only those are stored and served.
+/// Returns `block` with its justification replaced by the verified copy, so that only verified bytes are
+/// stored and served.
 pub(super) fn with_checked_justify(block: Arc<Block>, justify: &Verified<QuorumCertificate>) -> Arc<Block> {
     if block.justify() == justify.get() {
         return block;

@@ -1,6 +1,7 @@
-//! The pacemaker: which view this replica is in, when it gives it up, and who else did (rules HS-P1 to HS-P5).
+//! The pacemaker, which tracks the current view, the view timer and the peers' timeouts (rules HS-P1 to
+//! HS-P5).
 //!
-//! It signs nothing and sends nothing. Invariant: the view only rises, and only by a verified certificate.
+//! It signs and sends nothing. Invariant: the view only increases, and only with a verified certificate.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +12,32 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, View};
 
-/// A silent leader's view gets this fraction of the timer: enough for a leader that is back to be heard.
+/// The divisor that shortens a silent leader's timeout. The result still lets a recovered leader deliver a
+/// proposal.
 const SILENT_LEADER_FRACTION: u64 = 8;
 
-/// In every so many turns a silent leader gets the timer that the views began with (rule HS-P5), so that a distant one is back after some
-/// rounds; twice as seldom after each that it missed.
+/// The number of turns between full timeouts for a silent leader, which let a high-latency leader recover
+/// (rule HS-P5). The interval doubles after each full timeout that the leader misses.
 const TURNS_TO_A_WHOLE_TIMER: u64 = 8;
 
-/// The timer of a silent leader that sends nothing at all: it is down, so nobody waits for it.
+/// The timeout for a silent leader that sends no messages at all. It is presumed down, so replicas do not
+/// wait for it.
 const ABSENT_LEADER_TIMER: Millis = Millis::ZERO;
 
-/// After so many views without a commit no turn is short. More than f leaders fail then, and haste only piles up blocks that nothing commits.
+/// The number of views without a commit after which turns are no longer shortened. More than f leaders are
+/// failing by then, and short turns would only pile up uncommitted blocks.
 const HOPELESS_VIEWS: u64 = 256;
 
-/// So often that doubles: a dead leader then costs less than a hundredth of the time.
+/// How many times the interval between a silent leader's full timeouts can double. At the limit, a dead
+/// leader costs less than 1% of the time.
 const MOST_DOUBLINGS: u32 = 9;
 
-/// The timer is so many times what the slowest of the last views took: they vary with the blocks, the disks and the load.
+/// The view timeout as a multiple of the slowest recent view. The margin is wide because view durations vary
+/// with block size, disk speed and load.
 const TIMES_THE_SLOWEST: u64 = 16;
 
-/// It is never shorter than this part of the one that the views begin with: a disk or a scheduler may pause for longer than all views took.
+/// The divisor of the initial timeout that gives the minimum timeout. A disk or scheduler may stall for
+/// longer than any recent view took.
 const LEAST_PART: u64 = 5;
 
 #[derive(Clone, Debug)]
@@ -38,35 +45,35 @@ pub(super) struct Pacemaker {
     size: CommitteeSize,
     times: ViewTimes,
     caution: Caution,
-    /// A commit needs so many views in a row.
+    /// The number of consecutive successful views that a commit needs.
     pipeline: u64,
     view: View,
-    /// The TC with the highest view; the entry certificate of the current view when no QC is.
+    /// The TC with the highest view. It is the entry certificate of the current view, unless a QC is.
     high_tc: Option<Verified<TimeoutCertificate>>,
     last_commit_view: View,
     deadline: Option<Millis>,
-    /// When the timer of the current view began to run.
+    /// When the current view's timer started.
     began: Option<Millis>,
-    /// Whether a certificate of its block ended the view before.
+    /// Whether the previous view ended with a QC for its block.
     succeeded: bool,
-    /// How long the slowest view took that did, in this round of leaders and in the one before.
+    /// The duration of the slowest successful view in the current leader rotation, and in the previous one.
     slowest: [Millis; 2],
     round: u64,
     timeouts: BTreeMap<ReplicaIndex, Verified<Timeout>>,
-    /// Silent leaders.
+    /// The leaders that missed their last turn.
     silent: BTreeMap<ReplicaIndex, Silence>,
-    /// Whether the current leader was absent when the timer began.
+    /// Whether the current leader was absent when the timer started.
     skips: bool,
 }
 
-/// What a leader missed.
+/// The record of a silent leader's missed turns.
 #[derive(Clone, Copy, Debug, Default)]
 struct Silence {
-    /// The longest timer in which nothing of its came.
+    /// The longest timeout that the leader has missed.
     longest: Millis,
-    /// How many whole timers it has had since it fell silent.
+    /// The number of full timeouts that the leader has missed since it became silent.
     whole_timers: u32,
-    /// When the newest message of any kind came from it; without one, when its first short turn began.
+    /// When the last message from the leader arrived or, if none has, when its first short turn started.
     last_sign: Option<Millis>,
 }
 
@@ -99,17 +106,19 @@ impl Pacemaker {
         self.high_tc.as_ref()
     }
 
-    /// The TC by which the current view was entered; `None` when it was a QC.
+    /// Returns the TC with which the current view was entered, or `None` if it was entered with a QC.
     pub(super) fn entry_tc(&self) -> Option<&Verified<TimeoutCertificate>> {
         self.high_tc.as_ref().filter(|tc| tc.get().view.next() == self.view)
     }
 
-    /// Who leads a view: each in turn, whatever happened. The schedule never changes inside an epoch.
+    /// Returns the leader of `view`. Leaders rotate round-robin, and the schedule never changes within an
+    /// epoch.
     pub(super) fn leader(&self, view: View) -> ReplicaIndex {
         self.size.leader(view)
     }
 
-    /// Enters the view after a verified certificate's (rule HS-P1); says whether the view rose.
+    /// Enters the view after `certified`, the view of a verified certificate (rule HS-P1). Returns whether
+    /// the view increased.
     pub(super) fn enter(&mut self, certified: View) -> bool {
         let next = certified.next();
         let rises = next > self.view;
@@ -131,7 +140,7 @@ impl Pacemaker {
         self.last_commit_view = self.last_commit_view.max(view);
     }
 
-    /// Starts the view's timer if none runs.
+    /// Starts the view timer unless it is already running.
     pub(super) fn start_timer(&mut self, now: Millis) {
         if self.deadline.is_none() {
             self.measure(now);
@@ -142,22 +151,22 @@ impl Pacemaker {
         }
     }
 
-    /// Something came over a peer's link.
+    /// Records that a message arrived from `peer`.
     pub(super) fn saw(&mut self, now: Millis, peer: ReplicaIndex) {
         self.silent.entry(peer).and_modify(|silence| silence.last_sign = Some(now));
     }
 
-    /// Whether the view is expected to fail, since its leader is silent.
+    /// Returns whether the current view is expected to fail because its leader is silent.
     pub(super) fn is_short_turn(&self) -> bool {
         self.short_turn_of().is_some()
     }
 
-    /// A certificate of its block ended the view before this one.
+    /// Records that the previous view ended with a QC for its block.
     pub(super) const fn view_succeeded(&mut self) {
         self.succeeded = true;
     }
 
-    /// Another view begins now: takes note of how long the one before took.
+    /// Records the duration of the previous view, if it succeeded, at the start of a new view.
     fn measure(&mut self, now: Millis) {
         let began = self.began.replace(now).filter(|_| std::mem::take(&mut self.succeeded));
         let Some(took) =
@@ -172,7 +181,8 @@ impl Pacemaker {
         self.slowest[0] = took.max(self.slowest[0]);
     }
 
-    /// The timer of a view right after a commit: it follows the views that were, and is never longer than the one that they begin with.
+    /// Returns the view timeout right after a commit. It adapts to recent view durations, and never exceeds
+    /// the initial timeout.
     pub(super) fn base(&self) -> Millis {
         let (slowest, most) = (self.slowest[0].max(self.slowest[1]), self.caution.base(self.times));
         if slowest == Millis::ZERO {
@@ -194,7 +204,8 @@ impl Pacemaker {
         self.deadline
     }
 
-    /// Whether the timer has ended; if so it starts again, so that the timeout is sent again.
+    /// Returns whether the timer has expired. If so, restarts it, so that the timeout message is resent
+    /// later.
     pub(super) fn timer_ended(&mut self, now: Millis) -> bool {
         let ended = self.deadline.is_some_and(|deadline| deadline <= now);
         if ended {
@@ -203,12 +214,12 @@ impl Pacemaker {
         ended
     }
 
-    /// Whether the view has the longest time that there is: so many views have passed since the last commit.
+    /// Returns whether the timeout has grown to its maximum because many views passed without a commit.
     pub(super) fn has_longest_timer(&self) -> bool {
         self.grown() >= self.times.most
     }
 
-    /// The view's time (rule HS-P5).
+    /// Returns the timeout of the current view (rule HS-P5).
     pub(super) fn duration(&self) -> Millis {
         let grown = self.grown();
         match self.short_turn_of() {
@@ -218,23 +229,28 @@ impl Pacemaker {
         }
     }
 
-    /// What the current leader missed, if it is silent and has missed no shorter timers than this view's.
+    /// Returns the current leader's record if its turn is to be shortened: it is silent, and has already
+    /// missed a timeout at least as long as this view's.
     fn short_turn_of(&self) -> Option<Silence> {
         let silence = self.silent.get(&self.leader(self.view)).copied();
         let has_hope = self.view.number() < self.last_commit_view.number().saturating_add(HOPELESS_VIEWS);
         silence.filter(|silence| has_hope && self.grown() <= silence.longest)
     }
 
-    /// Whether the view has the whole timer though its leader is silent. The view's number decides, so that all replicas wait in the same one,
-    /// also those that count one turn more; and a round has few such turns, so that it does not wait for all dead leaders.
+    /// Returns whether the current view gets a full timeout although its leader is silent.
+    ///
+    /// The view number decides, so that all replicas wait in the same view, even those that have counted one
+    /// more missed turn. Each rotation has few such views, so it does not wait for every dead leader.
     fn has_whole_timer(&self, silence: Silence) -> bool {
         let (view, replicas) = (self.view.number(), self.size.replicas() as u64);
         let turns = TURNS_TO_A_WHOLE_TIMER << silence.whole_timers.min(MOST_DOUBLINGS);
         !self.skips && (view / replicas + view % replicas).is_multiple_of(turns)
     }
 
-    /// Half as long again for each view since the last commit beyond those that dead leaders explain, up to the cap: each of f spoils no more
-    /// than a pipeline of views.
+    /// Returns the timeout after exponential backoff, up to the cap.
+    ///
+    /// It grows by 50% for each view since the last commit, beyond the views that dead leaders explain. Each
+    /// of f dead leaders can cause at most one pipeline of views to fail.
     fn grown(&self) -> Millis {
         let explained = self.pipeline * (self.size.faults() as u64 + 1);
         let usual = self.last_commit_view.number().saturating_add(explained);
@@ -243,7 +259,7 @@ impl Pacemaker {
         self.caution.share_of(self.leader(self.view), grown) // CONS-O4
     }
 
-    /// The current leader said nothing in its view.
+    /// Marks the current leader as silent, because it sent no proposal in its view.
     pub(super) fn mark_silent(&mut self) {
         let (leader, given) = (self.leader(self.view), self.duration());
         let had_whole_timer = self.short_turn_of().is_some_and(|silence| self.has_whole_timer(silence));
@@ -257,12 +273,13 @@ impl Pacemaker {
         self.silent.contains_key(&leader)
     }
 
-    /// A leader's proposal for the current view arrived, or the certificate of its block that ends the view.
+    /// Clears a leader's silent mark. Call it when the leader's proposal for the current view arrives, or the
+    /// QC that ends that view.
     pub(super) fn heard(&mut self, leader: ReplicaIndex) {
         self.silent.remove(&leader);
     }
 
-    /// Keeps a peer's timeout when it is of a higher view than the one that is kept (rule HS-P4).
+    /// Stores a peer's timeout if its view is higher than that of the stored one (rule HS-P4).
     pub(super) fn record_timeout(&mut self, timeout: Verified<Timeout>) {
         let sender = timeout.get().sender;
         let newer = self.timeouts.get(&sender).is_none_or(|known| known.get().view < timeout.get().view);
@@ -279,12 +296,14 @@ impl Pacemaker {
         self.timeouts.values().map(Verified::get).filter(|timeout| timeout.view == self.view)
     }
 
-    /// Whether an honest replica gave the current view up: f + 1 timeouts (rule HS-P4).
+    /// Returns whether f + 1 replicas, and so at least one honest one, have timed out in the current view
+    /// (rule HS-P4).
     pub(super) fn others_timed_out(&self) -> bool {
         self.current_timeouts().count() >= self.size.one_honest()
     }
 
-    /// The current view's TC once a quorum of timeouts is here. Every timeout's QC was verified before.
+    /// Returns the current view's TC once a quorum of timeouts has arrived. The QC in each timeout is already
+    /// verified.
     pub(super) fn timeout_certificate(&self) -> Option<Verified<TimeoutCertificate>> {
         if self.current_timeouts().count() < self.size.quorum() {
             return None;
@@ -311,7 +330,7 @@ mod tests {
         Pacemaker::new(CommitteeSize::new(4).expect("four"), ViewTimes::default(), 2)
     }
 
-    /// HS-P5.
+    /// Tests the timeout backoff (rule HS-P5).
     #[test]
     fn the_timer_grows_with_the_views_since_the_last_commit_up_to_its_cap() {
         let mut pacemaker = pacemaker();
@@ -325,7 +344,7 @@ mod tests {
         assert_eq!(pacemaker.duration(), Millis::from_secs(1));
     }
 
-    /// HS-P5.
+    /// Tests the short timeout for silent leaders (rule HS-P5).
     #[test]
     fn a_leader_that_missed_its_turn_gets_a_short_one_until_it_is_heard() {
         let mut pacemaker = pacemaker();
@@ -336,8 +355,8 @@ mod tests {
         assert_eq!(pacemaker.duration(), Millis::from_secs(1));
     }
 
-    /// HS-P5. A large block on slow links needs the time that views without a commit bring, and all leaders have missed
-    /// a turn by then.
+    /// Tests rule HS-P5. A large block on a slow network needs the longer timeouts that backoff provides, and
+    /// by then every leader has missed a turn.
     #[test]
     fn a_silent_leader_has_the_whole_timer_while_that_is_longer_than_any_it_missed() {
         let mut pacemaker = pacemaker();
@@ -353,8 +372,8 @@ mod tests {
         assert_eq!(pacemaker.duration().as_millis(), 8000, "and when short turns lead to no commit");
     }
 
-    /// HS-P5. Two round trips of a distant leader are longer than an eighth of the timer, so that it is never heard in
-    /// a short turn.
+    /// Tests rule HS-P5. Two round trips of a high-latency leader take more than an eighth of the timeout, so
+    /// it can never succeed in a short turn.
     #[test]
     fn a_silent_leader_has_the_whole_timer_soon_and_then_ever_more_seldom() {
         for replicas in [4, 7, 10] {
@@ -376,7 +395,7 @@ mod tests {
         }
     }
 
-    /// HS-P5.
+    /// Tests the adaptive timeout (rule HS-P5).
     #[test]
     fn the_timer_follows_the_slowest_of_the_last_views_within_its_bounds() {
         let mut pacemaker = pacemaker();
@@ -398,7 +417,7 @@ mod tests {
         assert_eq!(after(8, 1), 200, "never shorter than a fifth");
     }
 
-    /// CONS-O4.
+    /// Tests the shorter timeouts that the application can request (rule CONS-O4).
     #[test]
     fn caution_shortens_timers_that_still_grow() {
         let mut pacemaker = pacemaker();
@@ -413,7 +432,7 @@ mod tests {
         assert_eq!(durations[12..], [8_000, 2_000]);
     }
 
-    /// HS-P7.
+    /// Tests that absent leaders are skipped (rule HS-P7).
     #[test]
     fn nobody_waits_for_a_silent_leader_until_it_sends_something_again() {
         let mut pacemaker = pacemaker();

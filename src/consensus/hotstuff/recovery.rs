@@ -1,4 +1,4 @@
-//! Recovery: what the journal says of votes, timeouts and proposals (rule HS-R1).
+//! Restores HotStuff votes, timeouts and proposals from the journal (rule HS-R1).
 
 use std::sync::Arc;
 
@@ -79,7 +79,8 @@ impl Machine<HotStuff> {
         {
             self.protocol.own_proposal = Some(proposal.with_block(Arc::clone(block)));
         }
-        // HS-V4: the blocks that say more may be gone.
+        // HS-V4: lock at the highest QC, because the blocks that determine the exact lock may have been
+        // deleted.
         self.protocol.safety.lock(self.committee.protocol(), high_qc.view);
         self.recover_certificates([high_qc], high_tc);
         Ok(())
@@ -98,7 +99,8 @@ impl Machine<HotStuff> {
         }
     }
 
-    /// Enters the view after the highest certificate, with the own messages of that view to send again.
+    /// Enters the view after the highest certificate, and returns this replica's messages from that view for
+    /// resending.
     pub(super) fn resume_view(&mut self) -> Vec<Message> {
         let HotStuff { safety, pacemaker, votes, candidate, own_proposal } = &mut self.protocol;
         let high_tc_view = pacemaker.high_tc().map_or(View::ZERO, |tc| tc.get().view);
@@ -126,7 +128,7 @@ impl Machine<HotStuff> {
         if self.tree.path(high_qc.get().block).is_none() {
             self.fetch.want(&high_qc);
         } else {
-            // The record of a commit waits for no sync, so the newest one may be missing.
+            // Commit records are written without a sync, so the newest one may be missing.
             self.commit_by(high_qc.get());
         }
         messages.into_iter().flatten().collect()

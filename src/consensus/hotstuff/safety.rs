@@ -1,7 +1,9 @@
-//! The safety record: what this replica relies on when it votes, and what it has said, to be said again.
+//! The safety record: the state that the voting rules depend on, and the last signed messages, kept for
+//! resending.
 //!
-//! Invariant: for each view at most one proposal, one vote and one timeout ever get a signature, no vote follows
-//! a timeout of its view, and the highest QC never falls. The journal holds every change before it is seen.
+//! Invariant: at most one proposal, one vote and one timeout are signed per view, no vote follows a timeout
+//! in the same view, and the highest QC never decreases. Every change is journaled before it becomes visible
+//! to peers.
 
 use std::sync::Arc;
 
@@ -18,12 +20,12 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, Protocol, ReplicaIndex, StatementKind, View};
 
-/// Why no vote is given for a valid proposal (rule HS-V1).
+/// The reason why a replica does not vote for a valid proposal (rule HS-V1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VoteRefusal {
     /// This replica voted in this view or in a later one.
     AlreadyVoted,
-    /// This replica gave this view or a later one up.
+    /// This replica timed out in this view or in a later one.
     TimedOut,
     /// The justification is below the lock.
     Locked,
@@ -34,7 +36,8 @@ pub(super) struct SafetyRecord {
     last_vote: Option<Vote>,
     last_timeout: Option<Timeout>,
     high_qc: Verified<QuorumCertificate>,
-    /// No block is voted for whose justification is of an earlier view (rule HS-V4).
+    /// The locked view. The replica votes for no block whose justification is from an earlier view (rule
+    /// HS-V4).
     lock: View,
 }
 
@@ -68,7 +71,7 @@ impl SafetyRecord {
         signer.newest(StatementKind::Proposal).view < view && !self.timed_out_at_or_after(view)
     }
 
-    /// Moves the highest QC up; says whether it moved.
+    /// Replaces the highest QC if `qc` is higher. Returns whether it did.
     pub(super) fn raise(&mut self, qc: &Verified<QuorumCertificate>) -> bool {
         let higher = qc.get().view > self.high_qc.get().view;
         if higher {
@@ -77,7 +80,7 @@ impl SafetyRecord {
         higher
     }
 
-    /// Signs this replica's one proposal for the view, on its highest QC (rule HS-B3).
+    /// Signs this replica's only proposal for `view`, on top of its highest QC (rule HS-B3).
     pub(super) fn propose(
         &self,
         signer: &mut Signer,
@@ -94,14 +97,16 @@ impl SafetyRecord {
         Proposal { block, entry, signature }
     }
 
-    /// Moves the lock up (rule HS-V4). HotStuff-2 needs none: there timeout certificates prove what may be voted for (HS-B2).
+    /// Raises the lock to `view` (rule HS-V4). HotStuff-2 needs no separate lock, because its timeout
+    /// certificates prove which blocks are safe to vote for (HS-B2).
     pub(super) fn lock(&mut self, protocol: Protocol, view: View) {
         if protocol == Protocol::ChainedHotStuff {
             self.lock = self.lock.max(view);
         }
     }
 
-    /// Signs this replica's one vote in the view of a valid block, and locks this earlier one (rules HS-V1, HS-V2, HS-V4).
+    /// Signs this replica's only vote in the view of a valid block, and locks the earlier view `locks` (rules
+    /// HS-V1, HS-V2, HS-V4).
     pub(super) fn vote(
         &mut self,
         signer: &mut Signer,
@@ -125,7 +130,8 @@ impl SafetyRecord {
         Ok(vote)
     }
 
-    /// Signs this replica's one timeout of the view; `None` when it gave this or a later view up before.
+    /// Signs this replica's only timeout for `view`. Returns `None` if it has already timed out in this or a
+    /// later view.
     pub(super) fn time_out(
         &mut self,
         signer: &mut Signer,
@@ -142,8 +148,8 @@ impl SafetyRecord {
         Some(timeout)
     }
 
-    /// Takes back from the journal what was signed before a restart. A base restates what earlier records said, so
-    /// nothing replaces what is newer.
+    /// Restores a vote from the journal unless a newer one is already restored. A checkpoint record repeats
+    /// earlier records, so votes may be replayed out of order.
     pub(super) fn recover_vote(&mut self, vote: Vote) {
         if !self.voted_at_or_after(vote.view) {
             self.last_vote = Some(vote);
@@ -157,7 +163,7 @@ impl SafetyRecord {
     }
 }
 
-/// Checks rule HS-B2, given the proposal's verified certificates.
+/// Checks that a proposal is valid, given its verified certificates (rule HS-B2).
 pub(super) fn check_proposal(
     protocol: Protocol,
     block: &Block,
@@ -177,7 +183,7 @@ pub(super) fn check_proposal(
     }
     match entry {
         Some(tc) if tc.get().view.next() == block.view() => {
-            // In chained HotStuff HS-V4 decides.
+            // In chained HotStuff, the lock performs this check instead (HS-V4).
             let least = if protocol == Protocol::HotStuff2 { tc.get().high_qc.view } else { View::ZERO };
             if justify.get().view >= least { Ok(()) } else { Err(InvalidProposal::StaleJustification) }
         }
@@ -196,7 +202,7 @@ mod tests {
 
     const LEADER: ReplicaIndex = ReplicaIndex::new(1);
 
-    /// Heights run the other way here: only views decide.
+    /// Returns a QC whose height decreases as `view` increases, to show that only views matter.
     fn qc(view: u64) -> QuorumCertificate {
         let (height, block) = (Height::new(100 - view), Digest::of(&view.to_le_bytes()));
         QuorumCertificate { view: View::new(view), height, block, signatures: Vec::new() }
@@ -212,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_proposal_enters_its_view_by_the_view_before_and_never_below_what_a_timeout_proves() {
-        // The block's view, its justification's, and the timeout certificate's view with the QC view it proves.
+        // Columns: the block's view, the justification's view, the TC's view with the view of its highest QC,
+        // and the result.
         let cases = [
             (9, 8, None, Ok(())),
             (9, 7, None, Err(InvalidProposal::NoEntry)),
@@ -232,7 +239,7 @@ mod tests {
             };
             let what = format!("view {view}, justified by {justify}, entered by {entry:?}");
             assert_eq!(check(Protocol::HotStuff2), expected, "{what}");
-            // There the voters' locks decide.
+            // In chained HotStuff, the voters' locks reject stale justifications instead.
             let is_stale = expected == Err(InvalidProposal::StaleJustification);
             let expected = if is_stale { Ok(()) } else { expected };
             assert_eq!(check(Protocol::ChainedHotStuff), expected, "{what}");
@@ -242,7 +249,7 @@ mod tests {
         assert_eq!(verdict, Err(InvalidProposal::NotTheLeader(LEADER)));
     }
 
-    /// A replica's record and its signer.
+    /// A test fixture with one replica's safety record and signer.
     struct Replica {
         safety: SafetyRecord,
         signer: Signer,
@@ -271,7 +278,7 @@ mod tests {
         }
     }
 
-    /// HS-V4.
+    /// Tests the lock (rule HS-V4).
     #[test]
     fn in_chained_hotstuff_a_vote_locks_what_two_certificates_follow() {
         let vote = |replica: &mut Replica, view, justify, locks| {

@@ -1,7 +1,8 @@
-//! What a replica does in a view, as soon as it can: vote, certify, give the view up, propose, commit.
+//! The steps that a HotStuff replica takes as soon as it can: vote, form a certificate, time out, propose and
+//! commit.
 //!
-//! Each step says whether it did anything, so that all are tried again until none can. Invariant: a statement is in the journal's
-//! outputs before it is among those that leave.
+//! Each step returns whether it made progress, and all are retried until none does. Invariant: the output
+//! that persists a signed message comes before the output that sends it.
 
 use std::sync::Arc;
 
@@ -25,8 +26,10 @@ use crate::{
 use quorate_types::View;
 
 impl Machine<HotStuff> {
-    /// Whether the candidate or an uncommitted block on the highest certificate's chain is one that somebody waits
-    /// for: it has commands, or its view was entered by a timeout certificate.
+    /// Returns whether a block still needs to be committed.
+    ///
+    /// This is the case if the candidate has commands, or if an uncommitted block on the highest QC's chain
+    /// has commands or was proposed after a timeout certificate.
     pub(super) fn chain_needs_a_commit(&self) -> bool {
         let proposed =
             self.protocol.candidate.as_ref().is_some_and(|candidate| !candidate.block.payload().is_empty());
@@ -77,7 +80,7 @@ impl Machine<HotStuff> {
         true
     }
 
-    /// Votes for the current view's proposal once its parent is here (rules HS-V1, HS-V2, HS-V3).
+    /// Votes for the current view's proposal once its parent block is available (rules HS-V1, HS-V2, HS-V3).
     pub(super) fn try_vote(&mut self) -> bool {
         let Some(candidate) = self.protocol.candidate.as_ref().filter(|_| !self.is_silent()) else {
             return false;
@@ -111,8 +114,10 @@ impl Machine<HotStuff> {
         true
     }
 
-    /// The view that a vote for this block locks (rule HS-V4). Without a parent here that is committed, and each vote is for a descendant
-    /// of what is committed.
+    /// Returns the view that a vote for `block` locks (rule HS-V4).
+    ///
+    /// If the parent is not in the tree, it is already committed. No lock is needed then, because every vote
+    /// is for a descendant of the committed block.
     pub(super) fn locked_by(&self, block: &Block) -> View {
         self.tree.get(block.parent()).map_or(View::ZERO, |parent| parent.justify().view)
     }
@@ -125,7 +130,7 @@ impl Machine<HotStuff> {
         }
         let Some(tc) = self.protocol.pacemaker.timeout_certificate() else { return false };
         self.absorb_tc(&tc);
-        // The next leader may lack one of these timeouts, and then waits for this certificate.
+        // The next leader may have missed one of these timeouts, and would then wait for this certificate.
         let leader = self.protocol.pacemaker.leader(self.view());
         if leader != self.me {
             let message = Message::Certificates(self.certificates());
@@ -134,12 +139,13 @@ impl Machine<HotStuff> {
         true
     }
 
-    /// Times out once f + 1 replicas have (rule HS-P4).
+    /// Times out if f + 1 replicas have timed out in the current view (rule HS-P4).
     pub(super) fn try_give_up(&mut self) -> bool {
         self.protocol.pacemaker.others_timed_out() && self.time_out()
     }
 
-    /// Gives the current view up; says whether that is new (rule HS-P3).
+    /// Signs and broadcasts a timeout for the current view (rule HS-P3). Returns `false` if it has already
+    /// timed out or may not sign.
     pub(super) fn time_out(&mut self) -> bool {
         if self.is_silent() {
             return false;
@@ -168,7 +174,8 @@ impl Machine<HotStuff> {
         }
     }
 
-    /// Enters the view after a verified certificate's (rule HS-P1); says whether the view rose.
+    /// Enters the view after `certified`, the view of a verified certificate (rule HS-P1). Returns whether
+    /// the view increased.
     pub(super) fn enter_after(&mut self, certified: View) -> bool {
         let rises = self.protocol.pacemaker.enter(certified);
         if rises {
@@ -181,7 +188,8 @@ impl Machine<HotStuff> {
         rises
     }
 
-    /// The certificate of the block that this one commits: so many certified blocks follow each other in consecutive views (rule HS-C1).
+    /// Returns the certificate of the block that `qc` commits, if `qc` completes a long enough chain of
+    /// certified blocks in consecutive views (rule HS-C1).
     fn completed_by(&self, qc: &QuorumCertificate) -> Option<QuorumCertificate> {
         let mut first = qc;
         for _ in 1..phases(self.committee.protocol()) {
@@ -194,7 +202,7 @@ impl Machine<HotStuff> {
         Some(first.clone())
     }
 
-    /// Commits what a certificate completes.
+    /// Commits the block whose chain `qc` completes, and that block's uncommitted ancestors.
     pub(super) fn commit_by(&mut self, qc: &QuorumCertificate) {
         let Some(justify) = self.completed_by(qc) else { return };
         let Some(path) = self.tree.path(justify.block) else { return };
@@ -214,7 +222,7 @@ impl Machine<HotStuff> {
         Certificates { high_qc, high_tc }
     }
 
-    /// Rule CONS-Y1.
+    /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
     pub(super) fn hear(&mut self, spoken: impl IntoIterator<Item = Spoken>, checked: Checked) {
         let current = self.view();
         self.witness(Slot::view(current), spoken, checked);

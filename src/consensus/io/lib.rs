@@ -1,4 +1,5 @@
-//! Consensus on a real machine: the task that owns the core and its journal files, and the TLS links between replicas.
+//! The I/O layer of consensus: the task that owns the core and its journal files, and the TLS links between
+//! replicas.
 
 pub mod task;
 pub mod transport;

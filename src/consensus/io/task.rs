@@ -1,8 +1,8 @@
-//! [I/O] The task that owns a replica's consensus: the core, its journal and its links.
+//! [I/O] The task that runs a replica's consensus. It owns the core, the journal and the links to peers.
 //!
-//! It carries the core's outputs out in order and decides nothing. Invariant: what the core or the
-//! application wants durable is synced before anything that was put out after it leaves the replica; one
-//! sync serves all that came together.
+//! The task executes the core's outputs in order and makes no protocol decisions. Invariant: when the core or
+//! the application asks for a record to be durable, the record is synced before any later output leaves the
+//! replica. Records that are written together share one sync.
 
 mod backlog;
 mod ends;
@@ -44,23 +44,26 @@ use quorate_types::{ConductCounter, ConductCounts, Millis, ReplicaIndex};
 
 const LOG_TARGET: &str = "quorate::consensus::task";
 
-/// How many inputs are taken before their outputs are carried out together, with one sync.
+/// The maximum number of inputs processed in one round. The outputs of a round are executed together, with
+/// one sync.
 const ROUND_INPUTS: usize = 256;
 
-/// How often links are looked at and the status is published.
+/// The interval at which the task checks the links and publishes its status.
 const HOUSEKEEPING: Duration = Duration::from_millis(100);
 
-/// How long inputs are taken before their outputs are carried out: below what a peer notices.
+/// The maximum time spent on inputs in one round before the outputs are executed. It is too short for a peer
+/// to notice.
 const ROUND_TIME: Duration = Duration::from_millis(5);
 
-/// How long nothing is taken of a peer after an unsound message (rule CONS-L2): of a hundred messages a second each costs a few
-/// certificates' signatures at most.
+/// The cooldown during which nothing is read from a peer that sent an invalid message (rule CONS-L2). It
+/// limits such a peer to 100 messages per second, each costing at most the signature checks of a few
+/// certificates.
 const UNSOUND_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs consensus until all its requesters are gone or the journal fails.
+/// Runs consensus until all request senders are dropped or the journal fails.
 ///
 /// # Errors
-/// [`JournalError`] when the journal takes nothing more: the process must end.
+/// Returns [`JournalError`] if the journal can no longer be written. The process must then exit.
 pub async fn run(opened: Opened, links: LinkSender, inbox: Inbox, ends: Ends) -> Result<(), JournalError> {
     run_boxed(opened, links, inbox, ends).await
 }
@@ -110,7 +113,7 @@ async fn event_loop(
         task.slow_down(&mut inbox);
         let round_began = Instant::now();
         for _ in 0..ROUND_INPUTS {
-            // Peers and the application in turn: neither can keep the other waiting.
+            // Alternate between peer messages and application requests, so that neither starves the other.
             let inbound = if task.is_behind() { None } else { inbox.try_recv() };
             let request = requests.try_recv().ok();
             let is_idle = inbound.is_none() && request.is_none();
@@ -141,23 +144,24 @@ struct Task<D> {
     peers: Vec<ReplicaIndex>,
     links: LinkSender,
     events: mpsc::Sender<Event>,
-    /// Among so many replicas one is honest.
+    /// The smallest number of replicas that must include an honest one (f + 1).
     one_honest: usize,
     began: Instant,
     backlog: Backlog,
-    /// The replica's own commands that found no room.
+    /// This replica's own commands that did not fit in the mempool.
     overflow: Overflow,
-    /// Whether commands were queued on which the core has not acted.
+    /// Whether commands were queued since the core last received `Input::Seal`, which makes it act on them.
     is_unsealed: bool,
-    /// Whether something was appended that must be durable before anything leaves.
+    /// Whether the journal has unsynced records that must be durable before any further output is released.
     must_sync: bool,
-    /// What leaves after the next sync, in order.
+    /// The outputs to release after the next sync, in order.
     leaving: Vec<Leaving>,
-    /// How often each peer was connected to, when last looked.
+    /// The connection count of each peer at the last check.
     connects: Vec<u64>,
-    /// Who sent what no replica sends that keeps the rules.
+    /// The peer that just sent an invalid message, one that no honest replica would send.
     unsound: Option<ReplicaIndex>,
-    /// What was refused before it reached the core, which counts the rest (rule CONS-O1).
+    /// Counts of the messages rejected before they reached the core. The core counts all others (rule
+    /// CONS-O1).
     refused: ConductCounts,
     hindrance: Hindrance,
     held: Held,
@@ -207,7 +211,7 @@ impl<D: Disk> Task<D> {
     }
 
     fn next_timer(&self) -> Instant {
-        // Without a timer the select still needs an instant; an hour from now is as good as never.
+        // `select!` needs a deadline even if no timer is set, so use one that is an hour away.
         let never = Millis::from_secs(3600).plus(self.now());
         let due =
             self.core.next_timeout().into_iter().chain(self.batches.next_timeout()).min().unwrap_or(never);
@@ -215,7 +219,7 @@ impl<D: Disk> Task<D> {
         self.held.due().map_or(due, |held| held.min(due))
     }
 
-    /// Whether peers' messages wait until the application has caught up (rule CONS-L1).
+    /// Returns whether reading from peers is paused until the application catches up (rule CONS-L1).
     const fn is_behind(&self) -> bool {
         self.backlog.is_full()
     }
@@ -247,7 +251,8 @@ impl<D: Disk> Task<D> {
         self.deliver();
     }
 
-    /// Does what has become of peers' messages.
+    /// Handles the outputs of the batch layer: delivers peer messages to the core, sends requests and
+    /// responses, and counts rejections.
     fn deliver(&mut self) {
         while let Some(output) = self.batches.poll_output() {
             match output {
@@ -282,7 +287,7 @@ impl<D: Disk> Task<D> {
         self.refuse(from, rejected.as_str(), &rejected.to_string());
     }
 
-    /// The peer has sent something unsound that the core never saw.
+    /// Records that the peer sent an invalid message that never reached the core.
     fn blame(&mut self, peer: ReplicaIndex, counter: ConductCounter) {
         self.unsound = Some(peer);
         self.refused.add(peer, counter, 1);
@@ -299,14 +304,15 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// Lets the peer wait that sent something unsound (rule CONS-L2).
+    /// Starts the cooldown of the peer that just sent an invalid message, if there is one (rule CONS-L2).
     fn slow_down(&mut self, inbox: &mut Inbox) {
         if let Some(peer) = self.unsound.take() {
             inbox.rest(peer, UNSOUND_PAUSE);
         }
     }
 
-    /// Serves a request, and while that is a command also the next: commands that come together leave as one batch.
+    /// Serves queued requests up to and including the first that is not a `Submit`, so that commands that
+    /// arrive together are sent as one batch.
     fn serve_batch(
         &mut self,
         first: ConsensusRequest,
@@ -333,7 +339,7 @@ impl<D: Disk> Task<D> {
             }
             ConsensusRequest::SubmitAll(commands) => self.submit_own(commands),
             ConsensusRequest::Endorse { notes, then, submit, durable } => {
-                // What the core put out before comes first, as it happened first.
+                // Collect the core's earlier outputs first, to preserve their order.
                 self.collect()?;
                 for note in notes {
                     self.history.note(&note)?;
@@ -357,7 +363,8 @@ impl<D: Disk> Task<D> {
                 self.leaving.extend(frames);
             }
             ConsensusRequest::Checkpoint { height, snapshot, notes, installed, ends } => {
-                // The application's next event may be that it begins at another state.
+                // Ignore a stale snapshot: an event that resets the application to another state may still be
+                // queued.
                 if installed == self.core.installed() {
                     let state = snapshot.id();
                     self.history.name_state(height, snapshot, notes);
@@ -377,11 +384,11 @@ impl<D: Disk> Task<D> {
             }
             ConsensusRequest::KeepAbove(height) => self.history.keep_above(height),
             ConsensusRequest::ReadBase { for_height, answer } => {
-                // A reader that is gone needs no answer.
+                // Ignore the error if the requester has dropped its receiver.
                 drop(answer.send(self.history.base_for(for_height)));
             }
             ConsensusRequest::Read { above, answer } => {
-                // A reader that is gone needs no answer.
+                // Ignore the error if the requester has dropped its receiver.
                 drop(answer.send(self.history.blocks_above(above)));
             }
         }
@@ -411,7 +418,7 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// Appends what the core wants in the journal and queues what leaves after it.
+    /// Drains the core's outputs: appends records to the journal and queues everything else for release.
     fn collect(&mut self) -> Result<(), JournalError> {
         if std::mem::take(&mut self.is_unsealed) {
             self.input(None, Input::Seal);
@@ -420,7 +427,7 @@ impl<D: Disk> Task<D> {
             match output {
                 Output::Persist(record) => {
                     if !self.must_sync {
-                        // What came before it need not wait for the disk.
+                        // Outputs that precede this record need not wait for its sync.
                         self.release();
                     }
                     self.append(&record)?;
@@ -500,7 +507,7 @@ impl<D: Disk> Task<D> {
         Ok(())
     }
 
-    /// Begins at a checkpoint of the peers'.
+    /// Installs a checkpoint fetched from peers and resets the application to it.
     fn install(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -517,7 +524,8 @@ impl<D: Disk> Task<D> {
         Ok(())
     }
 
-    /// The application begins at a checkpoint. Blocks above it that were committed here before come again.
+    /// Resets the application to a checkpoint, then redelivers the blocks above it that this replica has
+    /// already committed.
     fn begin_at(&mut self, checkpoint: StableCheckpoint, snapshot: Snapshot) {
         let above = self.history.committed_above(checkpoint.height());
         self.leaving.push(Leaving::Event(Event::Installed { checkpoint, snapshot }));
@@ -578,7 +586,8 @@ impl<D: Disk> Task<D> {
         self.leaving.push(Leaving::Frame { to, frame, class });
     }
 
-    /// Syncs when something must be durable, then lets everything leave, in order.
+    /// Executes the core's outputs: syncs the journal if required, then releases all pending outputs in
+    /// order.
     fn carry_out(&mut self) -> Result<(), JournalError> {
         self.collect()?;
         if self.must_sync && !self.leaving.is_empty() {
@@ -595,12 +604,12 @@ impl<D: Disk> Task<D> {
         Ok(())
     }
 
-    /// Lets everything leave, in order.
+    /// Releases all pending outputs in order: frames to the links, responses and events to the application.
     fn release(&mut self) {
         for leaving in std::mem::take(&mut self.leaving) {
             match leaving {
                 Leaving::Frame { to, frame, class } => self.transmit(to, &frame, class),
-                // A requester that is gone needs no answer.
+                // Ignore the error if the requester has dropped its receiver.
                 Leaving::Answer(answer, result) => drop(answer.send(result)),
                 Leaving::Durable(durable) => drop(durable.send(())),
                 Leaving::Event(event) => self.backlog.push(event),
@@ -641,7 +650,8 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// Gives the application what it has room for, without waiting: consensus goes on while it is slow.
+    /// Moves events from the backlog to the application's channel until it is full. This never blocks, so
+    /// consensus continues while the application is slow.
     fn hand_over(&mut self) {
         while !self.backlog.is_empty()
             && let Ok(place) = self.events.try_reserve()
@@ -662,7 +672,8 @@ impl<D: Disk> Task<D> {
         }
     }
 
-    /// Rule CONS-R3: these peers say that another process has this replica's key.
+    /// Handles reports from `tellers` that another process is using this replica's key. Stops signing once f +
+    /// 1 peers report it (rule CONS-R3).
     fn hear_of_own_key(&mut self, tellers: Vec<ReplicaIndex>) {
         if tellers.len() < self.one_honest || tellers.len() <= self.status.key_in_use.len() {
             return;
@@ -677,7 +688,8 @@ impl<D: Disk> Task<D> {
         self.status.key_in_use = tellers;
     }
 
-    /// What the peer may have missed is sent again.
+    /// Notifies the core and the application that a peer has reconnected, so that they resend what it may
+    /// have missed.
     fn reconnected(&mut self, peer: ReplicaIndex) {
         self.input(None, Input::PeerConnected(peer));
         self.leaving.push(Leaving::Event(Event::PeerConnected(peer)));

@@ -1,7 +1,7 @@
-//! The bytes of a segment's header and of a record, and their checks. Rules JOURNAL-1, JOURNAL-3 and JOURNAL-4.
+//! The encoding and checksums of segment headers and records (rules JOURNAL-1, JOURNAL-3 and JOURNAL-4).
 //!
-//! No reading or writing of files here, and no judgement about what a failed check means. Invariant: nothing
-//! that these functions return comes from bytes whose check did not hold.
+//! This module does no file I/O and does not interpret checksum failures. Invariant: these functions only
+//! return data whose checksum was verified.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use twox_hash::XxHash3_128;
@@ -9,28 +9,30 @@ use twox_hash::XxHash3_128;
 use quorate_disk::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
 use quorate_types::{Digest, KeyId};
 
-/// The most bytes of a segment: recovery holds one segment in memory, and an old one is freed as a whole.
+/// The maximum size of a segment. Recovery holds one segment in memory, and disk space is freed one segment
+/// at a time.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The most bytes of an entry's payload: the links' largest frame and room for what is kept beside it.
+/// The maximum size of an entry's payload: the largest network frame, plus space for the data stored with it.
 pub const MAX_ENTRY_BYTES: usize = 17 * 1024 * 1024;
 
-/// Bytes of a segment's header.
+/// The size of a segment header.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 16 + 4 + 32 + 32 + 8 + 8 + 16 + SALT_BYTES + 16;
 
-/// Bytes of a record's head, its check included.
+/// The size of a record header, including the header's checksum.
 pub(super) const RECORD_HEAD_BYTES: usize = 4 + 4 + 1 + 8 + 8 + 16 + 8;
 
-/// Bytes of a seal.
+/// The size of a record checksum.
 pub(super) const SEAL_BYTES: usize = 16;
 
-/// The first bytes of each record, which a search for later records looks for.
+/// The first bytes of every record. Recovery scans for them to find later records.
 pub(super) const RECORD_MAGIC: [u8; 3] = *b"QrJ";
 
 const SEGMENT_MAGIC: [u8; 16] = *b"quorate journal\n";
 const VERSION: u32 = 1;
 
-/// Where an entry lies: good for [`Journal::read`](super::Journal::read) until its segment is removed.
+/// The location of a journal entry. It is valid for [`Journal::read`](super::Journal::read) until its segment
+/// is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryLocation {
     pub(super) segment: u64,
@@ -39,28 +41,29 @@ pub struct EntryLocation {
 }
 
 impl EntryLocation {
-    /// The segment that it lies in.
+    /// Returns the number of the segment that contains the entry.
     #[must_use]
     pub const fn segment(&self) -> u64 {
         self.segment
     }
 }
 
-/// An entry as it was appended.
+/// An entry read back from the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// Where it lies.
+    /// The entry's location in the journal.
     pub location: EntryLocation,
-    /// What the caller said it is.
+    /// The entry type that the caller passed when appending.
     pub kind: u8,
-    /// The caller's bytes.
+    /// The bytes that the caller appended.
     pub payload: &'a [u8],
 }
 
-/// A record's seal: 16 bytes of SHA-256 over salt, head and payload. It stands in the next record.
+/// A record's checksum: 16 bytes of SHA-256 over the salt, header and payload. The next record's header
+/// repeats it.
 pub(super) type Seal = [u8; SEAL_BYTES];
 
-/// Whose journal it is.
+/// The cluster and replica that a journal belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Identity {
     /// SHA-256 of the cluster's first root.
@@ -69,15 +72,15 @@ pub struct Identity {
     pub key: KeyId,
 }
 
-/// What stands at the beginning of a segment.
+/// The header at the start of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct SegmentHeader {
     pub(super) identity: Identity,
-    /// Counts from 1.
+    /// The segment number, starting at 1.
     pub(super) segment: u64,
     /// The sequence number of the first record.
     pub(super) first_sequence: u64,
-    /// The seal of the last record of the segment before; zeros in the first.
+    /// The checksum of the previous segment's last record, or zeros in the first segment.
     pub(super) previous: Seal,
     pub(super) salt: Salt,
 }
@@ -87,7 +90,7 @@ impl SegmentHeader {
         encode_header(SEGMENT_MAGIC, VERSION, self)
     }
 
-    /// The header at the beginning of these bytes, which may go on.
+    /// Decodes the header at the start of `bytes`, ignoring any trailing bytes.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         match decode_header(SEGMENT_MAGIC, SEGMENT_HEADER_BYTES, bytes) {
             Some((VERSION, header)) => Ok(header),
@@ -97,37 +100,40 @@ impl SegmentHeader {
     }
 }
 
-/// How a record's seal covers its payload (JOURNAL-3).
+/// How a record's checksum covers its payload (JOURNAL-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 #[borsh(use_discriminant = true)]
 pub(super) enum Sealing {
-    /// Byte by byte. Every release reads this.
+    /// SHA-256 covers the payload directly. Every release can read this.
     Bytes = 1,
-    /// By its XXH3-128, which finds damage at a tenth of the cost. Forgery is kept out by the salt in the head's check.
+    /// SHA-256 covers the payload's XXH3-128, which detects corruption at a tenth of the cost. The salted
+    /// header checksum prevents forgery.
     Checksum = 2,
 }
 
-/// A record's head.
+/// The fixed-size header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct RecordHead {
     pub(super) sealing: Sealing,
     pub(super) payload_bytes: u32,
     pub(super) kind: u8,
-    /// Counts from 1, over all segments.
+    /// The sequence number, which starts at 1 and continues across segments.
     pub(super) sequence: u64,
-    /// The newest record that was durable when this one was appended; 0 for none.
+    /// The sequence number of the newest record that was durable when this one was appended, or 0 if there
+    /// was none.
     pub(super) durable: u64,
-    /// The seal of the record before; zeros in the very first.
+    /// The checksum of the previous record, or zeros in the very first record.
     pub(super) previous: Seal,
 }
 
 impl RecordHead {
-    /// Bytes of the whole record.
+    /// Returns the size of the whole record.
     pub(super) const fn record_bytes(&self) -> usize {
         RECORD_HEAD_BYTES + self.payload_bytes as usize + SEAL_BYTES
     }
 
-    /// The head at the beginning of these bytes; `None` when it is none or its check does not hold.
+    /// Decodes the header at the start of `bytes`. Returns `None` if there is no header or its checksum does
+    /// not match.
     pub(super) fn decode(bytes: &[u8], salt: &Salt) -> Option<Self> {
         let (head, _) = bytes.split_at_checked(RECORD_HEAD_BYTES)?;
         let (covered, check) = head.split_at(RECORD_HEAD_BYTES - 8);
@@ -138,7 +144,7 @@ impl RecordHead {
         (head.payload_bytes as usize <= MAX_ENTRY_BYTES).then_some(head)
     }
 
-    /// Writes the head into the room before a payload; gives the seal that must follow.
+    /// Writes the header into the space reserved before the payload, and returns the checksum to append.
     pub(super) fn encode_before(&self, bytes: &mut [u8], salt: &Salt) -> Seal {
         let (covered, check) = bytes[..RECORD_HEAD_BYTES].split_at_mut(RECORD_HEAD_BYTES - 8);
         borsh::to_writer(&mut *covered, &(RECORD_MAGIC, self)).expect("a head has a fixed size");
@@ -147,7 +153,7 @@ impl RecordHead {
     }
 }
 
-/// A record whose head and seal hold.
+/// A record whose header and payload checksums have been verified.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub(super) head: RecordHead,
@@ -156,8 +162,8 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// The record at the beginning of these bytes, which may go on; `None` when there is no whole record
-    /// whose checks hold.
+    /// Decodes the record at the start of `bytes`, ignoring any trailing bytes. Returns `None` if the record
+    /// is incomplete or a checksum does not match.
     pub(super) fn decode(bytes: &'a [u8], salt: &Salt) -> Option<Self> {
         let head = RecordHead::decode(bytes, salt)?;
         let (record, _) = bytes.split_at_checked(head.record_bytes())?;

@@ -1,7 +1,7 @@
-//! The journal itself: opening, appending, syncing, reading back one entry.
+//! The journal's operations: open, append, sync, and read a single entry.
 //!
-//! It neither decides when to sync nor what an entry means. Invariant: after the first failed write nothing
-//! is written any more, and no later operation succeeds.
+//! The caller decides when to sync and what an entry means. Invariant: after the first failed write, nothing
+//! more is written and every later operation fails.
 
 use std::collections::BTreeMap;
 
@@ -14,86 +14,89 @@ use super::{
 };
 use quorate_disk::{ALIGNMENT, Disk, DiskError, Salt};
 
-/// The empty file whose name says that records were durable here (JOURNAL-10).
+/// The name of the empty marker file that shows that the journal has held durable records (JOURNAL-10).
 pub const BEGUN_FILE: &str = "begun";
 
-/// Below this size a checksum saves nothing beside the flush.
+/// The minimum payload size for the fast hash. For smaller payloads the saving is negligible compared with
+/// the flush.
 const LEAST_CHECKSUMMED_BYTES: u32 = 16 * 1024;
 
-/// What a journal needs to know to be opened.
+/// The settings for opening a journal.
 #[derive(Clone, Copy, Debug)]
 pub struct JournalConfig {
-    /// Whose journal it is.
+    /// The cluster and replica that the journal belongs to.
     pub identity: Identity,
-    /// For the segments that will be created.
+    /// The checksum salt for new segments.
     pub salt: Salt,
-    /// When to begin a new segment: at most [`SEGMENT_BYTES`], which is what replicas use. A larger value
-    /// counts as that; tests take less.
+    /// The size at which a new segment is started, capped at [`SEGMENT_BYTES`]. Replicas use that maximum,
+    /// and tests use smaller values.
     pub segment_bytes: u64,
 }
 
-/// Why an operation on an open journal failed.
+/// An error from an operation on an open journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalError {
-    /// The entry is too large and was not written; the journal is as before.
+    /// The entry is too large and was not written. The journal is unchanged.
     #[error("an entry of {bytes} bytes is over the journal's limit of {MAX_ENTRY_BYTES}")]
     TooLarge {
-        /// The payload's size.
+        /// The payload's size in bytes.
         bytes: usize,
     },
-    /// A write or sync failed, now or earlier: the process must end and open the journal anew.
+    /// This or an earlier write or sync failed. The process must restart and reopen the journal.
     #[error("the journal failed and accepts nothing more: {0}")]
     Failed(DiskError),
-    /// An old segment could not be removed; the journal works on, and the next call tries it again.
+    /// An old segment could not be removed. The journal remains usable, and the next call retries the
+    /// removal.
     #[error("an old segment cannot be removed from the journal, which keeps its room on the disk: {0}")]
     NotRemoved(DiskError),
-    /// An old entry could not be read; the journal works on.
+    /// An old entry could not be read. The journal remains usable.
     #[error("an entry cannot be read from the journal: {0}")]
     Unreadable(DiskError),
-    /// An old entry is not what was written; the journal works on.
+    /// An old entry is corrupt. The journal remains usable.
     #[error("the entry at byte {offset} of {file} is damaged")]
     Damaged {
-        /// The file.
+        /// The name of the segment file.
         file: String,
-        /// Where the entry begins.
+        /// The entry's byte offset in the file.
         offset: u64,
     },
 }
 
-/// The local record of a replica. See the module for its rules.
+/// A replica's write-ahead log. See the module documentation for its rules.
 #[derive(Debug)]
 pub struct Journal<D> {
     disk: D,
     config: JournalConfig,
     salts: BTreeMap<u64, Salt>,
-    /// The segment that is appended to; 0 before the first.
+    /// The number of the current segment, or 0 before the first is created.
     segment: u64,
     salt: Salt,
     file: String,
-    /// Bytes in it.
+    /// The size of the current segment in bytes.
     offset: u64,
-    /// The last appended record's number; 0 before the first.
+    /// The sequence number of the last appended record, or 0 if there is none.
     sequence: u64,
-    /// The last durable record's number.
+    /// The sequence number of the last durable record.
     durable: u64,
     seal: Seal,
-    /// Whether [`BEGUN_FILE`] is there (JOURNAL-10).
+    /// Whether [`BEGUN_FILE`] exists (JOURNAL-10).
     has_begun: bool,
-    /// Whether the oldest segment's file is gone already, though perhaps not durably.
+    /// Whether the oldest segment's file has been deleted, although the deletion may not be durable yet.
     oldest_is_gone: bool,
     failed: Option<DiskError>,
-    /// The memory in which records are put together.
+    /// The reusable buffer in which records are assembled.
     buffer: Vec<u8>,
-    /// The least payload that is sealed by its checksum.
+    /// The minimum payload size for which the fast hash is used.
     checksum_from: u32,
 }
 
 impl<D: Disk> Journal<D> {
-    /// Opens the journal in a disk's folder, or begins one in an empty folder, and shows every entry in the
-    /// order of appending. What was shown counts only if the answer is `Ok`; it is durable then.
+    /// Opens the journal in the disk's directory, or creates one if the directory is empty. Calls `visit` for
+    /// every entry in append order. The visited entries are only valid and durable if the result is `Ok`.
     ///
     /// # Errors
-    /// [`OpenError`] says what is wrong, where, and what to do. The replica must not sign.
+    /// Returns an [`OpenError`] that describes the problem, its location and the fix. The replica must not
+    /// sign anything in that case.
     pub fn open(
         disk: D,
         config: JournalConfig,
@@ -151,7 +154,8 @@ impl<D: Disk> Journal<D> {
         Ok((journal, recovery))
     }
 
-    /// From now on, large entries are sealed by their checksums, which programs that know only formats 1 cannot read.
+    /// Enables the fast hash for large entries from now on. Releases that only support format 1 cannot read
+    /// such entries.
     pub const fn use_checksums(&mut self) {
         self.checksum_from = LEAST_CHECKSUMMED_BYTES;
     }
@@ -159,12 +163,14 @@ impl<D: Disk> Journal<D> {
     /// Appends an entry. It is durable after the next [`sync`](Self::sync).
     ///
     /// # Errors
-    /// [`JournalError::TooLarge`], or [`JournalError::Failed`] now and ever after.
+    /// Returns [`JournalError::TooLarge`] if the payload exceeds the limit, or [`JournalError::Failed`] if
+    /// this or an earlier write failed.
     pub fn append(&mut self, kind: u8, payload: &[u8]) -> Result<EntryLocation, JournalError> {
         self.append_with(kind, |bytes| bytes.extend_from_slice(payload))
     }
 
-    /// As [`Self::append`], of what `write` adds to the record: a block is copied once.
+    /// Appends an entry like [`Self::append`], but lets `write` serialize the payload into the record buffer,
+    /// so that a block is copied only once.
     pub(crate) fn append_with(
         &mut self,
         kind: u8,
@@ -172,7 +178,8 @@ impl<D: Disk> Journal<D> {
     ) -> Result<EntryLocation, JournalError> {
         self.check()?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        // A buffer that must grow, or a new segment, spoils the alignment: that costs this record a copy.
+        // Growing the buffer or starting a new segment breaks the alignment, which costs this record an extra
+        // copy.
         let place = usize::try_from(self.offset).expect("a segment fits into memory");
         let start = place.wrapping_sub(buffer.as_ptr().addr()) % ALIGNMENT;
         buffer.resize(start + RECORD_HEAD_BYTES, 0);
@@ -208,10 +215,11 @@ impl<D: Disk> Journal<D> {
         Ok(location)
     }
 
-    /// Makes all that was appended durable. It costs nothing when there is nothing new.
+    /// Makes all appended entries durable. Does nothing if there are no new entries.
     ///
     /// # Errors
-    /// [`JournalError::Failed`] now and ever after: nothing since the last sync may be relied upon.
+    /// Returns [`JournalError::Failed`] if this or an earlier write failed. Entries appended since the last
+    /// successful sync may be lost.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.check()?;
         if self.durable < self.sequence {
@@ -222,17 +230,17 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// Whether something was appended and not yet made durable.
+    /// Returns whether any appended entry is not yet durable.
     #[must_use]
     pub const fn is_dirty(&self) -> bool {
         self.durable < self.sequence
     }
 
-    /// Makes all durable and begins a new segment, unless the current one is still empty (JOURNAL-9). Gives the number
-    /// of the segment that the next entry begins.
+    /// Syncs the journal and starts a new segment, unless the current one is empty (JOURNAL-9). Returns the
+    /// number of the segment that will start with the next entry.
     ///
     /// # Errors
-    /// [`JournalError::Failed`] now and ever after.
+    /// Returns [`JournalError::Failed`] if this or an earlier write failed.
     pub fn rotate(&mut self) -> Result<u64, JournalError> {
         self.sync()?;
         if self.offset > SEGMENT_HEADER_BYTES as u64 {
@@ -241,11 +249,12 @@ impl<D: Disk> Journal<D> {
         Ok(self.segment)
     }
 
-    /// Removes all segments before this one, oldest first; the last one with records stays in any case, and those are
-    /// synced before (JOURNAL-9). What is removed can no longer be read.
+    /// Syncs the journal and removes all segments before `segment`, oldest first (JOURNAL-9). The last
+    /// segment that contains records is always kept. Removed entries can no longer be read.
     ///
     /// # Errors
-    /// [`JournalError::Failed`] as of [`Self::sync`]; [`JournalError::NotRemoved`] when it got only so far; the next call goes on from there.
+    /// Returns [`JournalError::Failed`] as [`Self::sync`] does. Returns [`JournalError::NotRemoved`] if a
+    /// removal fails, in which case the next call resumes with that segment.
     pub fn remove_before(&mut self, segment: u64) -> Result<(), JournalError> {
         self.sync()?;
         let is_empty = self.offset <= SEGMENT_HEADER_BYTES as u64;
@@ -265,22 +274,23 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// How many bytes the segments from this one on may have.
+    /// Returns an upper bound on the total size of `segment` and all later segments.
     #[must_use]
     pub fn bytes_from(&self, segment: u64) -> u64 {
         self.salts.range(segment..).count() as u64 * self.config.segment_bytes.min(SEGMENT_BYTES)
     }
 
-    /// How many segments there are.
+    /// Returns the number of segments.
     #[must_use]
     pub fn segments(&self) -> usize {
         self.salts.len()
     }
 
-    /// Reads one entry back: its kind and its bytes.
+    /// Reads one entry and returns its kind and payload.
     ///
     /// # Errors
-    /// [`JournalError`]; only [`JournalError::Failed`] concerns the journal as a whole.
+    /// Returns [`JournalError`] if the entry is unreadable or corrupt. Only [`JournalError::Failed`] affects
+    /// the whole journal.
     pub fn read(&self, location: EntryLocation) -> Result<(u8, Vec<u8>), JournalError> {
         self.check()?;
         let file = file_name(location.segment);
@@ -300,12 +310,12 @@ impl<D: Disk> Journal<D> {
         Ok((kind, bytes))
     }
 
-    /// The error for an entry that is not what was written there.
+    /// Returns the error for a corrupt entry at `location`.
     pub(crate) fn damaged(location: EntryLocation) -> JournalError {
         JournalError::Damaged { file: file_name(location.segment), offset: location.offset }
     }
 
-    /// JOURNAL-10: records are durable.
+    /// Creates the marker file that shows that the journal has held durable records (JOURNAL-10).
     fn mark_begun(&mut self) -> Result<(), DiskError> {
         if !self.has_begun {
             self.disk.create(BEGUN_FILE)?;
@@ -315,7 +325,7 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// JOURNAL-2, from the point where the segment before is durable.
+    /// Creates the next segment (JOURNAL-2). The previous segment must already be durable.
     fn begin_segment(&mut self) -> Result<(), DiskError> {
         let segment = self.segment + 1;
         let file = file_name(segment);
@@ -336,7 +346,7 @@ impl<D: Disk> Journal<D> {
         Ok(())
     }
 
-    /// JOURNAL-8.
+    /// Returns an error if an earlier write failed (JOURNAL-8).
     fn check(&self) -> Result<(), JournalError> {
         self.failed.as_ref().map_or(Ok(()), |error| Err(JournalError::Failed(error.clone())))
     }

@@ -1,45 +1,51 @@
-//! The journal: the local record of all that must be durable before a message that depends on it leaves.
+//! The journal: a write-ahead log for everything that must be durable before a message that depends on it is
+//! sent.
 //!
-//! It keeps typed, opaque entries in the order of their appending and gives them back at the next start. It
-//! knows no vote and no block: [`History`](crate::History) decides what an entry means and when it must be synced.
-//! It reads no clock and does all I/O through the trait [`Disk`](quorate_disk::Disk).
-//! Invariant: what [`Journal::open`] hands out is exactly what was appended, in order, without a gap, and
-//! reaches at least as far as the last sync that was reported as done; or it refuses and says why.
+//! The journal stores typed, opaque entries in append order and replays them at the next start. It does not
+//! interpret them: [`History`](crate::History) decides what an entry means and when to sync. It reads no
+//! clock and does all I/O through the [`Disk`](quorate_disk::Disk) trait.
 //!
-//! The rules, which the code names:
+//! Invariant: [`Journal::open`] either returns exactly the appended entries, in order, without gaps and at
+//! least up to the last successful sync, or it fails with an explanation.
 //!
-//! - **JOURNAL-1** *Segments.* Entries lie in append-only files of at most [`SEGMENT_BYTES`]. A segment begins with a
-//!   header that names the format's version, the cluster, the replica's key, its own number, the first
-//!   sequence number and the seal of the last record before it.
-//! - **JOURNAL-2** *Order of creation.* The old segment is synced, then the new one is created, its header appended and
-//!   synced, and the folder synced, before the first record goes into it. So all but the last segment are
-//!   durable as a whole, and a segment with a record has a durable header.
-//! - **JOURNAL-3** *Records.* A record is a fixed head, the payload and a seal. The head holds the length, kind, sequence
-//!   number, the seal of the record before it and the number of the newest record known to be durable when
-//!   it was appended. The head has a check of its own: an unchecked length is never used. It also says whether
-//!   the seal covers the payload's bytes or their checksum.
-//! - **JOURNAL-4** *Salt.* Checks and seals begin with the segment's salt, which nobody else knows: bytes that a peer made
-//!   us store inside a payload can never pass for a record.
-//! - **JOURNAL-5** *End.* Reading stops at the first byte that is not a record with the expected number and predecessor.
-//! - **JOURNAL-6** *Torn or damaged.* What follows the end is a torn tail, and is cut off and reported, only if it lies in
-//!   the last segment and nothing proves that the missing record had been durable. A later segment proves
-//!   it, and so does any later head in the same segment that says so (JOURNAL-3). Then the journal refuses.
-//! - **JOURNAL-7** *What was read is synced* before opening succeeds: an entry that a killed process wrote and never
-//!   synced must not be acted upon and then lost with the power.
-//! - **JOURNAL-8** *No second chance.* After a failed append or sync every operation fails: a sync that succeeds after one
-//!   that failed proves nothing.
-//! - **JOURNAL-9** *The beginning.* A segment may be ended early, so that what follows begins a new one. Segments are removed
-//!   from the oldest on, and the folder is synced after each: those that are left are always consecutive. So a
-//!   journal may begin at any segment, and says at which: whether all that is needed is in it, its user must
-//!   know. The last segment with records is never removed. A removal that fails loses nothing: it is reported, the next call
-//!   tries it again, and nothing newer is removed before it is durable.
-//! - **JOURNAL-10** *Begun.* After the first sync of records, and before it is reported as done, the file [`BEGUN_FILE`] is made
-//!   durable. So a folder without records is new only without that file and without a segment above the first: otherwise
-//!   all records are lost, and the journal refuses.
+//! The code refers to these rules:
 //!
-//! The limit of JOURNAL-6: damage to the very last batch before the end cannot be told from a torn write, nor can a
-//! last segment that was cut short anywhere. A replica learns of it from its peers and its Postgres, which prove more
-//! than the journal holds.
+//! - **JOURNAL-1** *Segments.* Entries are stored in append-only files of at most [`SEGMENT_BYTES`]. A
+//!   segment starts with a header that holds the format version, the cluster, the replica's key, the segment
+//!   number, the first sequence number and the checksum of the preceding record.
+//! - **JOURNAL-2** *Order of creation.* Before the first record is written to a new segment, the old segment
+//!   is synced, the new one is created, its header is appended and synced, and the directory is synced. So
+//!   every segment but the last is fully durable, and a segment that contains a record has a durable header.
+//! - **JOURNAL-3** *Records.* A record consists of a fixed-size header, the payload and a checksum. The
+//!   header holds the length, kind, sequence number, the previous record's checksum, and the number of the
+//!   newest record that was known to be durable at the time of the append. The header has a separate
+//!   checksum, so an unverified length is never used. It also states whether the record checksum covers the
+//!   payload directly or a fast hash of it.
+//! - **JOURNAL-4** *Salt.* All checksums are salted with the segment's secret salt. So bytes that a peer
+//!   placed inside a payload can never be mistaken for a record.
+//! - **JOURNAL-5** *End.* Reading stops at the first byte that does not start a record with the expected
+//!   sequence number and predecessor.
+//! - **JOURNAL-6** *Torn or corrupt.* Data after the end is treated as a torn write, and is truncated and
+//!   reported, only if it is in the last segment and nothing proves that the missing record was durable. A
+//!   later segment proves that, as does a later record header in the same segment that lists the record as
+//!   durable (JOURNAL-3). In those cases opening fails.
+//! - **JOURNAL-7** *Recovered entries are synced* before opening succeeds. Otherwise the replica could act on
+//!   an entry that a killed process never synced, and then lose the entry in a power failure.
+//! - **JOURNAL-8** *Write failures are permanent.* After a failed append or sync, every operation fails. A
+//!   successful sync after a failed one does not guarantee durability.
+//! - **JOURNAL-9** *Rotation and removal.* A segment may be closed early, so that the next entry starts a new
+//!   one. Segments are removed oldest first, with a directory sync after each, so the remaining segments are
+//!   always consecutive. A journal may therefore start at any segment. It reports which one, and the caller
+//!   must check that nothing it needs is missing. The last segment that contains records is never removed. A
+//!   failed removal loses nothing: it is reported, the next call retries it, and no newer segment is removed
+//!   until the removal is durable.
+//! - **JOURNAL-10** *Marker file.* The file [`BEGUN_FILE`] is made durable after the first sync of records,
+//!   before that sync returns. So a directory without records is a new journal only if it has neither this
+//!   file nor a segment after the first. Otherwise all records have been lost, and opening fails.
+//!
+//! JOURNAL-6 has a limitation: corruption of the very last batch of records is indistinguishable from a torn
+//! write, and so is a last segment that was truncated at any point. A replica detects these cases when its
+//! peers or its Postgres hold proof of more than the journal contains.
 
 mod format;
 mod log;

@@ -1,8 +1,8 @@
-//! Reading a journal back: which records are there, where they end, and whether the end is a torn write or
-//! damage. Rules JOURNAL-5 and JOURNAL-6.
+//! Reads a journal at startup: finds its records and their end, and decides whether data after the end is a
+//! torn write or corruption (rules JOURNAL-5 and JOURNAL-6).
 //!
-//! It changes nothing on the disk: [`super::Journal::open`] does, with what is reported here. Invariant: a
-//! record that was once reported as durable is read back or the answer is an error.
+//! This module does not modify the disk. [`super::Journal::open`] does that, based on the result. Invariant:
+//! every record that was reported as durable is read back, or an error is returned.
 
 use std::collections::BTreeMap;
 
@@ -12,74 +12,74 @@ use super::format::{
 };
 use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
-/// What was found when a journal was opened.
+/// A summary of what was found when a journal was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// How many entries were read.
+    /// The number of entries that were read.
     pub entries: u64,
-    /// How many segments there were; 0 for a new journal.
+    /// The number of segments, or 0 for a new journal.
     pub segments: u64,
-    /// The number of the first of them: 1 unless older ones were removed (JOURNAL-9).
+    /// The number of the first segment. It is 1 unless older segments were removed (JOURNAL-9).
     pub first_segment: u64,
-    /// What was cut off at the end, if anything.
+    /// The torn write that was truncated from the end, if any.
     pub torn: Option<TornTail>,
 }
 
-/// The remains of a write that was never reported as durable. They have been cut off.
+/// The remains of a write that was never reported as durable, and that recovery has truncated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{bytes} bytes of an unfinished write were cut off at byte {offset} of {file}")]
 pub struct TornTail {
-    /// The file.
+    /// The name of the segment file.
     pub file: String,
-    /// Where the remains began.
+    /// The byte offset at which the file was truncated.
     pub offset: u64,
-    /// How many bytes they were.
+    /// The number of bytes that were removed.
     pub bytes: u64,
 }
 
-/// Why a journal cannot be used. In each case the replica must not sign anything.
+/// The reason why a journal cannot be opened. In every case the replica must not sign anything.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The disk failed: try again once it works.
+    /// A disk operation failed. Retry once the disk works again.
     #[error("the journal cannot be read: {0}")]
     Disk(#[from] DiskError),
-    /// The journal is another replica's, or of another cluster: point to the right folder or key.
+    /// The journal belongs to another replica or cluster. Configure the correct directory or key.
     #[error(
         "{file} belongs to the replica with key {} of cluster {}, not to key {} of cluster {}: \
          give each replica its own data folder",
         found.key, found.cluster, expected.key, expected.cluster
     )]
     Foreign {
-        /// The file.
+        /// The name of the segment file.
         file: String,
-        /// Whose it is.
+        /// The cluster and key recorded in the segment.
         found: Box<Identity>,
-        /// Whose it should be.
+        /// The cluster and key of this replica.
         expected: Box<Identity>,
     },
-    /// A newer program wrote it: use that.
+    /// The journal was written by a newer release, which must be used to open it.
     #[error("{file} has format version {version}, which this program does not know: use a newer one")]
     Version {
-        /// The file.
+        /// The name of the segment file.
         file: String,
-        /// The version in it.
+        /// The format version in the segment header.
         version: u32,
     },
-    /// Durable records are lost: this replica's key must not sign again.
+    /// Durable records have been lost, so this replica's key must not sign again.
     #[error(
         "{file} is damaged at byte {offset}: {damage}. Votes may be missing, so this replica must not sign \
          with its key again: keep the directory as it is, and restore it only from a copy made after this replica \
          stopped. Without one it needs a new key (docs/recovery.md)"
     )]
     Damaged {
-        /// The file.
+        /// The name of the segment file.
         file: String,
-        /// The first byte that is not as it was written.
+        /// The byte offset at which the damage starts.
         offset: u64,
-        /// What is wrong there.
+        /// The kind of damage.
         damage: Damage,
     },
-    /// The folder was used, and no record is in it: this replica's key must not sign again.
+    /// The directory has held records but now has none, so this replica's key must not sign again.
     #[error(
         "the directory was used and holds no record any more. Votes may be missing, so this replica must not sign with \
          its key again: restore the directory only from a copy made after this replica stopped. Without one it needs a new \
@@ -88,55 +88,55 @@ pub enum OpenError {
     Lost,
 }
 
-/// What is wrong at a place.
+/// A kind of damage to a journal segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    /// The file is not there.
+    /// A segment file is missing.
     #[error("segment {segment} is missing")]
     MissingSegment {
-        /// Its number.
+        /// The number of the missing segment.
         segment: u64,
     },
-    /// The header's check does not hold.
+    /// The segment header's checksum does not match.
     #[error("the segment's header is not readable")]
     Header,
-    /// The header is intact and does not continue the segment before it.
+    /// The header is intact, but does not follow on from the previous segment.
     #[error("the segment does not continue the one before it")]
     Discontinuous,
-    /// The file is longer than any segment.
+    /// The file exceeds the maximum segment size.
     #[error("the file is longer than any segment")]
     TooLong,
-    /// The record that belongs there is not, and a later one or a later segment proves that it was.
+    /// An expected record is missing or corrupt, and a later record or segment proves that it was durable.
     #[error("record {sequence} is not there, and what follows proves that it had been made durable")]
     Record {
-        /// Its sequence number.
+        /// The sequence number of the missing record.
         sequence: u64,
     },
 }
 
-/// Where a journal ends.
+/// The state of a journal after its last valid record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct End {
-    /// The salts of all segments, by number.
+    /// The salt of each segment, by segment number.
     pub(super) salts: BTreeMap<u64, Salt>,
     /// The last record's sequence number.
     pub(super) sequence: u64,
-    /// The last record's seal.
+    /// The last record's checksum.
     pub(super) seal: Seal,
-    /// Bytes of the last segment that are whole records.
+    /// The offset in the last segment at which the valid records end.
     pub(super) offset: u64,
-    /// A last segment that has no header yet, to be removed.
+    /// The number of a final segment that has no valid header yet and must be removed.
     pub(super) unborn: Option<u64>,
-    /// What lies behind the end of the last segment, to be cut off.
+    /// The data after the last valid record, which must be truncated.
     pub(super) torn: Option<TornTail>,
 }
 
-/// A segment's file name.
+/// Returns the file name of a segment.
 pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.journal")
 }
 
-/// Reads all segments in order and shows every entry.
+/// Reads all segments in order and calls `visit` for every entry.
 pub(super) fn read_all<D: Disk>(
     disk: &D,
     identity: Identity,
@@ -148,7 +148,7 @@ pub(super) fn read_all<D: Disk>(
         return Ok(end);
     };
     for (place, segment) in (0..).zip(segments) {
-        // A file may bear the largest number there is.
+        // A file name may contain `u64::MAX`, so avoid overflow.
         let (expected, file) = (first.saturating_add(place), file_name(segment));
         if segment != expected {
             let damage = Damage::MissingSegment { segment: expected };
@@ -158,8 +158,8 @@ pub(super) fn read_all<D: Disk>(
         let is_last = segment == last;
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            // JOURNAL-2: no record was appended before the header was durable. JOURNAL-9: older segments are removed
-            // only when a later one has records.
+            // This segment was never used. JOURNAL-2: no record is appended before the header is durable.
+            // JOURNAL-9: older segments are only removed once a later one has records.
             Err(HeaderError::Malformed)
                 if is_last && bytes.len() <= SEGMENT_HEADER_BYTES && (segment > first || segment == 1) =>
             {
@@ -180,7 +180,7 @@ pub(super) fn read_all<D: Disk>(
             });
         }
         if segment == first && segment > 1 {
-            // JOURNAL-9: the records before it were removed with their segments.
+            // JOURNAL-9: earlier records were removed with their segments.
             (end.sequence, end.seal) = (header.first_sequence.saturating_sub(1), header.previous);
         }
         if (header.segment, header.first_sequence, header.previous) != (segment, end.sequence + 1, end.seal) {
@@ -193,7 +193,7 @@ pub(super) fn read_all<D: Disk>(
     Ok(end)
 }
 
-/// JOURNAL-5: reads records until something else stands there.
+/// Reads records until the next bytes are not the expected record (JOURNAL-5).
 fn read_records(end: &mut End, bytes: &[u8], segment: u64, salt: &Salt, visit: &mut impl FnMut(Entry<'_>)) {
     let mut at = SEGMENT_HEADER_BYTES;
     while let Some(record) = Record::decode(&bytes[at..], salt) {
@@ -209,7 +209,7 @@ fn read_records(end: &mut End, bytes: &[u8], segment: u64, salt: &Salt, visit: &
     end.offset = at as u64;
 }
 
-/// JOURNAL-6: is what follows the last record nothing, a torn write, or damage?
+/// Classifies any data after the last valid record as a torn write or as corruption (JOURNAL-6).
 fn settle_end(
     end: &mut End,
     bytes: &[u8],
@@ -230,7 +230,7 @@ fn settle_end(
     Ok(())
 }
 
-/// Whether any record's head in these bytes says that the record `sequence` had been durable.
+/// Returns whether any record header in `bytes` shows that record `sequence` was durable.
 fn was_durable(bytes: &[u8], salt: &Salt, sequence: u64) -> bool {
     (0..bytes.len()).any(|at| {
         bytes[at..].starts_with(&RECORD_MAGIC)
@@ -248,7 +248,7 @@ fn read_whole<D: Disk>(disk: &D, file: &str) -> Result<Vec<u8>, OpenError> {
     }
 }
 
-/// The numbers of the segments in the folder, in order. Other files are not the journal's.
+/// Returns the numbers of the segments in the directory, in order. Ignores all other files.
 fn segments<D: Disk>(disk: &D) -> Result<Vec<u64>, OpenError> {
     let mut numbers: Vec<u64> = disk
         .list()?

@@ -1,6 +1,7 @@
-//! Committed blocks: put out in order, asked for and given to peers (rules CONS-F1, CONS-F2).
+//! Outputs committed blocks in order, fetches missing blocks, and serves blocks to peers (rules CONS-F1,
+//! CONS-F2).
 //!
-//! It decides nothing. Invariant: heights are committed one after the other, each once.
+//! The protocol decides what is committed. Invariant: heights are committed in order, each exactly once.
 
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ where
         self.outputs.push_back(Output::Commit(committed));
     }
 
-    /// Asks the next peer when a fetch is due.
+    /// Sends a block request to the next peer if one is due.
     pub(super) fn request_blocks(&mut self, now: Millis) {
         let arrived = self.fetch.target().is_some_and(|target| {
             target.get().height <= self.tree.committed_height() || self.has_arrived(target.get())
@@ -47,7 +48,8 @@ where
         }
     }
 
-    /// Answers from memory what memory holds; what is older is the journal's to answer.
+    /// Serves a block request from memory, or asks the driver to serve it from the journal if the blocks are
+    /// older.
     pub(super) fn answer_block_request(&mut self, now: Millis, to: ReplicaIndex, request: BlockRequest) {
         if !self.rate_limiter.allows(now, to, Answer::Blocks) {
             return;
@@ -61,7 +63,8 @@ where
         let mut chain: Vec<Arc<Block>> = committed.collect();
         match self.tree.path(request.target) {
             Some(path) => chain.extend(path),
-            // A target that is not here may be above what is committed here: that much still helps.
+            // An unknown target may be above the local committed height, so the committed blocks up to it are
+            // still useful.
             None => chain.retain(|block| block.height() <= request.target_height),
         }
         chain.retain(|block| block.height() > request.above);
@@ -73,7 +76,8 @@ where
         }
     }
 
-    /// Takes note of what a peer's answer was worth, once its form and its certificates are known.
+    /// Records whether a peer's fetch response was useful, given the result of verifying it, and returns that
+    /// result.
     pub(crate) fn weigh_answer(
         &mut self,
         from: ReplicaIndex,
@@ -90,7 +94,7 @@ where
     }
 }
 
-/// As many of the blocks as fit an answer.
+/// Truncates `chain` to the blocks that fit in one fetch response.
 fn fitting(mut chain: Vec<Arc<Block>>) -> Vec<Arc<Block>> {
     let mut bytes = 0;
     let fit = chain.iter().take(MAX_FETCHED_BLOCKS).take_while(|block| {

@@ -1,7 +1,7 @@
-//! What goes into a replica's consensus and what comes out: configuration, inputs, outputs, refusals.
+//! The interface types of the consensus core: configuration, inputs, outputs and errors.
 //!
-//! It handles nothing. Invariant: outputs are carried out in order, and what a [`Output::Persist`] holds is durable before
-//! anything later leaves the replica.
+//! Invariant: outputs are executed in order, and the record in an [`Output::Persist`] is durable before any
+//! later output leaves the replica.
 
 use std::{collections::BTreeSet, sync::Arc};
 use strum::IntoStaticStr;
@@ -20,35 +20,36 @@ use crate::{
 };
 use quorate_types::{Committee, ConductCounter, Evidence, Height, Millis, ReplicaIndex, SecretKey};
 
-/// What a replica needs to know to take part.
+/// The configuration that a replica needs to participate in consensus.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The committee of the epoch.
     pub committee: Arc<Committee>,
-    /// This replica's place in it.
+    /// This replica's index in the committee.
     pub me: ReplicaIndex,
-    /// This replica's key.
+    /// This replica's signing key.
     pub key: SecretKey,
-    /// How long views may take.
+    /// The initial and maximum view timeouts.
     pub times: ViewTimes,
-    /// A checkpoint is made at each height that this divides; all replicas must share it. Zero: none is made.
+    /// The number of heights between checkpoints, or zero to disable them. All replicas must use the same
+    /// value.
     pub checkpoint_interval: u64,
 }
 
 impl Config {
-    /// A replica with the default times that makes no checkpoints.
+    /// Creates a configuration with the default view timeouts and no checkpoints.
     #[must_use]
     pub fn new(committee: impl Into<Arc<Committee>>, me: ReplicaIndex, key: SecretKey) -> Self {
         Self { committee: committee.into(), me, key, times: ViewTimes::default(), checkpoint_interval: 0 }
     }
 }
 
-/// How long views may take.
+/// The initial and maximum view timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ViewTimes {
-    /// The timer of a view right after a commit.
+    /// The initial view timeout, which applies right after a commit.
     pub base: Millis,
-    /// The cap of its growth.
+    /// The maximum that the view timeout can grow to.
     pub most: Millis,
 }
 
@@ -59,7 +60,8 @@ impl Default for ViewTimes {
 }
 
 impl ViewTimes {
-    /// The timer of a view when so many have failed since the last commit: half as long again for each, up to the cap.
+    /// Returns the view timeout after `failed_views` failures since the last commit. It grows by 50% per
+    /// failure, up to the maximum.
     pub(crate) fn after(self, failed_views: u64) -> Millis {
         let (mut millis, most) = (self.base.as_millis(), self.most.as_millis());
         for _ in 0..failed_views {
@@ -72,157 +74,168 @@ impl ViewTimes {
     }
 }
 
-/// How the application wants leaders to be waited for (rule CONS-O4).
+/// The application's request to shorten the timeouts for leaders (rule CONS-O4).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caution {
-    /// The leaders that get a quarter of the timer.
+    /// The leaders that get only a quarter of the view timeout.
     pub distrusted: BTreeSet<ReplicaIndex>,
-    /// Whether the timer right after a commit is at most half of [`ViewTimes::base`].
+    /// Whether the view timeout right after a commit is capped at half of [`ViewTimes::base`].
     pub halves_timer: bool,
 }
 
 impl Caution {
-    /// The longest timer right after a commit.
+    /// Returns the longest view timeout that may apply right after a commit.
     pub(crate) const fn base(&self, times: ViewTimes) -> Millis {
         if self.halves_timer { Millis::new(times.base.as_millis().div_ceil(2)) } else { times.base }
     }
 
-    /// What a leader gets of a view's timer.
+    /// Returns the timeout for `leader`: a quarter of `timer` if it is distrusted, otherwise all of it.
     pub(crate) fn share_of(&self, leader: ReplicaIndex, timer: Millis) -> Millis {
         if self.distrusted.contains(&leader) { Millis::new(timer.as_millis().div_ceil(4)) } else { timer }
     }
 }
 
-/// What happens to a replica.
+/// An event that the driver passes to the consensus core.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A peer's message arrived over its own link.
+    /// A message arrived on a peer's link.
     Message {
-        /// Whose link.
+        /// The peer whose link delivered the message.
         from: ReplicaIndex,
-        /// The message.
+        /// The received message.
         message: Message,
     },
-    /// This replica wants a command of its own ordered.
+    /// Submits one of this replica's own commands for ordering.
     Submit(Command),
-    /// It wants one ordered that counts to this share of its room.
+    /// Submits a command for ordering, and counts it against the given quota of this replica's pending queue.
     SubmitFor(Share, Command),
-    /// The same, and more may follow: the replica acts on them all with the next other input.
+    /// Queues a command against the given quota when more may follow. The replica acts on all queued commands
+    /// at the next input of another kind.
     Queue(Share, Command),
-    /// As [`Self::Queue`], for many of the replica's own commands. If one finds no room, those before it are taken.
+    /// Queues several of this replica's own commands, like [`Self::Queue`]. If the queue fills up, the
+    /// commands before that point are still accepted.
     QueueAll(Vec<Command>),
-    /// No more commands follow for the moment (rule CONS-D5).
+    /// Signals that no more commands are ready, so that the replica acts on the queued ones (rule CONS-D5).
     Seal,
-    /// A link to a peer came up: what it may have missed is sent again.
+    /// A link to a peer came up. The replica resends anything that the peer may have missed.
     PeerConnected(ReplicaIndex),
-    /// The application names its state after the committed block of a height (rule CONS-K1).
+    /// The application reports its state after the committed block at a height (rule CONS-K1).
     StateAt {
-        /// The height.
+        /// The height of the last applied block.
         height: Height,
-        /// The state.
+        /// The ID of the application's state at that height.
         snapshot: SnapshotId,
-        /// The height of the newest [`Output::Install`] or [`Input::Reloaded`] that the application had taken in then; zero
-        /// before any.
+        /// The height of the newest [`Output::Install`] or [`Input::Reloaded`] that the application had
+        /// loaded at that time, or zero if there was none.
         installed: Height,
     },
-    /// The application says that the committed block of this certificate ends the epoch, and names its state after it (rule
-    /// CONS-E2). Whether it ends by it, the log decides: all replicas say the same.
+    /// The application reports that a committed block ends the epoch, and its state after that block (rule
+    /// CONS-E2). The log determines the end, so all replicas report the same block.
     Ends {
-        /// The block, and who stays.
+        /// The epoch's last block, and the replicas that remain in the next committee.
         end: EpochEnd,
-        /// The state.
+        /// The ID of the application's state after the last block.
         snapshot: SnapshotId,
-        /// As of [`Input::StateAt`].
+        /// The height of the newest checkpoint that the application had loaded, as in [`Input::StateAt`].
         installed: Height,
     },
-    /// The state that this epoch begins with is here already (rule CONS-E3).
+    /// Supplies the epoch's initial state, if the replica already has it (rule CONS-E3).
     Begin(Snapshot),
-    /// So many peers that one is honest have met another process with this replica's key after this one (rule CONS-R3).
+    /// At least f + 1 peers have seen another process connect with this replica's key after this one did
+    /// (rule CONS-R3).
     KeyInUse,
-    /// The application begins anew at the state of this stable checkpoint, as [`Output::Stable`] asked for.
+    /// The application is reloading its state from the stable checkpoint at this height, as
+    /// [`Output::Stable`] requested.
     Reloaded(Height),
-    /// The application asks for this caution from the next timer on.
+    /// The application requests shorter leader timeouts, starting with the next timer.
     Caution(Caution),
-    /// The time that [`Core::next_timeout`](crate::Core::next_timeout) named has come.
+    /// The deadline returned by [`Core::next_timeout`](crate::Core::next_timeout) has passed.
     Timer,
 }
 
-/// What the driver must do, in order.
+/// An action that the driver must perform. Actions must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Append this to the journal. It must be durable before any later output but an append is carried out.
+    /// Append this record to the journal. It must be durable before any later output other than an append is
+    /// executed.
     Persist(Record),
-    /// Append this to the journal, in its place in the order. Nothing waits for it to be durable.
+    /// Append this record to the journal in order. Later outputs need not wait until it is durable.
     Append(Record),
     /// Send a message to one peer.
     Send {
-        /// To whom.
+        /// The recipient.
         to: ReplicaIndex,
-        /// What.
+        /// The message to send.
         message: Message,
     },
     /// Send a message to every other replica.
     Broadcast(Message),
-    /// Hand a committed block to the application: heights rise by one, each comes once.
+    /// Deliver a committed block to the application. Each height is delivered once, in order.
     Commit(CommittedBlock),
-    /// Answer a fetch from the journal: the blocks asked for are no longer in memory.
+    /// Serve a block request from the journal, because the blocks are no longer in memory.
     ServeFromJournal {
-        /// Who asks.
+        /// The peer that sent the request.
         to: ReplicaIndex,
-        /// For what.
+        /// The blocks that the peer requested.
         request: BlockRequest,
     },
-    /// Answer a request for chunks from the journal (rule CONS-K4).
+    /// Serve a chunk request from the journal (rule CONS-K4).
     ServeChunks {
-        /// Who asks.
+        /// The peer that sent the request.
         to: ReplicaIndex,
-        /// For what.
+        /// The chunks that the peer requested.
         request: ChunkRequest,
     },
-    /// A replica broke a rule and signed it (rules CONS-Y1, CONS-Y2): tell the application. Nothing waits for it.
+    /// Pass signed proof of a replica's misbehaviour to the application (rules CONS-Y1, CONS-Y2). Later
+    /// outputs need not wait for it.
     Evidence(Box<Evidence>),
-    /// A quorum certified the state that the application named at this height (rule CONS-K2). Its base is to be written.
+    /// A quorum certified the state that the application reported at this height (rule CONS-K2). The driver
+    /// must write a checkpoint record.
     Stable {
-        /// The checkpoint.
+        /// The checkpoint that became stable.
         checkpoint: StableCheckpoint,
-        /// What its base restates.
+        /// The safety state and uncommitted blocks to store in the checkpoint record.
         restated: Box<Restated>,
-        /// Whether the application must begin there anew, from the base, for an earlier state of its was another than the
-        /// certified one. The driver says [`Input::Reloaded`] when it does; until then each later one asks for it.
+        /// Whether the application must reload its state from this checkpoint record, because an earlier
+        /// state had diverged. The driver confirms with [`Input::Reloaded`]. Until then, every later stable
+        /// checkpoint repeats the request.
         reload: bool,
     },
-    /// A quorum certified another state at this height than the application named (rule CONS-K2).
+    /// A quorum certified a state at this height that differs from the one that the application reported
+    /// (rule CONS-K2).
     Diverged {
-        /// What was certified.
+        /// The checkpoint that the quorum certified.
         certified: StableCheckpoint,
-        /// What the application named.
+        /// The ID of the state that the application reported.
         own: SnapshotId,
     },
-    /// Begin at this checkpoint: its snapshot is here. The next block to commit is the one above it.
+    /// Load this checkpoint's snapshot into the application. The next committed block is the one above the
+    /// checkpoint.
     Install {
-        /// The checkpoint.
+        /// The checkpoint to install.
         checkpoint: StableCheckpoint,
-        /// Its state.
+        /// The application state at the checkpoint.
         snapshot: Snapshot,
-        /// What its base restates.
+        /// The safety state and uncommitted blocks to store in the checkpoint record.
         restated: Box<Restated>,
     },
 }
 
 impl Rejected {
-    /// Its name as a label.
+    /// Returns the variant's name in snake case, for use as a label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Whether no replica that keeps the rules sends such a message, late, twice or in a bad hour.
+    /// Returns whether the message could only come from a faulty replica, even allowing for delays,
+    /// duplicates and outages.
     #[must_use]
     pub const fn is_unsound(self) -> bool {
         !matches!(self.counter(), ConductCounter::RefusedUntimely)
     }
 
-    /// What it counts as in its sender's conduct.
+    /// Returns the conduct counter that this rejection increments for the sender.
     #[must_use]
     pub const fn counter(self) -> ConductCounter {
         match self {
@@ -242,34 +255,35 @@ impl Rejected {
     }
 }
 
-/// Why a proposal is not valid (rules HS-B2 and PBFT-N2).
+/// The reason why a proposal is invalid (rules HS-B2 and PBFT-N2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProposal {
-    /// Its signer does not lead the view.
+    /// The proposal's signer is not the leader of its view.
     #[error("{0} does not lead this view")]
     NotTheLeader(ReplicaIndex),
-    /// Its justification is not older than itself.
+    /// The proposal's justification is not from an earlier view.
     #[error("the justification is of its own or a later view")]
     FutureJustification,
-    /// It enters its view by neither a QC nor a TC of the view before.
+    /// The proposal has neither a QC nor a TC from the previous view.
     #[error("it does not enter its view by a certificate of the view before")]
     NoEntry,
-    /// Its TC proves a QC that is higher than its justification.
+    /// The proposal's TC contains a QC that is higher than the proposal's justification.
     #[error("its justification is below the highest that its timeout certificate proves")]
     StaleJustification,
-    /// The new view names another block for its height.
+    /// The PBFT new-view message requires a different block at this height.
     #[error("the new view names another block for this height")]
     NotSelected,
 }
 
-/// Why an input changed nothing. A peer's is counted against it; a submitter's goes back to it.
+/// The reason why an input was rejected. A rejected message counts against its sender, and a rejected
+/// command's error goes back to its submitter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Rejected {
     /// A signature or a certificate does not verify.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// A proposal breaks rule HS-B2.
+    /// A proposal is invalid (rule HS-B2).
     #[error("proposal: {0}")]
     Proposal(#[from] InvalidProposal),
     /// A leader signed two proposals for one view.
@@ -281,28 +295,30 @@ pub enum Rejected {
     /// A replica signed two checkpoints for one height.
     #[error("a second checkpoint for one height")]
     SecondCheckpoint,
-    /// A message of a view far ahead without the certificates that would lead there.
+    /// A message is for a later view, and lacks the certificates that would advance the replica to it.
     #[error("a message of a later view without a certificate that enters it")]
     ViewAhead,
-    /// A message that nobody asked for.
+    /// A response does not match an outstanding request.
     #[error("an answer that was not asked for")]
     Unsolicited,
-    /// A chunk that is not the certified one of its place.
+    /// A snapshot chunk does not match the certified snapshot at its index.
     #[error("a chunk is not the certified one")]
     FalseChunk,
-    /// An answer to a fetch that is not a certified chain from a block that is here.
+    /// A fetch response is not a certified chain that extends a known block.
     #[error("the answer is not a certified chain from a block that is here")]
     BrokenChain,
-    /// A message of a protocol by which this committee does not agree (rule CONS-D4).
+    /// A message belongs to a protocol that this committee does not use (rule CONS-D4).
     #[error("a message of another protocol")]
     OtherProtocol,
-    /// A batch is too large, or an outline does not make a block (rules BATCH-1, BATCH-3).
+    /// A batch is too large, or a proposal's batch references do not form a valid block (rules BATCH-1,
+    /// BATCH-3).
     #[error("a batch, or a proposal that names batches, is out of bounds")]
     BatchOutOfBounds,
-    /// A batch that a proposal names did not come in time (rule BATCH-4). Its submitter or a link may be at fault.
+    /// A batch that a proposal refers to did not arrive in time (rule BATCH-4). Its submitter or a link may
+    /// be at fault.
     #[error("a proposal names a batch that did not arrive, so its leader was asked for all commands")]
     BatchMissing,
-    /// Too many commands of this submitter wait.
+    /// The submitter has too many pending commands.
     #[error("too many commands wait to be ordered; try again later")]
     PendingFull,
 }

@@ -1,5 +1,5 @@
-//! Checkpoints: what the application says of its state, what peers say of theirs, and comparing them (rules CONS-K1,
-//! CONS-K2); the transfer of a certified state (rule CONS-K4).
+//! Checkpoint handling: signs the application's state and compares it with the peers' states (rules CONS-K1,
+//! CONS-K2), and transfers certified states (rule CONS-K4).
 
 use super::{Agreement, Machine, Output, Rejected};
 use crate::{
@@ -22,14 +22,15 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
-    /// Rule CONS-E2.
+    /// Handles the end of the epoch by treating its last block as a checkpoint (rule CONS-E2).
     pub(super) fn handle_end(&mut self, end: EpochEnd, state: SnapshotId, installed: Height) {
         let height = end.last.block.height();
         self.checkpoints.await_end(end);
         self.handle_state(height, state, installed);
     }
 
-    /// Rule CONS-E3. Another state than the epoch's first, or one that comes late, changes nothing.
+    /// Installs the epoch's initial state (rule CONS-E3). Ignores the snapshot if it is not that state, or if
+    /// a checkpoint is already stable.
     pub(super) fn handle_beginning(&mut self, snapshot: Snapshot) {
         let genesis = StableCheckpoint::genesis(&self.committee);
         let genesis = genesis.filter(|genesis| genesis.get().checkpoint().state == snapshot.id());
@@ -38,8 +39,10 @@ where
         }
     }
 
-    /// Closes the epoch, the application's state being this one (rule CONS-E4). What comes of it may leave once all outputs up to here are
-    /// durable. There is none where the journal was lost before: this replica does not know what it has signed.
+    /// Closes the epoch with `state` as the application's final state (rule CONS-E4).
+    ///
+    /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
+    /// lost earlier, because the replica then has no record of what it signed.
     pub(crate) fn close(&mut self, state: SnapshotId) -> Option<Closing> {
         if self.forgotten.is_some_and(|view| view != CLOSED) {
             return None;
@@ -57,7 +60,7 @@ where
         Some(Closing { vote, qc: qc.unwrap_or_else(|| QuorumCertificate::genesis(&self.committee)) })
     }
 
-    /// Rule CONS-K1.
+    /// Signs and broadcasts a checkpoint vote for the state that the application reported (rule CONS-K1).
     pub(super) fn handle_state(&mut self, height: Height, state: SnapshotId, installed: Height) {
         let Some(checkpoint) = self.checkpoints.state_at(height, state, installed) else { return };
         if !self.is_silent()
@@ -70,7 +73,8 @@ where
         self.settle_checkpoints();
     }
 
-    /// Sends the own newest statement again, so often, while its checkpoint has no certificate here (rule CONS-K1).
+    /// Resends this replica's newest checkpoint vote, a limited number of times, until the checkpoint has a
+    /// certificate (rule CONS-K1).
     pub(super) fn resend_checkpoint(&mut self, now: Millis) {
         let Some(vote) = self.signer.checkpoint_votes().last() else { return };
         if self.checkpoints.resends(vote.checkpoint.height, now) {
@@ -78,7 +82,7 @@ where
         }
     }
 
-    /// Gives the newest checkpoint to a peer that lacks it (rule CONS-K1).
+    /// Sends the newest stable checkpoint to a peer that lacks it (rule CONS-K1).
     fn answer_statement(&mut self, now: Millis, to: ReplicaIndex) {
         if let Some(stable) = self.checkpoints.stable()
             && self.rate_limiter.admit(now, to, Answer::Checkpoint, 0)
@@ -118,8 +122,8 @@ where
         Ok(())
     }
 
-    /// A certified checkpoint: of a height that is committed here, it is compared with the own state; of a higher
-    /// one, it is kept until then.
+    /// Handles a certified checkpoint. If its height is already committed, it is compared with the local
+    /// state. Otherwise it is kept until then.
     pub(super) fn handle_checkpoint(&mut self, checkpoint: StableCheckpoint) -> Result<(), Rejected> {
         if self.checkpoints.wants_certificate(checkpoint.height()) {
             self.absorb_checkpoint(checkpoint)?;
@@ -141,8 +145,8 @@ where
         Ok(verified)
     }
 
-    /// What this replica asked a peer for is gone (rule CONS-K4). An answer counts only for what it names, and only if just that
-    /// was asked of that peer last.
+    /// Handles a peer's response that the requested blocks or chunks were deleted (rule CONS-K4). The
+    /// response must match the last request sent to that peer.
     pub(super) fn handle_gone(&mut self, from: ReplicaIndex, gone: Gone) -> Result<(), Rejected> {
         let Gone { asked, checkpoint } = gone;
         let height = checkpoint.height();
@@ -178,7 +182,7 @@ where
         }
     }
 
-    /// Asks the next peer for chunks when a request is due.
+    /// Sends a chunk request to the next peer if one is due.
     pub(super) fn request_chunks(&mut self, now: Millis) {
         let stable = self.checkpoints.stable().map_or(Height::ZERO, |stable| stable.get().height());
         self.transfer.drop_overtaken(self.tree.committed_height(), stable);
@@ -187,7 +191,7 @@ where
         }
     }
 
-    /// The journal holds the chunks, if anything does.
+    /// Asks the driver to serve a chunk request from the journal, subject to the rate limit.
     pub(super) fn answer_chunk_request(&mut self, now: Millis, to: ReplicaIndex, request: ChunkRequest) {
         if self.rate_limiter.admit(now, to, Answer::Chunks, MAX_SENT_CHUNKS_BYTES) {
             self.outputs.push_back(Output::ServeChunks { to, request });
@@ -206,7 +210,7 @@ where
         Ok(())
     }
 
-    /// Begins at a checkpoint (rule CONS-K4).
+    /// Restarts the block tree and the application from a certified checkpoint (rule CONS-K4).
     fn install(&mut self, checkpoint: Verified<StableCheckpoint>, snapshot: Snapshot) {
         let StableCheckpoint { certificate, qc } = checkpoint.get().clone();
         let Checkpoint { height, view, block, .. } = certificate.checkpoint;
@@ -222,7 +226,8 @@ where
         self.go_on();
     }
 
-    /// Looks for an own signature that the journal does not hold (rule CONS-R2).
+    /// Searches a checkpoint certificate for a vote of this replica that is missing from its journal (rule
+    /// CONS-R2).
     fn look_for_own_checkpoint(&mut self, certificate: &CheckpointCertificate) {
         let mine = certificate.signatures.iter().any(|(signer, _)| *signer == self.me);
         if mine && certificate.checkpoint.height > self.signer.checkpoint_height() {
@@ -230,12 +235,13 @@ where
         }
     }
 
-    /// What a base restates of this replica (rule CONS-K3).
+    /// Returns the safety state and uncommitted blocks to store in a checkpoint record (rule CONS-K3).
     fn restated(&self) -> Box<Restated> {
         Box::new(Restated { safety: self.restate(), uncommitted: self.tree.uncommitted() })
     }
 
-    /// Rule CONS-K2.
+    /// Compares certified checkpoints with the local state, and outputs each one as stable or diverged (rule
+    /// CONS-K2).
     fn settle_checkpoints(&mut self) {
         let older = self.checkpoints.stable().map(|stable| stable.get().height());
         while let Some(settled) = self.checkpoints.settle() {

@@ -1,6 +1,7 @@
-//! Commands on their way into a block: from submitters, from peers, to peers.
+//! Pending commands: accepts them from submitters and peers, and gossips them to peers.
 //!
-//! It orders none. Invariant: a command that is in a block here waits like any other until one with it is committed.
+//! This module does not order commands. Invariant: a command in an uncommitted block stays pending until a
+//! block that contains it is committed.
 
 use std::sync::Arc;
 
@@ -39,7 +40,8 @@ where
         if is_full { Err(Rejected::PendingFull) } else { Ok(()) }
     }
 
-    /// Sends a command to all, in one batch with those that were put out just before it and have not left (rule CONS-D5).
+    /// Broadcasts a command. If the last queued output is a batch with free space, the command joins that
+    /// batch (rule CONS-D5).
     fn spread(&mut self, command: Command) {
         let bytes = command.size_bytes();
         if let Some(Output::Broadcast(Message::Commands(leaving))) = self.outputs.back_mut()
@@ -65,7 +67,7 @@ where
         if is_full { Err(Rejected::PendingFull) } else { Ok(()) }
     }
 
-    /// Tells a peer which of its commands are committed (rule CONS-D1).
+    /// Notifies a peer which of the commands that it sent are already committed (rule CONS-D1).
     fn tell_committed(&mut self, now: Millis, to: ReplicaIndex, committed: Vec<Digest>) {
         if !committed.is_empty() && self.rate_limiter.admit(now, to, Answer::Committed, 0) {
             let position = self.position();
@@ -74,7 +76,8 @@ where
         }
     }
 
-    /// Rule CONS-D1.
+    /// Records a peer's claim that these commands are committed. A command is dropped after f + 1 such claims
+    /// (rule CONS-D1).
     pub(super) fn said_committed(&mut self, by: ReplicaIndex, digests: Vec<Digest>) {
         let one_honest = self.committee.size().one_honest();
         digests.into_iter().for_each(|digest| self.pending.said_committed(digest, by, one_honest));
@@ -82,7 +85,7 @@ where
 }
 
 impl<P> Machine<P> {
-    /// Some peer may lack the commands that this replica waits for, and rest.
+    /// Rebroadcasts the oldest pending commands, because a peer that missed them may be idle.
     pub(crate) fn spread_oldest(&mut self) {
         let commands = self.pending.oldest(None);
         if !commands.is_empty() {
@@ -91,13 +94,14 @@ impl<P> Machine<P> {
         }
     }
 
-    /// The commands of a block that follows these.
+    /// Selects the commands for a block that extends `path`.
     pub(crate) fn payload_after(&mut self, path: &[Arc<Block>]) -> Payload {
         let earlier: Vec<_> = path.iter().map(|block| block.payload()).collect();
         self.pending.next_payload(&earlier, self.room.bytes())
     }
 
-    /// Puts a block into the tree and the journal, once, and its commands among the waiting ones.
+    /// Adds a block to the tree and the journal, and its commands to the pending queue. Does nothing if the
+    /// block is already stored.
     pub(crate) fn store_block(&mut self, block: &Arc<Block>) {
         if self.tree.contains(block.id()) {
             return;
@@ -107,7 +111,8 @@ impl<P> Machine<P> {
         self.wait_for_commands_of(block);
     }
 
-    /// A block's commands wait like any others: whether it is committed or not, all shall know them.
+    /// Adds a block's commands to the pending queue, so that they reach all replicas even if the block is
+    /// never committed.
     pub(crate) fn wait_for_commands_of(&mut self, block: &Block) {
         self.pending.insert_block(block.proposer(), block.payload());
     }

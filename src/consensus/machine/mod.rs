@@ -1,8 +1,8 @@
-//! One replica's consensus as a state machine over time, inputs and outputs: what it has and does under every protocol.
+//! The protocol-independent part of a replica's consensus state machine.
 //!
-//! This file holds the type and the order of work after each input. How a quorum comes to agree is the protocol's: what only that
-//! can answer stands in [`Agreement`]. Invariant: outputs are carried out in order, and what a [`Output::Persist`] holds is durable
-//! before anything later leaves the replica.
+//! This file defines the type and the order of work after each input. Each protocol supplies its own logic
+//! through the [`Agreement`] trait. Invariant: outputs are executed in order, and the record in an
+//! [`Output::Persist`] is durable before any later output leaves the replica.
 
 mod blocks;
 mod boundary;
@@ -45,111 +45,124 @@ use quorate_types::{Committee, ConductCounts, Height, Millis, ReplicaIndex, Stat
 pub use boundary::{Caution, Config, Input, InvalidProposal, Output, Rejected, ViewTimes};
 pub use recovery::RecoveryError;
 
-/// The kinds of votes, of all protocols.
+/// The statement kinds that are votes, across all protocols.
 const VOTES: [StatementKind; 3] = [StatementKind::Vote, StatementKind::Prepare, StatementKind::Commit];
 
-/// How much a replica keeps of what peers and submitters sent; each has its bound.
+/// The number of items from peers and submitters that a replica holds in memory. Each count is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Buffered {
-    /// Votes: at most one for each peer in each of two views; in PBFT two for each height between the watermarks.
+    /// The number of votes: at most one per peer in each of two views. In PBFT, at most two per peer for each
+    /// height between the watermarks.
     pub votes: usize,
-    /// Timeouts, in PBFT view changes: at most one for each peer.
+    /// The number of timeouts, or of view changes in PBFT: at most one per peer.
     pub timeouts: usize,
-    /// Uncommitted blocks, at most [`MAX_TREE_BLOCKS`](crate::limits::MAX_TREE_BLOCKS).
+    /// The number of uncommitted blocks: at most [`MAX_TREE_BLOCKS`](crate::limits::MAX_TREE_BLOCKS).
     pub uncommitted_blocks: usize,
-    /// Committed blocks, at most [`COMMITTED_BLOCKS_IN_MEMORY`](crate::limits::COMMITTED_BLOCKS_IN_MEMORY).
+    /// The number of committed blocks: at most
+    /// [`COMMITTED_BLOCKS_IN_MEMORY`](crate::limits::COMMITTED_BLOCKS_IN_MEMORY).
     pub committed_blocks: usize,
-    /// Waiting commands of the submitter with the most, at most what all shares may have together.
+    /// The largest number of pending commands from one submitter: at most the sum of its quotas.
     pub commands_of_one: usize,
-    /// Peers whose next answer has its time: at most all.
+    /// The number of peers that the response rate limiter tracks: at most all peers.
     pub answers_noted: usize,
-    /// Statements that later ones may contradict: for each of some ten views, or slots in PBFT, at most three a replica.
+    /// The number of signed statements kept to detect equivocation: at most three per replica for each of
+    /// about ten views (slots in PBFT).
     pub statements: usize,
 }
 
-/// What only the protocol can do or answer.
+/// The operations that each consensus protocol implements for the shared state machine.
 pub(crate) trait Agreement {
-    /// Takes a message by which replicas agree; the others are the same in every protocol.
+    /// Handles a protocol-specific message, such as a proposal or a vote. The shared state machine handles
+    /// all other messages.
     fn handle_statement(&mut self, now: Millis, from: ReplicaIndex, message: Message)
     -> Result<(), Rejected>;
-    /// The time that [`Self::deadline`] named may have come.
+    /// Handles a timer input. The time returned by [`Self::deadline`] may or may not have passed.
     fn handle_timer(&mut self, now: Millis);
-    /// Does all that the last input made possible.
+    /// Takes every protocol step that the last input made possible.
     fn advance(&mut self, now: Millis);
-    /// When the protocol's next timer ends.
+    /// Returns when the protocol's next timer expires.
     fn deadline(&self) -> Option<Millis>;
-    /// The timer of a view right after a commit.
+    /// Returns the view timeout that applies right after a commit.
     fn usual_timer(&self) -> Millis;
-    /// Waits for leaders as the application asks (rule CONS-O4).
+    /// Applies the shorter leader timeouts that the application requests (rule CONS-O4).
     fn heed(&mut self, caution: Caution);
-    /// This replica's own statements of the current view, and how it was entered, for a peer that may have missed them.
+    /// Returns this replica's signed messages for the current view and the proof of entering it, for a peer
+    /// that may have missed them.
     fn own_statements(&self) -> Vec<Message>;
 
-    /// What a peer must know before it hears that commands are committed for which it waits: it may rest then, and be behind.
+    /// Returns the status message to send before notifying a peer that its pending commands are committed.
+    /// Without it, the peer might go idle while it is still behind.
     fn position(&self) -> Option<Message>;
 
-    /// The current view.
+    /// Returns the current view.
     fn view(&self) -> View;
-    /// Whether there is anything to agree on.
+    /// Returns whether the replica has work to agree on, as opposed to being idle.
     fn is_awake(&self) -> bool;
-    /// How many votes are kept, and how many timeouts or view changes.
+    /// Returns the number of stored votes, and the number of stored timeouts or view changes.
     fn kept_statements(&self) -> (usize, usize);
 
-    /// The highest certificate of a block.
+    /// Returns the highest known quorum certificate.
     fn high_qc(&self) -> &Verified<QuorumCertificate>;
-    /// Checks a certificate of a block. Another quorum's for the same statement is not worth a second check.
+    /// Verifies a quorum certificate. It skips the signature checks if the highest QC already certifies the
+    /// same block in the same view.
     fn verify_qc(&mut self, qc: &QuorumCertificate) -> Result<Verified<QuorumCertificate>, CertificateError>;
-    /// Takes a certificate in: what it commits is put out, and what is missing is fetched.
+    /// Applies a verified certificate: outputs the blocks that it commits, and fetches any that are missing.
     fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>);
-    /// Whether all is here that a certificate commits in time.
+    /// Returns whether the replica has all the blocks that `qc` will eventually commit.
     fn has_arrived(&self, qc: &QuorumCertificate) -> bool;
-    /// The answer to a peer that asks for these blocks, lowest first; nothing if they would prove nothing to it.
+    /// Builds a fetch response from `chain`, lowest block first. Returns `None` if the requester could not
+    /// verify any of the blocks.
     fn certify_answer(&self, chain: Vec<Arc<Block>>) -> Option<Message>;
 
-    /// The newest committed block is another one: one was committed, or the replica begins there.
+    /// Updates the protocol state after the newest committed block changed, through a commit or an installed
+    /// checkpoint.
     fn tip_moved(&mut self);
-    /// The replica began at a checkpoint: what waited for its ancestors may be whole now.
+    /// Resumes after a checkpoint is installed. Blocks that were waiting for their ancestors may now be
+    /// committed.
     fn go_on(&mut self);
 
-    /// What a base restates of what this replica has signed (rule CONS-K3).
+    /// Returns the safety state to store in a checkpoint record (rule CONS-K3).
     fn restate(&self) -> RestatedSafety;
-    /// Takes back a certificate of a block.
+    /// Restores a quorum certificate from the journal.
     fn recover_certificate(&mut self, qc: &Verified<QuorumCertificate>);
-    /// Takes back a record of the protocol's.
+    /// Replays a protocol-specific journal record.
     fn recover(&mut self, record: Record) -> Result<(), RecoveryError>;
-    /// Takes back what a base restates.
+    /// Restores the safety state from a checkpoint record.
     fn recover_safety(&mut self, safety: RestatedSafety) -> Result<(), RecoveryError>;
-    /// Goes on where the journal ends; gives what is said again.
+    /// Resumes from the end of the journal, and returns the messages to resend.
     fn resume(&mut self) -> Vec<Message>;
 }
 
-/// One replica's consensus by the protocol `P`.
+/// The consensus state machine of one replica that runs protocol `P`.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine<P> {
     pub(crate) committee: Arc<Committee>,
     pub(crate) me: ReplicaIndex,
     pub(crate) signer: Signer,
     pub(crate) tree: BlockTree,
-    /// During replay: the blocks that only segments before the newest base hold. Those will be removed, so these are stored again.
+    /// During replay, the blocks that are stored only in segments before the newest checkpoint record. Those
+    /// segments will be deleted, so the blocks are persisted again.
     unrestated: BTreeSet<BlockId>,
     pub(crate) witness: Witness,
     pub(crate) observer: Observer,
     pub(crate) pending: Pending,
-    /// How many more bytes fit the batch that was put out last.
+    /// The bytes that still fit in the most recently queued batch.
     batch_room: usize,
     pub(crate) room: Room,
     pub(crate) fetch: Fetch,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) transfer: Transfer,
     pub(crate) rate_limiter: RateLimiter,
-    /// Proof that this replica signed more than its journal knows: it signs nothing any more.
+    /// The view of a message that this replica signed but that is missing from its journal. Once it is set,
+    /// the replica stops signing.
     pub(crate) forgotten: Option<View>,
-    /// Whether another process signs with this replica's key: it signs nothing until it is started again.
+    /// Whether another process is signing with this replica's key. If so, the replica stops signing until it
+    /// is restarted.
     key_in_use: bool,
-    /// Whether no input has come since the start: the timers have never been looked at.
+    /// Whether no input has been handled since startup, so that no timer has been set yet.
     fresh: bool,
     pub(crate) outputs: VecDeque<Output>,
-    /// What the protocol alone has.
+    /// The protocol-specific state.
     pub(crate) protocol: P,
 }
 
@@ -180,7 +193,8 @@ impl<P> Machine<P> {
         }
     }
 
-    /// Whether this replica signs nothing (rules CONS-R2, CONS-R3).
+    /// Returns whether this replica has stopped signing, because its journal was lost or another process uses
+    /// its key (rules CONS-R2, CONS-R3).
     pub(crate) const fn is_silent(&self) -> bool {
         self.forgotten.is_some() || self.key_in_use
     }
@@ -226,7 +240,8 @@ impl<P> Machine<P> {
         self.checkpoints.installed()
     }
 
-    /// Rule CONS-R2: a statement of this replica's that its journal does not hold.
+    /// Records that a message which this replica signed in `view` is missing from its journal. This disables
+    /// signing (rule CONS-R2).
     pub(crate) fn remember_forgotten(&mut self, view: View) {
         if self.forgotten < Some(view) {
             self.forgotten = Some(view);
@@ -234,14 +249,14 @@ impl<P> Machine<P> {
         }
     }
 
-    /// Looks for own signatures in a verified QC (rule CONS-R2).
+    /// Searches a verified QC for a vote of this replica that is missing from its journal (rule CONS-R2).
     pub(crate) fn look_for_own_vote(&mut self, kind: StatementKind, qc: &QuorumCertificate) {
         if self.signer.has_forgotten(kind, qc) {
             self.remember_forgotten(qc.view);
         }
     }
 
-    /// Rule CONS-Y1.
+    /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
     pub(crate) fn witness(
         &mut self,
         current: Slot,
@@ -254,7 +269,7 @@ impl<P> Machine<P> {
         }
     }
 
-    /// Answers a peer that is behind, unless it was just answered.
+    /// Sends `messages` to a lagging peer, subject to the rate limit.
     pub(crate) fn answer_stale(
         &mut self,
         now: Millis,
@@ -362,7 +377,8 @@ where
         }
     }
 
-    /// Right after the start that is at once: what the journal left unfinished needs its timers though no peer speaks.
+    /// Returns the earliest timer deadline. Right after startup it is immediate, because unfinished work in
+    /// the journal needs timers even if no peer sends anything.
     pub(crate) fn next_timeout(&self) -> Option<Millis> {
         if self.fresh {
             return Some(Millis::ZERO);
@@ -389,7 +405,8 @@ where
         }
     }
 
-    /// Sends a peer what it may have missed: this view's own messages, checkpoints, own waiting commands.
+    /// Resends what a peer may have missed: this replica's messages for the current view, its checkpoints and
+    /// its pending commands.
     fn redeliver_to(&mut self, to: ReplicaIndex) {
         let mut messages = self.own_statements();
         messages.extend(self.checkpoints.stable().map(|stable| Message::Checkpoint(stable.get().clone())));

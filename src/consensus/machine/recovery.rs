@@ -1,6 +1,7 @@
-//! Recovery: the journal's records, in the order of writing, become the replica again.
+//! Rebuilds a replica's state by replaying its journal records in the order they were written.
 //!
-//! What it signed to agree is the protocol's to take back. Invariant: nothing lowers what an earlier record said.
+//! Each protocol restores its own signed messages. Invariant: a record never rolls back state that an earlier
+//! record restored.
 
 use std::sync::Arc;
 
@@ -15,19 +16,19 @@ use crate::{
 };
 use quorate_types::ReplicaIndex;
 
-/// A journal that does not tell one replica's history. The replica must not vote.
+/// An error for a journal that is not a consistent history of this replica. The replica must not vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
-    /// A record names a block that no earlier record holds.
+    /// A record refers to a block that no earlier record contains.
     #[error("the journal names block {0} but does not hold it")]
     MissingBlock(BlockId),
-    /// A committed block does not follow the one before.
+    /// A committed block does not extend the previous committed block.
     #[error("the journal commits block {0}, which does not follow the newest committed one")]
     OutOfOrder(BlockId),
-    /// A record is signed by another replica than this one.
+    /// A record is signed by a different replica.
     #[error("the journal holds a statement of {0}, not of this replica")]
     AnotherReplica(ReplicaIndex),
-    /// A record is of a protocol by which this epoch does not agree.
+    /// A record belongs to a protocol that this epoch does not use.
     #[error("the journal holds a statement of another protocol than this epoch's")]
     AnotherProtocol,
 }
@@ -36,7 +37,8 @@ impl<P> Machine<P>
 where
     Self: Agreement,
 {
-    /// Takes the next record. A committed block is given back for the application to apply again.
+    /// Replays the next journal record. If it commits a block, returns that block for the application to
+    /// apply again.
     pub(crate) fn record(&mut self, record: Record) -> Result<Option<CommittedBlock>, RecoveryError> {
         if let Record::Block(block) = &record {
             self.unrestated.remove(&block.id());
@@ -56,7 +58,8 @@ where
         Ok(None)
     }
 
-    /// Takes a whole base (rule CONS-K3): a record like any other, which lowers nothing.
+    /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it only advances the
+    /// state.
     pub(crate) fn base(&mut self, base: ReadBase) -> Result<(), RecoveryError> {
         let ReadBase { checkpoint, blocks, safety } = base;
         let Checkpoint { height, view, block, .. } = *checkpoint.checkpoint();
@@ -81,14 +84,14 @@ where
         self.recover_safety(safety)
     }
 
-    /// Takes back an own statement about a checkpoint.
+    /// Restores one of this replica's checkpoint votes from the journal.
     pub(crate) fn recover_checkpoint(&mut self, vote: CheckpointVote) -> Result<(), RecoveryError> {
         self.is_mine(vote.voter)?;
         self.signer.recover_checkpoint(vote);
         Ok(())
     }
 
-    /// Whether a statement in the journal is this replica's.
+    /// Checks that a statement in the journal was signed by this replica.
     pub(crate) fn is_mine(&self, signer: ReplicaIndex) -> Result<(), RecoveryError> {
         if signer == self.me { Ok(()) } else { Err(RecoveryError::AnotherReplica(signer)) }
     }
@@ -112,7 +115,7 @@ where
         Ok(committed)
     }
 
-    /// Goes on where the journal ends, with the own messages of that view to send again.
+    /// Resumes from the end of the journal, and queues this replica's messages from that view for resending.
     pub(crate) fn finish(&mut self) {
         let unrestated = std::mem::take(&mut self.unrestated);
         let unstored = self.tree.uncommitted().into_iter().filter(|block| unrestated.contains(&block.id()));
@@ -131,7 +134,8 @@ where
                 self.checkpoints.count(Verified::vouch(vote));
             }
         }
-        // Lowest height first: a statement that never left before the crash must not follow a higher one.
+        // Send the lowest height first, so that a vote that was unsent at the crash does not follow a higher
+        // one.
         let checkpoints = self.signer.checkpoint_votes().cloned().map(Message::CheckpointVote);
         self.outputs.extend(messages.into_iter().chain(checkpoints).map(Output::Broadcast));
     }

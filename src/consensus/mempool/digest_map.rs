@@ -1,14 +1,15 @@
-//! A hash table by digest, for the commands in flight and those just committed.
+//! A hash table keyed by digest, for pending and recently committed commands.
 //!
-//! Its hash has a secret key, so nobody can grind commands into one bucket. Invariant: nothing depends on the key or on the order of
-//! the entries, which is why it cannot be iterated.
+//! The hash function has a secret key, so an attacker cannot craft commands that collide in one bucket.
+//! Invariant: no behaviour depends on the key or on the order of the entries. For this reason the table
+//! cannot be iterated.
 
 use hashbrown::{HashTable, hash_table::Entry};
 use std::{collections::BTreeMap, fmt};
 
 use quorate_types::{Digest, SecretKey};
 
-/// The secret of a replica's tables.
+/// The secret hash key for a replica's tables.
 #[derive(Clone, Copy)]
 pub(crate) struct HashKey([u64; 2]);
 
@@ -32,7 +33,8 @@ impl Default for HashKey {
     }
 }
 
-/// Entries are appended and the table has only their places, so that what is written at random fits the processor's cache.
+/// A map keyed by digest. Entries are appended to a vector and the hash table only holds their indexes, so
+/// that the randomly written memory fits in the CPU cache.
 #[derive(Clone)]
 pub(crate) struct DigestMap<V> {
     key: HashKey,
@@ -62,7 +64,7 @@ impl<V> DigestMap<V> {
             .map(|place| &entry(place).1)
     }
 
-    /// Adds an entry unless its digest has one.
+    /// Adds an entry unless the digest is already present.
     pub(crate) fn insert(&mut self, digest: Digest, value: V) {
         let Self { key, places, entries } = self;
         let at = |place: &u32| &entries[*place as usize].0;
@@ -74,7 +76,7 @@ impl<V> DigestMap<V> {
         }
     }
 
-    /// Removes all entries and keeps room for as many.
+    /// Removes all entries, and keeps enough capacity for the same number.
     pub(crate) fn clear(&mut self) {
         self.entries.shrink_to(2 * self.entries.len());
         self.places = HashTable::with_capacity(self.entries.len());

@@ -1,4 +1,4 @@
-//! Commands that wait to be ordered: the queue, duplicate detection, and how much of it fits into a block.
+//! The mempool of commands that are waiting to be ordered: queueing, duplicate detection and block sizing.
 
 pub(super) mod digest_map;
 pub(super) mod pending;

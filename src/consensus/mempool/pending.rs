@@ -1,7 +1,8 @@
-//! Commands that wait to be ordered, by submitter. They stay until they are committed, so those of a block
-//! that lost its place are there again by themselves (rule CONS-D2).
+//! The commands that are waiting to be ordered, queued by submitter. A command stays queued until it is
+//! committed, so the commands of an abandoned block are proposed again automatically (rule CONS-D2).
 //!
-//! Invariant: each share of a submitter has room of its own; what fills one keeps nothing of another out.
+//! Invariant: each submitter has a separate quota for each command class, so filling one quota never blocks
+//! another.
 
 use std::{
     cmp::Reverse,
@@ -25,26 +26,28 @@ use crate::{
 };
 use quorate_types::{Digest, ReplicaIndex};
 
-/// What a small command counts in its submitter's turn: it takes one of a block's places, however few bytes it has.
+/// The minimum size that a command is charged in fair scheduling. However small it is, it uses one of the
+/// block's command slots.
 const LEAST_TURN_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
 
-/// After how many bytes of committed commands the waiting ones are copied out of batches that are mostly gone.
+/// The number of committed bytes after which pending commands are copied out of batches that are mostly
+/// committed.
 const MAX_RELEASED_BYTES: usize = MAX_PENDING_BYTES / 4;
 
-/// Whose command it is at the replica that submits it. The application says so; peers take all that a submitter
-/// passes on as its own.
+/// The quota class of a command at the replica that submits it, as chosen by the application. Peers treat
+/// every command that a replica forwards as that replica's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Share {
-    /// The replica's own.
+    /// A command created by the replica itself.
     Own,
-    /// Others', which must not wait behind a flood of ordinary ones.
+    /// A client's command that must not queue behind a flood of ordinary commands.
     Urgent,
-    /// All others'.
+    /// Any other client command.
     Ordinary,
 }
 
 impl Share {
-    /// The most commands of one submitter that wait, and their bytes.
+    /// Returns the per-submitter limit on pending commands and bytes for this class.
     const fn most(self) -> Waiting {
         match self {
             Self::Own => Waiting { commands: MAX_PENDING_COMMANDS, bytes: MAX_PENDING_BYTES },
@@ -54,25 +57,25 @@ impl Share {
     }
 }
 
-/// What became of a command.
+/// The result of adding a command to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// It waits now.
+    /// The command was queued.
     Waits,
-    /// It waits or was committed already.
+    /// The command is already queued or committed.
     Known,
-    /// Too many of its share wait.
+    /// The quota for the command's class is full.
     Full,
 }
 
-/// What became of a batch.
+/// The result of adding a batch of commands to the mempool.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admissions {
-    /// How many of its commands wait now and did not before.
+    /// The number of newly queued commands.
     pub(crate) new: usize,
-    /// Those that are committed already.
+    /// The digests of the commands that are already committed.
     pub(crate) committed: Vec<Digest>,
-    /// Whether some found no room.
+    /// Whether any command was rejected because the quota is full.
     pub(crate) is_full: bool,
 }
 
@@ -84,9 +87,9 @@ struct Waiting {
 
 #[derive(Clone, Debug, Default)]
 struct Queue {
-    /// In the order of their tickets.
+    /// The pending commands, in ticket order.
     entries: VecDeque<Entry>,
-    /// By [`Share`].
+    /// The quota usage of each [`Share`].
     shares: [Waiting; 3],
 }
 
@@ -98,7 +101,7 @@ struct Entry {
     command: Command,
 }
 
-/// Where a command waits.
+/// The position of a pending command in the submitters' queues.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     submitter: ReplicaIndex,
@@ -108,15 +111,16 @@ struct Place {
 #[derive(Clone, Debug)]
 pub(crate) struct Pending {
     queues: BTreeMap<ReplicaIndex, Queue>,
-    /// Whose turn is first in the next block, so that no submitter is served last for ever.
+    /// The submitter that is served first in the next block. It rotates, so that no submitter is always last.
     turn: usize,
-    /// The same for the next gossip.
+    /// The submitter that is served first in the next gossip message.
     gossip_turn: usize,
-    /// A command with a ticket that is in no queue is committed.
+    /// The tickets of recently seen commands. A command that has a ticket but is in no queue is committed.
     remembered: Remembered,
-    /// Which peers say of a waiting command that it is committed.
+    /// For each pending command, the peers that have reported it as committed.
     said_committed: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
-    /// The memory of the commands that have left since the last compaction. Waiting commands of the same batches may keep it alive.
+    /// The memory of the commands removed since the last compaction. Pending commands from the same batches
+    /// may keep it alive.
     released: usize,
 }
 
@@ -149,17 +153,17 @@ impl Pending {
         )
     }
 
-    /// How many wait of the submitter with the most.
+    /// Returns the length of the longest submitter queue.
     pub(crate) fn most_of_one(&self) -> usize {
         self.queues.values().map(|queue| queue.entries.len()).max().unwrap_or(0)
     }
 
-    /// Whether a command of this submitter waits.
+    /// Returns whether the submitter has a pending command.
     pub(crate) fn has_one_of(&self, submitter: ReplicaIndex) -> bool {
         self.queues.get(&submitter).is_some_and(|queue| !queue.entries.is_empty())
     }
 
-    /// Each submitter's oldest waiting command.
+    /// Returns each submitter's oldest pending command.
     pub(crate) fn oldest_of_each(&self) -> impl Iterator<Item = (ReplicaIndex, Digest)> {
         self.queues
             .iter()
@@ -171,7 +175,8 @@ impl Pending {
         self.queues.iter().filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.ticket)))
     }
 
-    /// Returns the weight of a submitter's waiting commands up to this one, as turns count it.
+    /// Returns the total size of a submitter's pending commands up to ticket `through`, as charged in fair
+    /// scheduling.
     pub(crate) fn weight_through(&self, submitter: ReplicaIndex, through: Ticket) -> u64 {
         let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
         entries
@@ -203,10 +208,11 @@ impl Pending {
         Admission::Waits
     }
 
-    /// Takes commands of a submitter's own share until one finds no room.
+    /// Queues commands under the submitter's `Own` quota until that quota is full.
     pub(crate) fn insert_batch(&mut self, submitter: ReplicaIndex, commands: Vec<Command>) -> Admissions {
         let (count, mut admissions) = (commands.len(), Admissions::default());
-        // No clone here: its atomic count would make each command wait for the table's writes of the one before.
+        // Avoid cloning here. The atomic reference count would stall each command until the previous
+        // command's table writes complete.
         for command in commands {
             if let Some(ticket) = self.remembered.ticket(&command.digest()) {
                 admissions.committed.extend(self.place_of(ticket).is_none().then(|| command.digest()));
@@ -224,13 +230,13 @@ impl Pending {
         admissions
     }
 
-    /// The last so many of a submitter's waiting commands, oldest first.
+    /// Returns a submitter's newest `count` pending commands, oldest first.
     pub(crate) fn newest(&self, submitter: ReplicaIndex, count: usize) -> Vec<Command> {
         let Some(Queue { entries, .. }) = self.queues.get(&submitter) else { return Vec::new() };
         entries.range(entries.len().saturating_sub(count)..).map(|entry| entry.command.clone()).collect()
     }
 
-    /// Those of a block's commands that do not wait yet do so now, as its proposer's.
+    /// Queues the block's commands that are not yet pending, with the proposer as their submitter.
     pub(crate) fn insert_block(&mut self, proposer: ReplicaIndex, payload: &Payload) {
         let absent = self.places(payload).filter(|(_, place)| place.is_none());
         let mut absent = Vec::from_iter(absent.map(|(command, _)| command.clone()));
@@ -247,7 +253,8 @@ impl Pending {
         })
     }
 
-    /// Where a command waits. Blocks mostly have them in the order of their queues, so looking at the likely place spares the table.
+    /// Finds a pending command. Blocks usually list commands in queue order, so checking the `likely`
+    /// position first avoids a table lookup.
     fn find(&self, command: &Command, likely: Option<Place>) -> Option<Place> {
         let is_there = |place: &Place| {
             self.queues[&place.submitter].entries.get(place.index).is_some_and(|it| it.command == *command)
@@ -263,7 +270,8 @@ impl Pending {
         })
     }
 
-    /// A peer says that a command is committed. One that waits does so no longer once `enough` peers say it.
+    /// Records a peer's report that a command is committed. A pending command is removed once `enough` peers
+    /// have reported it.
     pub(crate) fn said_committed(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
         let Some(ticket) = self.remembered.ticket(&digest) else { return };
         let Some(place) = self.place_of(ticket) else { return };
@@ -275,11 +283,11 @@ impl Pending {
         }
     }
 
-    /// A block is committed: none of its commands waits any more.
+    /// Removes the commands of a committed block from the queues.
     pub(crate) fn commit_block(&mut self, payload: &Payload) {
         let mut place = None;
         for command in payload.commands() {
-            // The next of the queue has moved up to the place of the one before.
+            // After a removal, the next command in the queue is at the same index.
             place = self.find(command, place);
             match place {
                 Some(place) => self.remove(place),
@@ -313,8 +321,8 @@ impl Pending {
         self.remembered.count(blocks, commands, waiting.map(|entry| (entry.command.digest(), entry.ticket)));
     }
 
-    /// The next block's commands, of at most so many bytes: submitters in turn, each one's oldest first, without those in
-    /// earlier blocks and those that are larger than such a block.
+    /// Selects up to `room` bytes of commands for the next block. Submitters take turns, oldest command
+    /// first. Skips commands that are in the `earlier` blocks or are larger than `room`.
     pub(crate) fn next_payload(&mut self, earlier: &[&Payload], room: usize) -> Payload {
         let first = next_turn(&mut self.turn);
         let places = earlier.iter().flat_map(|payload| self.places(payload)).filter_map(|(_, place)| place);
@@ -327,11 +335,12 @@ impl Pending {
             if ordered.binary_search(ticket).is_ok() {
                 return Choice::Pass;
             }
-            // Equal bodies are carried once per block, so they count once.
+            // Identical bodies are sent once per block, so they count once.
             let body = if bodies.get(&command.body_digest()).is_some() { 0 } else { command.body().len() };
             let with_this = bytes + command.head().len() + body;
             if with_this > room {
-                // One that is larger than the whole block waits for another, and keeps nothing else of its submitter waiting.
+                // A command larger than the whole block waits for a larger block, without blocking its
+                // submitter's later commands.
                 return if command.size_bytes() > room { Choice::Pass } else { Choice::NoRoom };
             }
             bodies.insert(command.body_digest(), ());
@@ -341,7 +350,8 @@ impl Pending {
         Payload::new(chosen)
     }
 
-    /// The oldest waiting commands of one submitter, or of all in turn, as gossip for a peer that may not have them.
+    /// Returns the oldest pending commands of one submitter, or of all submitters in turn, to gossip to a
+    /// peer that may lack them.
     pub(crate) fn oldest(&mut self, submitter: Option<ReplicaIndex>) -> Vec<Command> {
         let first = next_turn(&mut self.gossip_turn);
         let mut bytes = 0;
@@ -355,8 +365,9 @@ impl Pending {
         })
     }
 
-    /// Chooses from one submitter or from all, each one's oldest first. It is the turn of whoever has had the fewest bytes, so no one keeps
-    /// the others out. A submitter whose next command finds no room is done. Each one's commands stay together, as in its batches.
+    /// Selects commands from one submitter or from all, oldest first. The submitter with the fewest selected
+    /// bytes goes next, so none can starve the others. A submitter is finished once its next command does not
+    /// fit. Each submitter's commands stay together, as in its batches.
     fn in_turns(
         &self,
         submitter: Option<ReplicaIndex>,
@@ -386,14 +397,14 @@ impl Pending {
     }
 }
 
-/// What becomes of a waiting command that is looked at.
+/// The decision for one pending command during selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Choice {
-    /// It is chosen.
+    /// Select the command.
     Take,
-    /// It is not for this time; the submitter's next one is looked at.
+    /// Skip the command and consider the submitter's next one.
     Pass,
-    /// It finds no room, and no later one of its submitter is looked at.
+    /// The command does not fit. Consider no more commands from this submitter.
     NoRoom,
 }
 
@@ -422,7 +433,7 @@ mod tests {
         Command::new(name.as_bytes().to_vec(), vec![0; bytes]).expect("it is not too large")
     }
 
-    /// Hands in commands of a share until one finds no room; how many found it.
+    /// Submits commands of one class until its quota is full, and returns how many were accepted.
     fn flood(pending: &mut Pending, share: Share, bytes: usize) -> usize {
         let named = |number| command(&format!("{share:?} {number}"), bytes);
         (0..).take_while(|number| pending.insert(ME, share, named(*number)) == Admission::Waits).count()
@@ -455,10 +466,10 @@ mod tests {
         assert_eq!(pending.len(), others + 1);
     }
 
-    /// Commands of a submitter, of some bytes each.
+    /// Submits `commands` commands of `bytes` bytes each from one submitter.
     fn submit(pending: &mut Pending, submitter: u16, commands: usize, bytes: usize) {
         for number in 0..commands {
-            // Equal bodies would count once in a block.
+            // Vary the bodies, because identical bodies count once in a block.
             let body = vec![u8::try_from(number % 251).expect("a small remainder"); bytes];
             let command =
                 Command::new(format!("{submitter}: {number}").into_bytes(), body).expect("small enough");
@@ -467,7 +478,7 @@ mod tests {
         }
     }
 
-    /// How many of the commands are of each of four submitters.
+    /// Counts the commands from each of four submitters.
     fn by_submitter(commands: &[Command]) -> [usize; 4] {
         let of =
             |submitter: u8| commands.iter().filter(|command| command.head()[0] == b'0' + submitter).count();
@@ -483,7 +494,8 @@ mod tests {
         assert_eq!(by_submitter(&all), [MAX_GOSSIP_COMMANDS - 5, 0, 0, 5]);
         assert_eq!(by_submitter(&pending.oldest(Some(ReplicaIndex::new(3)))), [0, 0, 0, 5]);
 
-        // One whose commands find no room beside anything else leaves the others theirs, in some of the turns.
+        // A submitter whose commands each fill a whole message must still let the others through in some
+        // rounds.
         let mut pending = Pending::new(HashKey::default());
         submit(&mut pending, 0, 3, MAX_GOSSIP_BYTES);
         submit(&mut pending, 1, 20, 1_000);
@@ -607,7 +619,7 @@ mod tests {
         for number in 0..5_u8 {
             let batch = Command::many(&[([number], Vec::new()), ([number], vec![7; 2_000_000])])
                 .expect("below the limit");
-            // The batch is kept here, so that no copy can get its address.
+            // Keep the batch alive here, so that a copy cannot reuse its address.
             first.get_or_insert_with(|| batch[0].clone());
             pending.insert_batch(submitter, batch.clone());
             pending.commit_block(&Payload::new(batch[1..].to_vec()));

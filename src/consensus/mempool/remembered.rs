@@ -1,22 +1,24 @@
-//! Which commands wait or were committed lately, so that a further copy is not ordered again.
+//! Tracks pending and recently committed commands, so that duplicates are not ordered again.
 //!
-//! A command is written down once, when it comes, and forgotten with its generation: its commit costs nothing here. Invariant: a command
-//! is remembered while it waits, and after its commit for one generation at least and two at most.
+//! A command is recorded once, on arrival, and is dropped together with its generation, so a commit costs
+//! nothing here. Invariant: a command is remembered while it is pending, and for at least one and at most two
+//! generations after its commit.
 
 use super::digest_map::{DigestMap, HashKey};
 use crate::limits::{REMEMBERED_BLOCKS, REMEMBERED_COMMANDS};
 use quorate_types::Digest;
 
-/// The number that a command got when it came. Numbers rise.
+/// A sequence number assigned to each command on arrival.
 pub(crate) type Ticket = u64;
 
-/// A generation ends after [`REMEMBERED_BLOCKS`] or [`REMEMBERED_COMMANDS`] committed ones, whichever comes first.
+/// A set of recent commands, kept in two generations. A generation ends after [`REMEMBERED_BLOCKS`] committed
+/// blocks or [`REMEMBERED_COMMANDS`] committed commands, whichever comes first.
 #[derive(Clone, Debug)]
 pub(crate) struct Remembered {
     young: DigestMap<Ticket>,
     old: DigestMap<Ticket>,
     next: Ticket,
-    /// What was committed in the young generation.
+    /// The numbers of blocks and commands committed in the young generation.
     blocks: u64,
     commands: usize,
 }
@@ -34,14 +36,15 @@ impl Remembered {
         self.young.get(digest).or_else(|| self.old.get(digest)).copied()
     }
 
-    /// Remembers a command that does not wait yet.
+    /// Records a command that is not yet pending, and returns its ticket.
     pub(crate) fn insert(&mut self, digest: Digest) -> Ticket {
         self.next += 1;
         self.young.insert(digest, self.next);
         self.next
     }
 
-    /// Counts what was committed. If that ends a generation, those that still wait begin the next.
+    /// Counts committed blocks and commands. If this ends a generation, the commands in `waiting` are carried
+    /// into the next one.
     pub(crate) fn count(
         &mut self,
         blocks: u64,

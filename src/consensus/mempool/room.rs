@@ -1,18 +1,21 @@
-//! How many bytes of commands a leader puts into a block (rule CONS-D3).
+//! The adaptive limit on the bytes of commands that a leader puts into a block (rule CONS-D3).
 //!
-//! Invariant: while it is below [`ALWAYS_TRIED`] it grows with every commit, and soon after any outage it is whole again.
+//! Invariant: below [`ALWAYS_TRIED`] the limit grows with every commit, and it returns to the maximum soon
+//! after any outage.
 
 use crate::limits::{LEAST_BLOCK_ROOM, MAX_BLOCK_BYTES};
 
-/// What fails up to this size is tried again as soon as it has room. Views fail for other reasons as well, some of them as often
-/// as faulty leaders like: they shall not keep anything smaller waiting.
+/// The size up to which the limit regrows without a cooldown. Views also fail for reasons other than block
+/// size, and faulty leaders can cause failures at will. Those failures must not delay commands below this
+/// size.
 const ALWAYS_TRIED: usize = MAX_BLOCK_BYTES / 4;
 
-/// For how many commits the first size that failed is not tried again: a second or so, for those may not have failed by
-/// their size.
+/// The number of commits before a size that failed is first retried. This is only about a second, because the
+/// size may not have caused the failure.
 const FIRST_HOLD: u32 = 64;
 
-/// For how many at most: a minute and more, beside which the views that a further try costs are few.
+/// The maximum cooldown, in commits. This is a minute or more, so the views lost to each retry are
+/// comparatively few.
 const LONGEST_HOLD: u32 = 1 << 10;
 
 #[derive(Clone, Debug)]
@@ -20,15 +23,16 @@ pub(crate) struct Room {
     bytes: usize,
     /// Whether views have failed since the last commit.
     is_failing: bool,
-    /// The size with which they began to fail, and for how many more commits it is not reached again.
+    /// The size at which views started to fail. The limit stays below it for the remaining commits of the
+    /// cooldown.
     failed: usize,
     held: u32,
-    /// For how many commits the next size that fails is not.
+    /// The cooldown, in commits, for the next size that fails.
     hold: u32,
 }
 
 impl Room {
-    /// All that a block may have.
+    /// Creates a limit that starts at the maximum block size.
     pub(crate) const fn whole() -> Self {
         let bytes = MAX_BLOCK_BYTES;
         Self { bytes, is_failing: false, failed: bytes, held: 0, hold: FIRST_HOLD }
@@ -38,15 +42,16 @@ impl Room {
         self.bytes
     }
 
-    /// Returns the bytes of each block that an honest leader certainly gives a submitter with a backlog, on average.
-    /// `commits` counts those since views last failed: the leader's blocks may have shrunk further than this replica's.
+    /// Returns the average bytes per block that an honest leader is guaranteed to give a submitter with a
+    /// backlog. `commits` is the number of commits since views last failed. It is needed because the leader's
+    /// limit may have shrunk further than this replica's.
     pub(crate) fn fair_share(&self, submitters: usize, commits: Option<u64>) -> u64 {
         let regrown =
             commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(LEAST_BLOCK_ROOM as u64));
         regrown.min(self.bytes.min(ALWAYS_TRIED) as u64) / (2 * submitters) as u64
     }
 
-    /// A view ended without a certificate though it had the longest timer.
+    /// Halves the limit after a view with the longest timeout ended without a certificate.
     pub(crate) fn view_failed(&mut self) {
         if !self.is_failing {
             (self.is_failing, self.failed, self.held) = (true, self.bytes.max(ALWAYS_TRIED), self.hold);
@@ -55,7 +60,7 @@ impl Room {
         self.bytes = (self.bytes / 2).max(LEAST_BLOCK_ROOM);
     }
 
-    /// A block was committed.
+    /// Raises the limit after a commit, unless a cooldown prevents it.
     pub(crate) fn committed(&mut self) {
         self.is_failing = false;
         self.held = self.held.saturating_sub(1);
@@ -102,7 +107,8 @@ mod tests {
         assert_eq!(restarted.fair_share(4, Some(100)), restarted.fair_share(4, None));
     }
 
-    /// A command that the links never carry waits for ever: views fail whenever it fits.
+    /// Simulates a command that is too large for the network and stays pending forever. Views fail whenever
+    /// it fits into a block.
     #[test]
     fn a_size_that_fails_each_time_is_tried_ever_more_rarely() {
         let mut room = Room::whole();
@@ -123,7 +129,8 @@ mod tests {
         assert!(last >= Some(LONGEST_HOLD), "{tried:?}");
     }
 
-    /// So do seven leaders of thirteen in a row, four of which are faulty, in each round.
+    /// Simulates 13 replicas, 4 of them faulty, where a run of seven leaders makes views fail in every
+    /// rotation regardless of block size.
     #[test]
     fn views_that_fail_whatever_their_size_do_not_make_it_ever_smaller() {
         let mut room = Room::whole();

@@ -1,7 +1,7 @@
-//! PBFT's part in a replica: what it keeps, and its answers to what all protocols are asked.
+//! The PBFT state of a replica, and its implementation of the `Agreement` trait.
 //!
-//! The steps themselves stand in `steps` and `changes`, the messages in `handlers`. Invariant: what is kept of a slot is of the current view,
-//! and between the watermarks.
+//! The protocol steps are in `steps` and `changes`, and the message handlers are in `handlers`. Invariant:
+//! per-slot state is kept only for the current view, and only between the watermarks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,27 +26,29 @@ use crate::{
 };
 use quorate_types::{Height, Millis, ReplicaIndex, StatementKind, View};
 
-/// What a replica of PBFT has beside what all have.
+/// The replica state that is specific to PBFT.
 #[derive(Clone, Debug)]
 pub(crate) struct Pbft {
     pub(super) view: View,
-    /// How the view began; `None` in the first.
+    /// The new-view message that started the current view, or `None` in the first view.
     pub(super) new_view: Option<NewView>,
-    /// The highest decided block when the view started; `None` in the first.
+    /// The height of the highest decided block when the view started, or `None` in the first view.
     pub(super) started_above: Option<Height>,
-    /// The block that the view begins with, and its height (rule PBFT-V5).
+    /// The height and ID of the block that the primary must propose again in this view (rule PBFT-V5).
     pub(super) again: Option<(Height, BlockId)>,
     /// The primary's proposals in this view.
     pub(super) proposals: BTreeMap<Height, Arc<Block>>,
     pub(super) prepares: Votes,
     pub(super) commits: Votes,
-    /// The block on top of the newest committed one that this replica has committed to, of the latest view.
+    /// The block at the next height that this replica has voted to commit. If there were several, the one
+    /// from the latest view.
     pub(super) prepared: Option<Prepared>,
-    /// Certificates of blocks that are not committed yet, because some below or they themselves are missing.
+    /// The certificates of decided blocks that are not committed yet, because the block or one of its
+    /// ancestors is missing.
     pub(super) decided: BTreeMap<Height, Verified<QuorumCertificate>>,
-    /// The highest of all.
+    /// The certificate of the highest decided block.
     pub(super) high_qc: Verified<QuorumCertificate>,
-    /// The newest view that this replica asked for.
+    /// This replica's newest view change.
     pub(super) change: Option<ViewChange>,
     /// Each replica's newest view change for a later view.
     pub(super) changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
@@ -77,30 +79,31 @@ impl Pbft {
         }
     }
 
-    /// The newest view that this replica is in or asks for.
+    /// Returns the highest view that this replica is in or has requested.
     pub(super) fn target(&self) -> View {
         self.change.as_ref().map_or(self.view, |change| change.view.max(self.view))
     }
 }
 
 impl Machine<Pbft> {
-    /// Who leads a view.
+    /// Returns the primary of `view`.
     pub(super) fn primary(&self, view: View) -> ReplicaIndex {
         self.committee.size().leader(view)
     }
 
-    /// A height of the current view.
+    /// Returns the slot for `height` in the current view.
     pub(super) const fn slot(&self, height: Height) -> Slot {
         Slot { view: self.protocol.view, height }
     }
 
-    /// Whether anything may be said of a height: it is open, and not too far ahead. Peers that are ahead may have moved the watermarks.
+    /// Returns whether messages for `height` are accepted: it is uncommitted and at most two windows ahead.
+    /// The second window allows for peers whose watermarks have already moved.
     pub(super) fn is_open(&self, height: Height) -> bool {
         let committed = self.tree.committed_height().number();
         (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).contains(&height.number())
     }
 
-    /// Rule CONS-Y1.
+    /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
     pub(super) fn hear(&mut self, spoken: impl IntoIterator<Item = Spoken>, checked: Checked) {
         let current = self.slot(self.tree.committed_height());
         self.witness(current, spoken, checked);
@@ -202,7 +205,7 @@ impl Agreement for Machine<Pbft> {
         self.protocol.view
     }
 
-    /// Rule PBFT-I1.
+    /// Returns whether there is a pending command or an uncommitted proposal (rule PBFT-I1).
     fn is_awake(&self) -> bool {
         !self.pending.is_empty() || !self.protocol.proposals.is_empty()
     }
@@ -225,7 +228,7 @@ impl Agreement for Machine<Pbft> {
         Ok(verified)
     }
 
-    /// Rule PBFT-N5.
+    /// Marks the certified block as decided, and commits it once its ancestors are committed (rule PBFT-N5).
     fn absorb_qc(&mut self, qc: &Verified<QuorumCertificate>) {
         self.recover_certificate(qc);
         let height = qc.get().height;
@@ -245,7 +248,7 @@ impl Agreement for Machine<Pbft> {
     fn certify_answer(&self, chain: Vec<Arc<Block>>) -> Option<Message> {
         let committed = chain.iter().map_while(|block| self.tree.recent_block(block.id()).cloned());
         let committed: Vec<_> = committed.collect();
-        // Whoever asks has the certificate of the newest one that it lacks.
+        // The requester already has the certificate of the newest block that it lacks.
         let next = chain.into_iter().next().map(PbftMessage::Block);
         let answer = if committed.is_empty() { next } else { Some(PbftMessage::Decided(committed)) };
         answer.map(Message::Pbft)

@@ -1,6 +1,7 @@
-//! Changing the view: asking for another primary, and beginning with it (rules PBFT-V1 to PBFT-V5).
+//! View changes: requesting a new primary, and starting its view (rules PBFT-V1 to PBFT-V5).
 //!
-//! Invariant: a replica enters a view only by a quorum's valid view changes, and never goes back.
+//! Invariant: a replica enters a view only with a quorum of valid view changes, and never returns to an
+//! earlier view.
 
 use std::cmp::Reverse;
 
@@ -24,7 +25,8 @@ use crate::{
 use quorate_types::{Millis, ReplicaIndex, StatementKind, View};
 
 impl Machine<Pbft> {
-    /// Nothing was committed in time: asks for the next view, or says again that it does while too few others have (rule PBFT-V1).
+    /// Requests the next view, because nothing was committed in time. If an earlier request still lacks a
+    /// quorum, resends that request instead (rule PBFT-V1).
     pub(super) fn give_up(&mut self, now: Millis) {
         self.observer.give_up(self.protocol.view, self.primary(self.protocol.view));
         let target = self.protocol.target();
@@ -44,14 +46,15 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Rule PBFT-V6: forwards the commands that are held back. Returns whether some have waited too long since.
+    /// Forwards commands that the primary is holding back, and returns whether any forwarded commands are
+    /// overdue (rule PBFT-V6).
     pub(super) fn check_fairness(&mut self, now: Millis) -> bool {
         let (view, primary) = (self.protocol.view, self.primary(self.protocol.view));
         if primary == self.me || self.protocol.target() != view {
             return false;
         }
         let height = self.tree.committed_height();
-        // Old blocks cannot hold the commands that wait now.
+        // This replica is catching up, and old blocks cannot contain the commands that are pending now.
         if self.protocol.high_qc.get().height.number() > height.number().saturating_add(PBFT_WINDOW) {
             self.protocol.fairness.skip_to(height);
             return false;
@@ -60,7 +63,8 @@ impl Machine<Pbft> {
         let share = self.room.fair_share(self.committee.size().replicas(), commits);
         let Pbft { fairness, patience, .. } = &mut self.protocol;
         let due_since = fairness.check(self.me, &self.pending, height, share, now);
-        // One submitter at a time, and the same commands once in a timer: an honest primary may only be busy.
+        // Forward one submitter at a time, and the same commands at most once per timeout. An honest primary
+        // may just be busy.
         let timer_ago = now.as_millis().checked_sub(patience.base().as_millis()).map(Millis::new);
         if let Some(submitter) = fairness.next_to_forward(timer_ago) {
             let commands = self.pending.oldest(Some(submitter));
@@ -74,7 +78,7 @@ impl Machine<Pbft> {
         due_since.is_some_and(|since| since.plus(patience.longest_wait(view)) <= now)
     }
 
-    /// Starts the wait of every command again.
+    /// Resets the measured wait time of every pending command.
     pub(super) fn forgive(&mut self) {
         self.protocol.patience.forgive();
         self.protocol.fairness = Fairness::default();
@@ -85,7 +89,8 @@ impl Machine<Pbft> {
         !has_begun && !self.is_silent() && self.signer.newest(StatementKind::ViewChange).view < view
     }
 
-    /// Returns this replica's view change for a view that has not begun, after the suspicions that it rests on.
+    /// Returns this replica's view change for a view that has not started, preceded by the suspicion
+    /// certificate that triggered it.
     pub(super) fn own_view_change(&self) -> Vec<Message> {
         let Some(change) = self.protocol.change.as_ref().filter(|change| change.view > self.protocol.view)
         else {
@@ -97,13 +102,13 @@ impl Machine<Pbft> {
         messages.map(Message::Pbft).collect()
     }
 
-    /// Rule PBFT-V2.
+    /// Signs, persists and broadcasts a view change for `view` (rule PBFT-V2).
     pub(super) fn ask_for(&mut self, view: View) {
         if !self.may_ask_for(view) {
             return;
         }
         let decided = self.protocol.high_qc.get().clone();
-        // What it has committed to may be decided by now.
+        // The block that this replica voted to commit may have been decided since.
         let prepared =
             self.protocol.prepared.clone().filter(|prepared| prepared.header.height > decided.height);
         let body = change_body(view, &decided, prepared.as_ref());
@@ -116,7 +121,7 @@ impl Machine<Pbft> {
         self.protocol.patience.begin();
     }
 
-    /// Rule PBFT-V3.
+    /// Requests a later view if f + 1 peers have requested one (rule PBFT-V3).
     pub(super) fn try_join(&mut self) -> bool {
         let target = self.protocol.target();
         let others = self.protocol.changes.iter().filter(|(sender, _)| **sender != self.me);
@@ -143,7 +148,8 @@ impl Machine<Pbft> {
         let change = change.verify(&self.committee)?;
         let ViewChange { view, decided, prepared, sender, signature } = change.get();
         if *sender == self.me {
-            // CONS-R2: the own newest one is among those that are known.
+            // CONS-R2: this replica's newest journaled view change is already in the table, so this one is
+            // missing from the journal.
             self.remember_forgotten(*view);
             return Ok(());
         }
@@ -166,7 +172,8 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    /// Whoever may lead the view must have the block that it may have to propose again.
+    /// Requests a view change's prepared block if this replica leads that view and lacks the block. It may
+    /// have to propose the block again.
     fn ask_for_block(&mut self, from: ReplicaIndex, change: &ViewChange) {
         if let Some(prepared) = change.prepared.as_ref().filter(|prepared| !self.has_block(prepared))
             && self.primary(change.view) == self.me
@@ -176,13 +183,14 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Whether the block is here that a view change names, or its height is committed.
+    /// Returns whether this replica has the prepared block, or has already committed its height.
     fn has_block(&self, prepared: &Prepared) -> bool {
         prepared.header.height <= self.tree.committed_height()
             || self.tree.contains(prepared.certificate.block)
     }
 
-    /// Rule PBFT-V4.
+    /// Starts the requested view if this replica is its primary and has a quorum of view changes (rule
+    /// PBFT-V4).
     pub(super) fn try_begin(&mut self) -> bool {
         let view = self.protocol.target();
         let size = self.committee.size();
@@ -190,7 +198,7 @@ impl Machine<Pbft> {
             return false;
         }
         let changes = self.protocol.changes.values().map(Verified::get).filter(|change| change.view == view);
-        // One that names a block which nobody gives stands in nobody's way.
+        // Skip view changes whose prepared block is unavailable, so that they cannot block the new view.
         let changes =
             changes.filter(|change| change.prepared.as_ref().is_none_or(|prepared| self.has_block(prepared)));
         let changes: Vec<_> = changes.take(size.quorum()).cloned().collect();
@@ -226,7 +234,7 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    /// Enters a view whose beginning was checked (rule PBFT-V5).
+    /// Enters the view of a verified new-view message (rule PBFT-V5).
     fn enter(&mut self, new_view: NewView) {
         if let Some(decided) = self.begin(new_view) {
             self.absorb_qc(&decided);
@@ -234,7 +242,8 @@ impl Machine<Pbft> {
         }
     }
 
-    /// As [`Self::enter`], without what follows from the certificate of the highest decided block, which it gives.
+    /// Switches to the new view like [`Self::enter`], but returns the certificate of the highest decided
+    /// block instead of applying it.
     pub(super) fn begin(&mut self, new_view: NewView) -> Option<Verified<QuorumCertificate>> {
         let Selection { decided, again } = Selection::of(&new_view.changes)?;
         let (decided, view) = (decided.clone(), new_view.view);

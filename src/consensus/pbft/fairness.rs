@@ -1,7 +1,7 @@
-//! Finds a primary that keeps committing, but holds a submitter's commands back (rule PBFT-V6).
+//! Detects a primary that keeps committing blocks but holds back one submitter's commands (rule PBFT-V6).
 //!
-//! It signs nothing and sends nothing. Invariant: a submitter whose watched commands get a fair share of each block is never reported,
-//! however long they wait.
+//! It signs and sends nothing. Invariant: a submitter whose watched commands get a fair share of each block
+//! is never reported, however long they wait.
 
 use std::collections::BTreeMap;
 
@@ -11,37 +11,42 @@ use quorate_types::{Height, Millis, ReplicaIndex};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fairness {
     watches: BTreeMap<ReplicaIndex, Watch>,
-    /// When each submitter last had its turn to be forwarded. It outlasts a watch, so that no submitter can take every turn.
+    /// When each submitter's commands were last forwarded. It outlives the submitter's watch, so that no
+    /// submitter can take every turn.
     turns: BTreeMap<ReplicaIndex, Millis>,
 }
 
-/// The commands of one submitter that were waiting at an earlier check. Later ones earn the primary nothing, or it could pay with junk.
+/// The commands of one submitter that were pending at an earlier check. Newer commands do not count, or the
+/// primary could meet the fair share with junk.
 #[derive(Clone, Copy, Debug)]
 struct Watch {
-    /// The newest of them.
+    /// The ticket of the newest watched command.
     through: Ticket,
-    /// The committed height and their waiting weight when they last had a fair share.
+    /// The committed height when the watched commands last got a fair share. `weight` is their pending weight
+    /// at that time.
     height: Height,
     weight: u64,
     is_underserved: bool,
     forwarded: Option<Forwarded>,
 }
 
-/// Watched commands that this replica has sent to the primary, because their submitter may have kept them from it.
+/// Watched commands that this replica has forwarded, in case their submitter never sent them to the primary.
 #[derive(Clone, Copy, Debug)]
 struct Forwarded {
-    /// When they were last sent.
+    /// When the commands were last forwarded.
     at: Millis,
-    /// The newest that was sent the first time.
+    /// The ticket of the newest command in the first forwarded message.
     through: Ticket,
-    /// This replica's newest own command at that time. The primary queues forwarded commands behind it.
+    /// This replica's own newest command at the first forwarding. The primary queues the forwarded commands
+    /// behind it.
     behind: Option<Ticket>,
-    /// Since when nothing of this replica is ahead of them.
+    /// The time since which none of this replica's own commands have been ahead of the forwarded ones.
     due_since: Option<Millis>,
 }
 
 impl Fairness {
-    /// Checks that watched commands got `share` of weight for each block. Returns since when some that did not are the primary's to order.
+    /// Checks that each submitter's watched commands got `share` of weight per block. Returns the earliest
+    /// time since which the primary could have ordered forwarded commands that are still pending.
     pub(super) fn check(
         &mut self,
         me: ReplicaIndex,
@@ -79,12 +84,14 @@ impl Fairness {
         self.watches.values().filter_map(|watch| watch.forwarded?.due_since).min()
     }
 
-    /// Owes nothing for the blocks up to `height`. The watches continue, or a primary could end them by making this replica lag.
+    /// Excludes the blocks up to `height` from the check. The watches are kept, or a primary could reset them
+    /// by making this replica lag.
     pub(super) fn skip_to(&mut self, height: Height) {
         self.watches.values_mut().for_each(|watch| watch.height = height);
     }
 
-    /// Returns the underserved submitter whose turn is longest ago. Commands that were forwarded after `before` are not sent again yet.
+    /// Returns the underserved submitter that was forwarded least recently. Commands that were forwarded
+    /// after `before` are not sent again yet.
     pub(super) fn next_to_forward(&self, before: Option<Millis>) -> Option<ReplicaIndex> {
         let is_due = |watch: &Watch| watch.is_underserved && watch.forwarded.map(|it| it.at) <= before;
         let due = self.watches.iter().filter(|(_, watch)| is_due(watch));
@@ -128,7 +135,7 @@ mod tests {
         commands
     }
 
-    /// Commits a block, and checks a second later.
+    /// Commits a block at `height`, and runs the fairness check one second after the previous height's.
     fn commit(
         fairness: &mut Fairness,
         pending: &mut Pending,

@@ -1,4 +1,4 @@
-//! One handler per message.
+//! PBFT message handlers.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Rule PBFT-N2.
+    /// Validates and stores the primary's proposal for a slot (rule PBFT-N2).
     fn handle_pre_prepare(
         &mut self,
         now: Millis,
@@ -70,7 +70,7 @@ impl Machine<Pbft> {
             return Ok(());
         }
         if height <= self.protocol.high_qc.get().height {
-            // PBFT-N5: it is decided, whatever the primary says. The block may be the one that is missing.
+            // PBFT-N5: this height is already decided, but the proposal may carry the block that is missing.
             if self.protocol.decided.get(&height).is_some_and(|decided| decided.get().block == block.id()) {
                 self.store_block(&block);
                 self.commit_decided();
@@ -109,7 +109,7 @@ impl Machine<Pbft> {
         vote: Vote,
     ) -> Result<(), Rejected> {
         if vote.view > self.protocol.view {
-            // How that view began did not come here.
+            // This replica missed the new-view message for that view.
             let status = self.status();
             self.answer_stale(now, from, [status]);
             return Err(Rejected::ViewAhead);
@@ -118,7 +118,8 @@ impl Machine<Pbft> {
             return Ok(());
         }
         if self.protocol.suspicions.is_enabled && self.protocol.target() > vote.view {
-            // PBFT-V7: its sender has missed the suspicions, and this replica cannot vote until it follows them.
+            // PBFT-V7: the sender missed the suspicions, and this replica cannot vote until the sender joins
+            // the view change.
             self.answer_stale(now, from, self.own_view_change());
         }
         if !self.is_open(vote.height) {
@@ -132,7 +133,7 @@ impl Machine<Pbft> {
         let said = statement(&self.committee, kind, &(vote.view, vote.height, vote.block));
         check_signature(&self.committee, vote.voter, &said, &vote.signature)?;
         if vote.voter == self.me {
-            self.remember_forgotten(vote.view); // CONS-R2: all that the journal holds of this view is counted.
+            self.remember_forgotten(vote.view); // CONS-R2: every journaled vote of this view is already counted.
             return Ok(());
         }
         self.hear([Spoken::vote(kind, &vote)], Checked::Yes);
@@ -143,7 +144,8 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Rule PBFT-I2.
+    /// Catches up from a peer's status, or sends this replica's status if the two differ otherwise (rule
+    /// PBFT-I2).
     fn handle_status(&mut self, now: Millis, from: ReplicaIndex, status: Status) -> Result<(), Rejected> {
         let Status { view, decided } = status;
         let newest = self.protocol.high_qc.get().height;
@@ -159,7 +161,7 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    /// A block that is missing here: a view may have to begin with it, or a quorum has decided it.
+    /// Stores a missing block that a quorum has decided, or that a new view may have to propose again.
     fn handle_block(&mut self, from: ReplicaIndex, block: &Arc<Block>) -> Result<(), Rejected> {
         let is_decided = self
             .protocol
@@ -184,7 +186,7 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    /// Committed blocks, each with its certificate (rule CONS-F1).
+    /// Commits the blocks in a fetch response, each of which has its own certificate (rule CONS-F1).
     fn handle_decided(&mut self, from: ReplicaIndex, blocks: Vec<CommittedBlock>) -> Result<(), Rejected> {
         if !self.fetch.answered(from) {
             return Err(Rejected::Unsolicited);
@@ -193,7 +195,7 @@ impl Machine<Pbft> {
         let chain = self.weigh_answer(from, chain, |_, _| true)?;
         for (block, certificate) in chain {
             self.store_block(&block);
-            self.recover_certificate(&certificate); // It may be above what was asked for.
+            self.recover_certificate(&certificate); // It may be above the requested height.
             self.commit(block, certificate.into_inner());
             self.tip_moved();
         }
@@ -208,7 +210,7 @@ impl Machine<Pbft> {
         }
         let mut parent = self.tree.committed_id();
         let mut chain = Vec::with_capacity(blocks.len());
-        // Some were committed since they were asked for, perhaps all.
+        // Some or all of the blocks may have been committed since the request was sent.
         let committed = self.tree.committed_height();
         for CommittedBlock { block, certificate } in blocks {
             if block.height() <= committed {
@@ -226,7 +228,8 @@ impl Machine<Pbft> {
     }
 }
 
-/// Whether a block names the one before it and no more (rule PBFT-N1): its identity does not cover signatures there, and nobody checks any.
+/// Returns whether a block refers to its parent without any signatures (rule PBFT-N1). Such signatures would
+/// be neither covered by the block ID nor verified.
 const fn is_linked(block: &Block) -> bool {
     block.justify().signatures.is_empty()
 }

@@ -1,6 +1,7 @@
-//! What replicas say to each other in PBFT, and what of it they write down. Decoding gives unverified values.
+//! PBFT messages and journal records. Decoded values are unverified.
 //!
-//! Invariant: a receiver uses nothing of a view change or a new view that its sender's signature does not cover.
+//! Invariant: a receiver uses only those parts of a view change or new-view message that the sender's
+//! signature covers.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{collections::BTreeMap, sync::Arc};
@@ -22,35 +23,36 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, MAX_REPLICAS, ReplicaIndex, Signature, StatementKind, View};
 
-/// Anything that is said in PBFT alone.
+/// A PBFT-specific message.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum PbftMessage {
     /// The primary proposes a block for a slot.
     PrePrepare(PrePrepare),
-    /// A proposal is here (rule PBFT-N3).
+    /// A vote that the sender has accepted a proposal (rule PBFT-N3).
     Prepare(Vote),
-    /// A block is prepared (rule PBFT-N4).
+    /// A vote to commit a prepared block (rule PBFT-N4).
     Commit(Vote),
-    /// A replica asks for a later view.
+    /// A replica's request for a later view.
     ViewChange(ViewChange),
-    /// How a view begins.
+    /// The new primary's message that starts a view.
     NewView(NewView),
-    /// Where a replica stands (rule PBFT-I2).
+    /// A replica's current view and newest decided block (rule PBFT-I2).
     Status(Status),
-    /// Asks for the block that a view is to begin with.
+    /// A request for the prepared block that a new view may have to propose again.
     Wanted(BlockId),
-    /// Answers with it, or a fetch with the one block that it lacks.
+    /// A single block, in response to a request for a prepared block, or to a fetch that lacks only this
+    /// block.
     Block(Arc<Block>),
-    /// Answers a fetch with committed blocks, lowest first (rule CONS-F1).
+    /// A fetch response with committed blocks, lowest first (rule CONS-F1).
     Decided(#[borsh(deserialize_with = "decided")] Vec<CommittedBlock>),
-    /// Its sender wants a later view (rule PBFT-V7).
+    /// A non-binding request for a later view (rule PBFT-V7).
     Suspicion(Suspicion),
-    /// A quorum does. It precedes each view change that rests on it.
+    /// A quorum of suspicions. It is sent before each view change that it triggered.
     Suspected(SuspicionCertificate),
 }
 
 impl PbftMessage {
-    /// Whether it answers who fetches, for which votes need not wait.
+    /// Returns whether this is a fetch response, which votes need not queue behind.
     #[must_use]
     pub const fn is_bulk(&self) -> bool {
         match self {
@@ -71,23 +73,23 @@ impl PbftMessage {
 /// A proposal with the primary's own prepare.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PrePrepare {
-    /// The block.
+    /// The proposed block.
     pub block: Arc<Block>,
-    /// The primary's prepare for it.
+    /// The primary's prepare vote for the block.
     pub prepare: Vote,
 }
 
-/// A block that is prepared, by its header.
+/// The header of a prepared block, with the certificate that proves it prepared.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Prepared {
     /// The block's header.
     pub header: Header,
-    /// A quorum's prepares for it.
+    /// A quorum's prepare votes for the block.
     pub certificate: QuorumCertificate,
 }
 
 impl Prepared {
-    /// Checks the quorum's signatures, and that the header is the block's.
+    /// Verifies the quorum's signatures, and that the header belongs to the certified block.
     pub(super) fn check(&self, committee: &Committee) -> Result<(), CertificateError> {
         let QuorumCertificate { height, block, .. } = self.certificate;
         if (height, block) != (self.header.height, self.header.id()) {
@@ -97,22 +99,22 @@ impl Prepared {
     }
 }
 
-/// A replica asks for a later view (rule PBFT-V2).
+/// A replica's signed request for a later view (rule PBFT-V2).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ViewChange {
-    /// The view that it asks for.
+    /// The requested view.
     pub view: View,
-    /// The certificate of its newest decided block.
+    /// The certificate of the sender's newest decided block.
     pub decided: QuorumCertificate,
-    /// The block on top of it that it has committed to, if any.
+    /// The block on top of the decided one that the sender has voted to commit, if any.
     pub prepared: Option<Prepared>,
-    /// Who asks.
+    /// The replica that requests the view.
     pub sender: ReplicaIndex,
-    /// Its signature over all that.
+    /// The sender's signature over the view, the decided certificate and the prepared block.
     pub signature: Signature,
 }
 
-/// What the signature of a view change covers.
+/// Returns the data that a view change's signature covers.
 pub(super) fn change_body(
     view: View,
     decided: &QuorumCertificate,
@@ -122,10 +124,11 @@ pub(super) fn change_body(
 }
 
 impl ViewChange {
-    /// Checks the sender's signature and all certificates.
+    /// Verifies the sender's signature and all certificates.
     ///
     /// # Errors
-    /// [`CertificateError`] says what is wrong.
+    /// Returns [`CertificateError`] if a signature or certificate is invalid, or if the certificates do not
+    /// fit the view or each other.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         let Self { view, decided, prepared, sender, signature } = &self;
         let body = change_body(*view, decided, prepared.as_ref());
@@ -146,19 +149,19 @@ impl ViewChange {
     }
 }
 
-/// Its sender's wish for a later view. It counts only on that sender's own link.
+/// A non-binding request for a later view. It counts only if it arrives on its signer's own link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Suspicion {
-    /// The view that it wants.
+    /// The requested view.
     pub view: View,
     /// The sender's signature over the view.
     pub signature: Signature,
 }
 
-/// A quorum's suspicions for one view. A replica that receives it asks for that view.
+/// A quorum's suspicions for one view. A replica that receives it sends a view change for that view.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SuspicionCertificate {
-    /// The view that they want.
+    /// The view that the signers request.
     pub view: View,
     /// The signatures by signer, in ascending order.
     #[borsh(deserialize_with = "signatures")]
@@ -169,25 +172,25 @@ fn signatures<R: io::Read>(reader: &mut R) -> io::Result<Vec<(ReplicaIndex, Sign
     bounded_list(reader, MAX_REPLICAS)
 }
 
-/// How a view begins (rule PBFT-V4).
+/// The new primary's signed message that starts a view (rule PBFT-V4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NewView {
-    /// The view.
+    /// The view that starts.
     pub view: View,
-    /// A quorum's view changes for it, in the order of their senders.
+    /// A quorum's view changes for this view, sorted by sender.
     #[borsh(deserialize_with = "changes")]
     pub changes: Vec<ViewChange>,
     /// The primary's signature.
     pub signature: Signature,
 }
 
-/// What the signature of a new view covers.
+/// Returns the data that a new-view message's signature covers.
 pub(super) fn new_view_body(view: View, changes: &[ViewChange]) -> (View, Digest) {
     (view, Digest::of_value(&changes))
 }
 
 impl NewView {
-    /// Checks the primary's signature, and each view change that is not among those that were checked before.
+    /// Verifies the primary's signature, and each view change that is not already in `known`.
     pub(super) fn verify(
         self,
         committee: &Committee,
@@ -210,49 +213,50 @@ impl NewView {
     }
 }
 
-/// Where a replica stands (rule PBFT-I2). Nobody signs it: what is in it proves itself.
+/// A replica's current view and newest decided block (rule PBFT-I2). It is unsigned, because the certificate
+/// can be verified on its own.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Status {
-    /// Its view.
+    /// The sender's current view.
     pub view: View,
-    /// The certificate of its newest decided block.
+    /// The certificate of the sender's newest decided block.
     pub decided: QuorumCertificate,
 }
 
-/// What is written to the journal in PBFT alone.
+/// A PBFT-specific journal record.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum PbftRecord {
-    /// This replica's prepare; the block stands in an earlier record.
+    /// This replica's prepare vote. The block is stored in an earlier record.
     Prepare(Vote),
-    /// This replica's commit, with what it relies on.
+    /// This replica's commit vote, with the prepare certificate that justifies it.
     Commit {
         /// The signed vote.
         vote: Vote,
-        /// The block that is prepared.
+        /// The prepared block that the vote is for.
         prepared: Prepared,
     },
     /// This replica's view change.
     ViewChange(ViewChange),
-    /// The view that this replica is in.
+    /// The new-view message of a view that this replica entered.
     NewView(NewView),
-    /// In a base: a block that this replica committed to in an earlier view.
+    /// A block that this replica voted to commit in an earlier view. It appears only in checkpoint records.
     Prepared(Prepared),
-    /// The suspicions for which this replica asks for a view. Its view change follows.
+    /// The suspicions that made this replica request a view. Its view change record follows.
     Suspected(SuspicionCertificate),
 }
 
-/// What a replica restates in PBFT (rule CONS-K3).
+/// The PBFT safety state stored in a checkpoint record (rule CONS-K3).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PbftSafety {
-    /// What later signatures depend on, as it was written.
+    /// Copies of the journal records that future signatures depend on.
     pub(super) records: Vec<PbftRecord>,
     /// The newest slot for which each kind of statement was signed.
     pub(super) signed: Vec<(u8, Slot)>,
-    /// The newest own checkpoint statements.
+    /// This replica's newest checkpoint votes.
     pub(super) checkpoints: Vec<CheckpointVote>,
     /// The certificate of the newest decided block.
     pub(super) decided: QuorumCertificate,
-    /// A view that was signed in and is not in the journal (rule CONS-R2).
+    /// The view of a message that this replica signed but that is missing from its journal (rule CONS-R2).
     pub(super) forgotten: Option<View>,
 }
 

@@ -1,17 +1,20 @@
-//! Patience: when a replica says its statements again, and when it asks for another primary (rules PBFT-V1, PBFT-I2).
+//! The PBFT timers, which decide when a replica resends its messages and when it requests a new primary
+//! (rules PBFT-V1, PBFT-I2).
 //!
-//! It signs nothing and sends nothing. Invariant: without a timer that runs, nothing ends.
+//! They sign and send nothing. Invariant: nothing times out unless a timer is running.
 
 use std::collections::BTreeMap;
 
 use crate::machine::{Caution, ViewTimes};
 use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
 
-/// How often in the time of a view a replica looks whether anything was committed: links that lose a message cost a part of that time, not all.
+/// The number of progress checks per view timeout. A lost message then costs only part of the timeout.
 const LOOKS_IN_A_VIEW: u64 = 4;
 
-/// For how many times that of a view a submitter's oldest command may wait while others are committed. A primary that serves submitters in
-/// turn takes it into one of its next blocks, also while others flood it.
+/// How many view timeouts a submitter's oldest command may wait while other commands are committed.
+///
+/// A primary that serves submitters round-robin includes the command in one of its next blocks, even if other
+/// submitters flood it.
 const TURNS_TO_BE_SERVED: u64 = 4;
 
 #[derive(Clone, Debug)]
@@ -19,24 +22,25 @@ pub(super) struct Patience {
     size: CommitteeSize,
     times: ViewTimes,
     caution: Caution,
-    /// In which view something was committed last.
+    /// The view of the most recent commit.
     last_commit: View,
     gives_up: Option<Millis>,
     looks: Option<Millis>,
-    /// Whether anything was committed since the last look.
+    /// Whether anything was committed since the last progress check.
     progressed: bool,
-    /// Each submitter's oldest waiting command at the last look, and the time at which it was first seen so.
+    /// Each submitter's oldest pending command at the last progress check, and when it was first seen as the
+    /// oldest.
     oldest: BTreeMap<ReplicaIndex, (Digest, Millis)>,
 }
 
-/// What a look showed.
+/// The result of a progress check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Look {
-    /// Nothing was committed since the last one.
+    /// Whether nothing was committed since the last check.
     pub(super) is_stuck: bool,
-    /// Some submitter's oldest command waits since the last one.
+    /// Whether some submitter's oldest command has been pending since the last check.
     pub(super) some_wait: bool,
-    /// Some submitter was left out for so long that the primary does it on purpose.
+    /// Whether some submitter has waited for so long that the primary must be censoring it.
     pub(super) some_are_left_out: bool,
 }
 
@@ -54,14 +58,14 @@ impl Patience {
         }
     }
 
-    /// The time of a view.
+    /// Returns the timeout of `view`.
     fn duration(&self, view: View) -> Millis {
         let times = ViewTimes { base: self.base(), ..self.times };
         let grown = times.after(view.number().saturating_sub(self.last_commit.number().max(1)));
         self.caution.share_of(self.size.leader(view), grown) // CONS-O4
     }
 
-    /// The time of a view right after a commit.
+    /// Returns the view timeout that applies right after a commit.
     pub(super) const fn base(&self) -> Millis {
         self.caution.base(self.times)
     }
@@ -75,24 +79,24 @@ impl Patience {
         self.duration(view).times(TURNS_TO_BE_SERVED)
     }
 
-    /// Whether the view has the longest time that there is.
+    /// Returns whether the timeout of `view` has reached the maximum.
     pub(super) fn is_longest(&self, view: View) -> bool {
         self.duration(view) >= self.times.most
     }
 
-    /// Something was committed in this view.
+    /// Records a commit in `view`, and resets the view timer.
     pub(super) fn committed(&mut self, view: View) {
         self.last_commit = view.max(self.last_commit);
         self.progressed = true;
         self.gives_up = None;
     }
 
-    /// Another view is asked for, or begins: it has its whole time.
+    /// Resets the view timer, so that a newly requested or started view gets its full timeout.
     pub(super) const fn begin(&mut self) {
         self.gives_up = None;
     }
 
-    /// Starts what does not run.
+    /// Starts the view timer and the progress check timer, unless they are already running.
     pub(super) fn start(&mut self, now: Millis, view: View) {
         let duration = self.duration(view);
         self.gives_up.get_or_insert(now.plus(duration));
@@ -108,7 +112,7 @@ impl Patience {
         self.gives_up.into_iter().chain(self.looks).min()
     }
 
-    /// Whether the view's time is over; it starts again then.
+    /// Returns whether the view timer has expired. If so, clears it, so that it can start again.
     pub(super) fn is_over(&mut self, now: Millis) -> bool {
         let is_over = self.gives_up.is_some_and(|gives_up| gives_up <= now);
         if is_over {
@@ -117,7 +121,7 @@ impl Patience {
         is_over
     }
 
-    /// Looks at what waits, when it is time for that.
+    /// Checks the progress of the pending commands. Returns `None` if no check is due.
     pub(super) fn look(
         &mut self,
         now: Millis,
@@ -138,7 +142,8 @@ impl Patience {
         Some(look)
     }
 
-    /// Who was left out has waited for the old primary; the new one has its own time.
+    /// Resets the wait time of all pending commands, so that a new primary is not blamed for the old one's
+    /// delay.
     pub(super) fn forgive(&mut self) {
         self.oldest.clear();
     }
@@ -170,7 +175,7 @@ mod tests {
         look
     }
 
-    /// PBFT-V1.
+    /// Tests censorship detection (rule PBFT-V1).
     #[test]
     fn a_submitter_whose_oldest_command_stays_while_others_are_committed_is_left_out() {
         let mut patience = patience();

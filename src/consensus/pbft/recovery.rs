@@ -1,4 +1,4 @@
-//! Recovery: what the journal says of views and votes (rule PBFT-R1).
+//! Restores PBFT views and votes from the journal (rule PBFT-R1).
 
 use std::sync::Arc;
 
@@ -64,7 +64,8 @@ impl Machine<Pbft> {
         }
         let is_prepare = kind == StatementKind::Prepare;
         let Some(block) = self.tree.get(vote.block) else {
-            // Format 2 allows a commit without its block. Safety needs only the signed slot and the prepared certificate.
+            // Journal format 2 allows a commit vote without its block. Safety needs only the signed slot and
+            // the prepare certificate.
             return if is_prepare { Err(RecoveryError::MissingBlock(vote.block)) } else { Ok(()) };
         };
         self.protocol.proposals.insert(vote.height, Arc::clone(block));
@@ -73,7 +74,8 @@ impl Machine<Pbft> {
         Ok(())
     }
 
-    /// What later signatures depend on (rule CONS-K3).
+    /// Returns the safety state to store in a checkpoint record: everything that future signatures depend on
+    /// (rule CONS-K3).
     pub(super) fn restate_pbft(&self) -> PbftSafety {
         let Pbft { new_view, change, proposals, prepares, commits, prepared, .. } = &self.protocol;
         let own = |votes: &Votes, height: &Height| votes.of(self.slot(*height), self.me).cloned();

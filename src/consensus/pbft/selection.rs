@@ -1,19 +1,19 @@
-//! What a new view begins with, as a function of its view changes (rule PBFT-V5).
+//! Computes the starting point of a new view from its view changes (rule PBFT-V5).
 
 use super::message::{Prepared, ViewChange};
 use crate::voting::certificate::QuorumCertificate;
 
-/// Where a view begins.
+/// The starting point of a new view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Selection<'a> {
     /// The certificate of the highest decided block.
     pub(super) decided: &'a QuorumCertificate,
-    /// The block on top of it that is proposed again.
+    /// The prepared block on top of the decided one, which the primary must propose again.
     pub(super) again: Option<&'a Prepared>,
 }
 
 impl<'a> Selection<'a> {
-    /// `None` without any view change.
+    /// Computes the starting point from `changes`. Returns `None` if there are no view changes.
     pub(super) fn of(changes: &'a [ViewChange]) -> Option<Self> {
         let decided = changes.iter().map(|change| &change.decided).max_by_key(|decided| decided.height)?;
         let on_top = changes.iter().filter(|change| change.decided.height == decided.height);
@@ -33,7 +33,8 @@ mod tests {
         QuorumCertificate { view: View::new(view), height: Height::new(height), block, signatures }
     }
 
-    /// A view change of whoever has decided this height, and committed to a block of this name on top of it in that view.
+    /// Returns a view change from a replica that has decided height `decided`. `prepared` gives the name and
+    /// view of a block that it voted to commit on top of that.
     fn change(decided: u64, prepared: Option<(&str, u64)>) -> ViewChange {
         let decided = certificate(1, decided, Digest::of(&decided.to_le_bytes()));
         let prepared = prepared.map(|(name, view)| {
@@ -53,7 +54,8 @@ mod tests {
 
     #[test]
     fn a_view_begins_with_what_was_prepared_latest_on_the_highest_decided_block() {
-        // What three replicas know, the highest decided height, and who names the block that comes again.
+        // Columns: the three replicas' states, the highest decided height, and the index of the replica whose
+        // block is proposed again.
         let cases = [
             ([(7, None), (7, None), (6, None)], 7, None),
             ([(7, None), (7, Some(("one", 2))), (6, None)], 7, Some(1)),

@@ -1,7 +1,8 @@
-//! What a replica does in a view, as soon as it can: propose, prepare, commit, and put out what is decided (rules PBFT-N1 to PBFT-N6).
+//! The steps that a PBFT replica takes as soon as it can: propose, prepare, commit, and output decided blocks
+//! (rules PBFT-N1 to PBFT-N6).
 //!
-//! Each step says whether it did anything, so that all are tried again until none can. Invariant: a statement is in the journal's
-//! outputs before it is among those that leave.
+//! Each step returns whether it made progress, and all are retried until none does. Invariant: the output
+//! that persists a signed message comes before the output that sends it.
 
 use std::sync::Arc;
 
@@ -24,12 +25,13 @@ use crate::{
 use quorate_types::{Height, StatementKind, View};
 
 impl Machine<Pbft> {
-    /// Whether this replica votes in the current view (rule PBFT-N6).
+    /// Returns whether this replica may vote in the current view (rule PBFT-N6).
     fn may_vote(&self) -> bool {
         !self.is_silent() && self.protocol.target() == self.protocol.view
     }
 
-    /// The block of a height in this view: the newest committed one, or the primary's proposal.
+    /// Returns the ID and view of the block at `height`: the newest committed block, or the primary's
+    /// proposal in this view.
     fn block_at(&self, height: Height) -> Option<(BlockId, View)> {
         if height == self.tree.committed_height() {
             return Some((self.tree.committed_id(), self.tree.committed_view()));
@@ -37,13 +39,14 @@ impl Machine<Pbft> {
         self.protocol.proposals.get(&height).map(|block| (block.id(), block.view()))
     }
 
-    /// What a block on top of this height names instead of a certificate (rule PBFT-N1).
+    /// Returns the unsigned parent reference that a block on top of `height` carries instead of a certificate
+    /// (rule PBFT-N1).
     fn link_to(&self, height: Height) -> Option<QuorumCertificate> {
         let (block, view) = self.block_at(height)?;
         Some(QuorumCertificate { view, height, block, signatures: Vec::new() })
     }
 
-    /// Rule PBFT-N1.
+    /// Proposes the next block if this replica is the primary (rule PBFT-N1).
     pub(super) fn try_propose(&mut self) -> bool {
         let view = self.protocol.view;
         if self.primary(view) != self.me || !self.may_vote() {
@@ -51,7 +54,7 @@ impl Machine<Pbft> {
         }
         let committed = self.tree.committed_height();
         if self.protocol.high_qc.get().height > committed {
-            return false; // Above that there is a decided block, on which the next must stand.
+            return false; // Wait for the higher decided block, which the next one must extend.
         }
         let newest = self.protocol.proposals.last_key_value().map_or(committed, |(height, _)| *height);
         let height = newest.next();
@@ -71,7 +74,8 @@ impl Machine<Pbft> {
         true
     }
 
-    /// A new block on top of this height; `None` while nothing waits that is in no earlier one, or the pipeline is full.
+    /// Builds a block on top of height `newest`. Returns `None` if the pipeline is full, or if every pending
+    /// command is already in an earlier block.
     fn next_block(&mut self, newest: Height) -> Option<Arc<Block>> {
         let in_flight: Vec<_> = self.protocol.proposals.values().cloned().collect();
         let ordered: usize = in_flight.iter().map(|block| block.payload().commands().len()).sum();
@@ -87,7 +91,7 @@ impl Machine<Pbft> {
         Some(Arc::new(Block::new(self.protocol.view, self.me, link, payload)))
     }
 
-    /// Signs a vote, writes it down and counts it.
+    /// Signs a vote, persists it and counts it.
     fn say(&mut self, kind: StatementKind, block: &Block, record: impl FnOnce(Vote) -> PbftRecord) -> Vote {
         let vote = self.signer.vote(kind, self.protocol.view, block);
         self.outputs.push_back(Output::Persist(Record::Pbft(record(vote.clone()))));
@@ -100,7 +104,8 @@ impl Machine<Pbft> {
         vote
     }
 
-    /// The lowest proposal for which this replica has not signed such a vote in this view, if the block below is its parent.
+    /// Returns the lowest proposal that still lacks this replica's vote of `kind` in this view, provided that
+    /// its parent is the block below it.
     fn next_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
         let (newest, decided) = (self.signer.newest(kind), self.protocol.high_qc.get().height);
         let is_open = |block: &&Arc<Block>| newest < self.slot(block.height()) && block.height() > decided;
@@ -109,7 +114,7 @@ impl Machine<Pbft> {
         (block.justify() == &link).then(|| Arc::clone(block))
     }
 
-    /// Rule PBFT-N3.
+    /// Broadcasts a prepare vote for the next eligible proposal (rule PBFT-N3).
     pub(super) fn try_prepare(&mut self) -> bool {
         let Some(block) = self.next_to_vote_for(StatementKind::Prepare) else { return false };
         self.store_block(&block);
@@ -118,7 +123,7 @@ impl Machine<Pbft> {
         true
     }
 
-    /// Rule PBFT-N4.
+    /// Broadcasts a commit vote for the block at the next height, once it is prepared (rule PBFT-N4).
     pub(super) fn try_commit(&mut self) -> bool {
         let next = self.tree.committed_height().next();
         let block = self.next_to_vote_for(StatementKind::Commit).filter(|block| block.height() == next);
@@ -128,7 +133,8 @@ impl Machine<Pbft> {
         else {
             return false;
         };
-        // The others' prepares can be a quorum before this replica has prepared, and so stored, the block.
+        // The peers' prepares can form a quorum before this replica has prepared the block, so it may not be
+        // stored yet.
         self.store_block(&block);
         let prepared = Prepared { header: block.header(), certificate: certificate.into_inner() };
         self.protocol.prepared = Some(prepared.clone());
@@ -137,7 +143,7 @@ impl Machine<Pbft> {
         true
     }
 
-    /// Rule PBFT-N5.
+    /// Decides a block that has a quorum of commit votes (rule PBFT-N5).
     pub(super) fn try_decide(&mut self) -> bool {
         let committed = self.tree.committed_height().number();
         let open = (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).map(Height::new);
@@ -149,7 +155,8 @@ impl Machine<Pbft> {
         true
     }
 
-    /// Commits what is decided and here, in the order of heights, and fetches what is missing below the highest certificate.
+    /// Commits the available decided blocks in height order, and fetches any that are missing up to the
+    /// highest certificate.
     pub(super) fn commit_decided(&mut self) {
         let before = self.tree.committed_height();
         while let Some(qc) = self.protocol.decided.remove(&self.tree.committed_height().next()) {
@@ -170,7 +177,7 @@ impl Machine<Pbft> {
         }
     }
 
-    /// Drops the blocks that no later view can begin with.
+    /// Drops the blocks that no later view can need.
     pub(super) fn keep_open_blocks(&mut self) {
         let Pbft { again, proposals, prepared, decided, .. } = &self.protocol;
         let open = again.iter().map(|(_, block)| *block).chain(proposals.values().map(|block| block.id()));
@@ -179,7 +186,7 @@ impl Machine<Pbft> {
         self.tree.keep(&open);
     }
 
-    /// What this replica has said of a proposal in this view.
+    /// Returns the messages that this replica has sent for a proposal in the current view.
     pub(super) fn said_of(&self, block: &Arc<Block>) -> Vec<PbftMessage> {
         let slot = self.slot(block.height());
         let own = |votes: &Votes| votes.of(slot, self.me).cloned();
@@ -193,7 +200,8 @@ impl Machine<Pbft> {
         prepare.into_iter().chain(own(&self.protocol.commits).map(PbftMessage::Commit)).collect()
     }
 
-    /// Rule PBFT-I2.
+    /// Rebroadcasts this replica's status, its messages for the lowest uncommitted height, and its pending
+    /// view change (rule PBFT-I2).
     pub(super) fn say_again(&mut self) {
         let mut messages = vec![self.status()];
         let lowest = self.protocol.proposals.first_key_value().map(|(_, block)| self.said_of(block));

@@ -1,7 +1,8 @@
-//! Suspicions: a replica asks for a later view only once a quorum wants one (rule PBFT-V7).
+//! Suspicions, which let a replica delay its view change until a quorum wants a later view (rule PBFT-V7).
 //!
-//! A view change is binding (PBFT-N6), so a replica that sends one alone votes no more. A suspicion binds nobody, and is not journaled.
-//! Invariant: a replica that has signed a view change for a quorum's suspicions can show them, also after a restart.
+//! A view change is binding (PBFT-N6), so a replica that sends one alone can no longer vote. A suspicion is
+//! not binding and is not journaled. Invariant: a replica that signed a view change because of a quorum of
+//! suspicions can present them, even after a restart.
 
 use super::{
     agreement::Pbft,
@@ -30,7 +31,7 @@ impl Machine<Pbft> {
         self.protocol.suspicions.is_enabled = true;
     }
 
-    /// Broadcasts that this replica wants the view, and asks for it if that makes a quorum.
+    /// Broadcasts a suspicion for `view`, and sends a view change if that completes a quorum.
     pub(super) fn suspect(&mut self, now: Millis, view: View) {
         if self.may_ask_for(view) {
             let suspicion = Suspicion { view, signature: self.signer.sign_suspicion(view) };
@@ -51,7 +52,7 @@ impl Machine<Pbft> {
             return Err(Rejected::OtherProtocol);
         }
         if view <= self.protocol.target() {
-            // Its sender has missed the quorum, or the view's beginning.
+            // The sender missed the suspicion certificate or the new-view message.
             let answer = self.own_view_change();
             self.answer_stale(now, from, [self.status()].into_iter().chain(answer));
             return Ok(());
@@ -63,7 +64,8 @@ impl Machine<Pbft> {
         newest.insert(from, (suspicion, now));
         let Pbft { suspicions, patience, .. } = &self.protocol;
         let others = suspicions.of(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
-        // A replica that only joins may have no timer, so it repeats its suspicion when the others repeat theirs.
+        // A replica that only joins the others may have no timer running, so it repeats its suspicion when
+        // they repeat theirs.
         let is_due = suspicions.sent_at(self.me, view).is_none_or(|at| at.plus(patience.base()) <= now);
         if others >= self.committee.size().one_honest() && is_due {
             self.suspect(now, view);

@@ -6,20 +6,22 @@ use super::message::{Suspicion, SuspicionCertificate};
 use crate::machine::ViewTimes;
 use quorate_types::{Millis, ReplicaIndex, Signature, View};
 
-/// For how many of the longest timers a suspicion counts. Its sender repeats it while it lasts, so unrelated outages do not add up.
+/// The lifetime of a suspicion, in multiples of the maximum view timeout. Its sender repeats it while the
+/// problem lasts, and expiry keeps unrelated outages from adding up to a quorum.
 const LIFETIME_TIMERS: u64 = 2;
 
-/// The same in usual timers. A suspicion about commands that are held back is repeated only after more than four of them.
+/// The minimum lifetime of a suspicion, in multiples of the initial view timeout. A suspicion about held-back
+/// commands is repeated only after more than four such timeouts.
 const LIFETIME_USUAL_TIMERS: u64 = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct Suspicions {
-    /// Whether the committee uses them. Replicas of earlier releases cannot read them.
+    /// Whether the committee uses suspicions. Replicas of earlier releases cannot decode them.
     pub(super) is_enabled: bool,
-    /// Each replica's newest one, and when it was last sent or received.
+    /// Each replica's newest suspicion, and when it was last sent or received.
     pub(super) newest: BTreeMap<ReplicaIndex, (Suspicion, Millis)>,
     lifetime: Millis,
-    /// That of the newest view that this replica has asked for by one.
+    /// The suspicion certificate that most recently made this replica request a view.
     pub(super) certificate: Option<SuspicionCertificate>,
 }
 
@@ -33,7 +35,7 @@ impl Suspicions {
         }
     }
 
-    /// Returns the signatures that want this view and have not expired.
+    /// Returns the signatures of the unexpired suspicions for `view`.
     pub(super) fn of(&self, view: View, now: Millis) -> Vec<(ReplicaIndex, Signature)> {
         let current =
             self.newest.iter().filter(|(_, (it, at))| it.view == view && now < at.plus(self.lifetime));

@@ -1,8 +1,8 @@
-//! The archive: where the committed blocks lie in the journal, so that a fetch of blocks that memory no longer
-//! holds is answered (rule CONS-F1).
+//! An index of the committed blocks in the journal, used to serve fetches for blocks that are no longer in
+//! memory (rule CONS-F1).
 //!
-//! It holds places, never blocks, and neither writes nor decides who is answered. Invariant: the places are those of
-//! the blocks that were committed one after the other above one height, each with its certificate.
+//! The index holds locations, not blocks. It does not write to the journal or decide which peers are served.
+//! Invariant: it covers consecutive committed blocks above one height, each with its certificate.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,46 +23,45 @@ use crate::{
 use quorate_disk::Disk;
 use quorate_types::Height;
 
-/// The places of the committed blocks that one journal holds.
+/// An index from committed heights to block locations in the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Archive {
-    /// The height below the first place.
+    /// The height just below the first indexed block.
     below: Height,
     committed: VecDeque<Place>,
-    /// Blocks that are stored and may be committed yet.
+    /// The locations of stored blocks that may still be committed.
     uncommitted: BTreeMap<BlockId, (Height, EntryLocation)>,
 }
 
-/// Where a committed block lies, and the record that holds its certificate: in a base they are one.
+/// The locations of a committed block and of its certificate. In a checkpoint record they are the same entry.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     block: EntryLocation,
     certificate: EntryLocation,
 }
 
-/// Why a fetch cannot be answered from the journal.
+/// The reason why blocks or a snapshot cannot be read from the journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
-    /// The entry cannot be read.
+    /// A journal entry cannot be read.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The entry is not the block that was committed.
+    /// The entry does not contain the block committed at this height.
     #[error("the journal's entry for height {0} is not the block that was committed there")]
     NotTheBlock(Height),
-    /// The entries are not the snapshot that was certified.
+    /// The entries do not contain the certified snapshot for this height.
     #[error("the journal's entries for the checkpoint at height {0} are not the snapshot that was certified")]
     NotTheSnapshot(Height),
-    /// The blocks were removed: begin at a checkpoint.
+    /// The blocks have been pruned, so the requester must start from a checkpoint.
     #[error("the journal no longer holds blocks up to height {through}")]
     Pruned {
-        /// The newest height that was removed.
+        /// The highest pruned height.
         through: Height,
     },
 }
 
 impl Archive {
-    /// Takes note of a record that was appended, or that was read back at the start, in the order of the
-    /// journal.
+    /// Indexes a record that was appended or was read at startup. Records must be passed in journal order.
     pub(crate) fn note(&mut self, record: &Record, location: EntryLocation) {
         match record {
             Record::Block(block) => {
@@ -86,17 +85,17 @@ impl Archive {
         self.uncommitted.retain(|_, (of, _)| *of > height);
     }
 
-    /// The newest committed height.
+    /// Returns the newest committed height.
     fn newest(&self) -> Height {
         Height::new(self.below.number().saturating_add(self.committed.len() as u64))
     }
 
-    /// How many committed blocks it knows.
+    /// Returns the number of indexed committed blocks.
     pub(crate) fn len(&self) -> usize {
         self.committed.len()
     }
 
-    /// A base restates a block here.
+    /// Updates a block's location after it was copied into a checkpoint record.
     pub(crate) fn move_block(&mut self, block: &Block, location: EntryLocation) {
         match self.index(block.height()) {
             Some(index) => self.committed[index] = Place { block: location, certificate: location },
@@ -106,7 +105,8 @@ impl Archive {
         }
     }
 
-    /// As [`Self::move_block`], for a base that is read back: a committed block may be known from here only.
+    /// Indexes a block like [`Self::move_block`], when a checkpoint record is read at startup. That record
+    /// may hold the only copy of a committed block.
     pub(crate) fn restate(&mut self, block: &Block, is_committed: bool, location: EntryLocation) {
         if block.height() > self.below {
             self.move_block(block, location);
@@ -116,12 +116,12 @@ impl Archive {
         }
     }
 
-    /// Blocks above this height are here without a gap.
+    /// Returns the height above which all committed blocks are available.
     pub(crate) const fn below(&self) -> Height {
         self.below
     }
 
-    /// The blocks go on above this height: when that leaves a gap, those below it are given up.
+    /// Continues the index above `height`. If that would leave a gap, the lower blocks are dropped.
     pub(crate) fn begin_above(&mut self, height: Height) {
         if height > self.newest() {
             self.committed.clear();
@@ -130,24 +130,25 @@ impl Archive {
         }
     }
 
-    /// The blocks up to this height are no longer in the journal.
+    /// Drops the blocks up to `height`, which have been removed from the journal.
     pub(crate) fn forget_through(&mut self, height: Height) {
         while self.below < height && self.committed.pop_front().is_some() {
             self.below = self.below.next();
         }
     }
 
-    /// Where a committed height stands among the places.
+    /// Returns the position of a committed height in the index.
     fn index(&self, height: Height) -> Option<usize> {
         let above = height.number().checked_sub(self.below.number())?.checked_sub(1)?;
         usize::try_from(above).ok().filter(|index| *index < self.committed.len())
     }
 
-    /// The blocks asked for, lowest first and within the limits of an answer. The journal's entries of the noted places are the records'
-    /// canonical bytes.
+    /// Reads the requested blocks, lowest first, up to the response limits. The indexed journal entries must
+    /// hold the records' canonical encoding.
     ///
     /// # Errors
-    /// [`ArchiveError::Pruned`] when the first of them was removed; otherwise the journal's disk is at fault.
+    /// Returns [`ArchiveError::Pruned`] if the first requested block was removed. Any other error indicates a
+    /// disk fault.
     pub(crate) fn answer<D: Disk>(
         &self,
         journal: &Journal<D>,
@@ -174,10 +175,11 @@ impl Archive {
         Ok(blocks)
     }
 
-    /// The committed blocks above a height, lowest first: a piece of them, none when that height is the newest.
+    /// Reads the next page of committed blocks above a height, lowest first. The result is empty if `above`
+    /// is the newest height.
     ///
     /// # Errors
-    /// As [`Self::answer`].
+    /// Returns the same errors as [`Self::answer`].
     pub(crate) fn blocks_above<D: Disk>(
         &self,
         journal: &Journal<D>,
@@ -197,10 +199,10 @@ impl Archive {
         Ok(blocks)
     }
 
-    /// All committed blocks above a height, lowest first.
+    /// Reads all committed blocks above a height, lowest first.
     ///
     /// # Errors
-    /// As [`Self::answer`].
+    /// Returns the same errors as [`Self::answer`].
     pub(crate) fn all_above<D: Disk>(
         &self,
         journal: &Journal<D>,
@@ -271,7 +273,8 @@ mod tests {
     use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, View};
     use std::sync::Arc;
 
-    /// An archive of a chain of blocks with one command of so many bytes each, all but the last committed.
+    /// Builds an archive of a chain in which each block has one command of `command_bytes` bytes. All but the
+    /// last block are committed.
     fn chain(blocks: u64, command_bytes: usize) -> (Archive, Journal<MemoryDisk>, Vec<Arc<Block>>) {
         let key = SecretKey::from_seed(&[1; 32]).public();
         let committee = Committee::new(Digest::of(b"test"), Epoch::new(1), vec![key]).expect("one key");
@@ -310,7 +313,7 @@ mod tests {
     fn a_fetch_is_answered_with_the_blocks_asked_for_each_with_its_certificate() {
         let (archive, journal, chain) = chain(200, 0);
         let most = MAX_FETCHED_BLOCKS as u64;
-        // Above, target, the heights of the answer.
+        // Each case is `above`, the target height, and the expected range of heights in the response.
         let cases = [
             (0, 10, Some((1, 10))),
             (7, 8, Some((8, 8))),

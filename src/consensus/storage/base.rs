@@ -1,8 +1,8 @@
-//! A base: a stable checkpoint with all that a replica needs to begin there, restated in one run of journal
-//! entries (rule CONS-K3).
+//! Checkpoint records: consecutive journal entries that hold a stable checkpoint and everything that a
+//! replica needs to restart from it (rule CONS-K3).
 //!
-//! It neither writes nor reads entries. Invariant: a base is whole or it is none; what stands in it lowers nothing
-//! that another record says.
+//! This module only defines the types. Invariants: an incomplete checkpoint record is ignored, and a
+//! checkpoint record never lowers a value set by another record.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
@@ -23,83 +23,85 @@ use crate::{
 };
 use quorate_types::View;
 
-/// A stable checkpoint with its state: where the application begins.
+/// A stable checkpoint and its snapshot, from which the application restores its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Base {
-    /// The checkpoint.
+    /// The certified checkpoint.
     pub checkpoint: StableCheckpoint,
-    /// Its state.
+    /// The application state at the checkpoint.
     pub snapshot: Snapshot,
 }
 
-/// One entry of a base.
+/// One journal entry of a checkpoint record.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum BasePiece {
-    /// The first entry of a base and of its segment.
+    /// The first entry of a checkpoint record. It also starts a new segment.
     Begin(StableCheckpoint),
     /// The next chunk of the snapshot.
     Chunk(Arc<[u8]>),
-    /// The next of the application's notes.
+    /// The next application note.
     Note(Vec<u8>),
-    /// A block above the checkpoint; with its certificate when it is committed. Lowest first.
+    /// A block above the checkpoint. Blocks are written lowest first.
     Block {
-        /// The block.
+        /// The stored block.
         block: Arc<Block>,
-        /// Its certificate.
+        /// The block's certificate, if the block is committed.
         certificate: Option<QuorumCertificate>,
     },
-    /// What this replica has signed and relies on, in either HotStuff.
+    /// This replica's safety state in either HotStuff variant.
     HotStuff(Box<HotStuffSafety>),
-    /// The base is whole.
+    /// The marker that completes the checkpoint record.
     End,
-    /// What this replica has signed and relies on, in PBFT.
+    /// This replica's safety state in PBFT.
     Pbft(Box<PbftSafety>),
 }
 
-/// What a replica has signed and relies on, as far as later signatures depend on it.
+/// The messages that a replica has signed and the certificates it relied on, to the extent that they
+/// constrain what it may sign later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RestatedSafety {
-    /// In either HotStuff.
+    /// The safety state for either HotStuff variant.
     HotStuff(Box<HotStuffSafety>),
-    /// In PBFT.
+    /// The safety state for PBFT.
     Pbft(Box<PbftSafety>),
 }
 
-/// What a replica restates in either HotStuff.
+/// The safety state that a HotStuff replica saves in a checkpoint record.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct HotStuffSafety {
-    /// The newest vote.
+    /// This replica's newest vote.
     pub(crate) vote: Option<Vote>,
-    /// The newest timeout.
+    /// This replica's newest timeout.
     pub(crate) timeout: Option<Timeout>,
-    /// The current view's own proposal; its block is one of those above the checkpoint.
+    /// This replica's proposal in the current view. Its block is among the stored blocks above the
+    /// checkpoint.
     pub(crate) proposal: Option<(BlockId, StoredProposal)>,
-    /// The newest view with an own proposal.
+    /// The newest view in which this replica proposed.
     pub(crate) proposed: View,
-    /// The newest own checkpoint statements.
+    /// This replica's newest checkpoint votes.
     pub(crate) checkpoints: Vec<CheckpointVote>,
     /// The highest QC, which in HotStuff-2 is also the lock.
     pub(crate) high_qc: QuorumCertificate,
-    /// The highest TC.
+    /// The highest timeout certificate.
     pub(crate) high_tc: Option<TimeoutCertificate>,
-    /// A view that was signed in and is not in the journal (rule CONS-R2).
+    /// A view in which this replica signed a message that is missing from the journal (rule CONS-R2).
     pub(crate) forgotten: Option<View>,
 }
 
-/// What a replica restates in a base.
+/// The consensus state that a replica copies into a checkpoint record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restated {
-    /// What it has signed and relies on.
+    /// The signed messages and certificates that constrain what the replica may sign later.
     pub safety: RestatedSafety,
     /// The uncommitted blocks.
     pub uncommitted: Vec<Arc<Block>>,
 }
 
-/// A whole base as it was read back, but for the application's part.
+/// A complete checkpoint record as read at startup, without the application's snapshot and notes.
 #[derive(Debug)]
 pub(crate) struct ReadBase {
     pub(crate) checkpoint: StableCheckpoint,
-    /// With certificates those that are committed, lowest first.
+    /// The blocks above the checkpoint, lowest first. Committed blocks have a certificate.
     pub(crate) blocks: Vec<(Arc<Block>, Option<QuorumCertificate>)>,
     pub(crate) safety: RestatedSafety,
 }

@@ -1,8 +1,9 @@
-//! The history: the journal as consensus writes it, with its bases (rule CONS-K3). It is read back at a start, appended
-//! to, asked for blocks and snapshots, and shortened from its beginning.
+//! The consensus layer's use of the journal, including checkpoint records (rule CONS-K3). The history is
+//! replayed at startup, appended to, read to serve blocks and snapshots, and pruned from the front.
 //!
-//! It decides neither what is signed nor when anything is synced, but for a base, which is durable before anything
-//! older is removed. Invariant: what a start would read back begins at a whole base or at the first block.
+//! It does not decide what to sign. The caller decides when to sync, except that a checkpoint record is
+//! always synced before older data is removed. Invariant: recovery always starts at a complete checkpoint
+//! record or at the first block.
 
 mod reading;
 
@@ -34,36 +35,36 @@ use quorate_types::{Height, ProofTree, Protocol, leaf_hash};
 pub use reading::HistoryError;
 use reading::{Reading, StoredBase};
 
-/// What was read back.
+/// The data recovered from the journal at startup.
 #[derive(Debug)]
 pub struct Recovered {
     /// The application's notes, in order.
     pub notes: Vec<Vec<u8>>,
-    /// The state to begin with; `None` when the blocks begin at height 1.
+    /// The checkpoint to restore the application from, or `None` if the blocks start at height 1.
     pub base: Option<Base>,
-    /// The committed blocks above the base, lowest first.
+    /// The committed blocks above the checkpoint, lowest first.
     pub blocks: Vec<CommittedBlock>,
-    /// A torn tail that was cut off.
+    /// The torn write that was truncated from the journal, if any.
     pub torn: Option<TornTail>,
 }
 
-/// What a peer's request is answered with.
+/// The response to a peer's request for blocks or snapshot chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerAnswer {
-    /// These blocks, by their justifications.
+    /// A chain of blocks, each certified by its successor, with a certificate for the last one.
     Blocks(BlockResponse),
-    /// These blocks, each with its certificate.
+    /// Blocks that each come with their own certificate.
     Decided(Vec<CommittedBlock>),
-    /// What was asked for is gone.
+    /// The requested data has been pruned.
     Gone(Gone),
-    /// These chunks.
+    /// The requested snapshot chunks.
     Chunks(Chunks),
-    /// There is nothing to say.
+    /// No response is sent.
     Nothing,
 }
 
 impl PeerAnswer {
-    /// Committed blocks, lowest first, in the form in which a protocol proves them.
+    /// Builds a response from committed blocks, lowest first, with the proof that `protocol` requires.
     pub(crate) fn of(protocol: Protocol, blocks: Vec<CommittedBlock>) -> Self {
         let Some(last) = blocks.last() else { return Self::Nothing };
         match protocol {
@@ -76,7 +77,7 @@ impl PeerAnswer {
         }
     }
 
-    /// As a message, if there is anything to say.
+    /// Converts the response to a message, or returns `None` if there is nothing to send.
     #[must_use]
     pub fn into_message(self) -> Option<Message> {
         match self {
@@ -89,25 +90,27 @@ impl PeerAnswer {
     }
 }
 
-/// A replica's history on its disk.
+/// A replica's consensus history, stored in its journal.
 #[derive(Debug)]
 pub struct History<D> {
     protocol: Protocol,
     journal: Journal<D>,
     archive: Archive,
-    /// The bases in the journal, oldest first.
+    /// The checkpoint records in the journal, oldest first.
     bases: VecDeque<StoredBase>,
-    /// Whether the journal still begins at the first block.
+    /// Whether the journal still starts at the first block.
     is_complete: bool,
-    /// Where the notes lie that a start would give: between two bases they may be far larger than the state.
+    /// The locations of the notes that recovery would return. They stay on disk, because between two
+    /// checkpoint records they can be far larger than the state.
     notes: Vec<EntryLocation>,
-    /// Snapshots that the application named and no certificate is of yet.
+    /// The application's snapshots that have no certificate yet.
     named: VecDeque<Named>,
-    /// The height above which the application still needs blocks; `None`: it needs none.
+    /// The height above which the application still needs blocks, or `None` if it needs none.
     keep_above: Option<Height>,
-    /// How many beginnings beyond two stayed when the newest base was written, because peers took the oldest state.
+    /// How many recovery points beyond the usual two were kept at the last checkpoint, because peers were
+    /// downloading the oldest snapshot.
     held: usize,
-    /// How often old segments could not be removed since the start, and why the last time.
+    /// The number of failed segment removals since startup, and the most recent error.
     failed_removals: Option<(u64, JournalError)>,
 }
 
@@ -115,17 +118,17 @@ pub struct History<D> {
 struct Named {
     height: Height,
     snapshot: Snapshot,
-    /// Restated by the application.
+    /// The notes that the application wants to keep with this snapshot.
     notes: Vec<Vec<u8>>,
-    /// How many of the history's notes came before.
+    /// The number of notes in the history when the snapshot was taken.
     notes_before: usize,
 }
 
 impl<D: Disk> History<D> {
-    /// Opens the journal and reads a replica back from it.
+    /// Opens the journal and recovers the replica's state from it.
     ///
     /// # Errors
-    /// [`HistoryError`] says why this replica must not take part.
+    /// Returns [`HistoryError`] if recovery fails. The replica must not take part in consensus in that case.
     pub fn open(
         disk: D,
         journal: JournalConfig,
@@ -173,10 +176,10 @@ impl<D: Disk> History<D> {
     /// Appends a record. It is durable after the next [`sync`](Self::sync).
     ///
     /// # Errors
-    /// [`JournalError`], as of [`Journal::append`].
+    /// Returns the same [`JournalError`]s as [`Journal::append`].
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because serializing to memory cannot fail.
     pub fn append(&mut self, record: &Record) -> Result<(), JournalError> {
         let write =
             |bytes: &mut Vec<u8>| borsh::to_writer(bytes, record).expect("writing to memory does not fail");
@@ -185,30 +188,31 @@ impl<D: Disk> History<D> {
         Ok(())
     }
 
-    /// As [`Journal::use_checksums`].
+    /// Enables the fast hash for large entries. See [`Journal::use_checksums`].
     pub const fn use_checksums(&mut self) {
         self.journal.use_checksums();
     }
 
-    /// Appends a note of the application's. It is durable after the next [`sync`](Self::sync).
+    /// Appends a note, which is an opaque entry from the application. It is durable after the next
+    /// [`sync`](Self::sync).
     ///
     /// # Errors
-    /// [`JournalError`], as of [`Journal::append`].
+    /// Returns the same [`JournalError`]s as [`Journal::append`].
     pub fn note(&mut self, note: &[u8]) -> Result<(), JournalError> {
         self.notes.push(self.journal.append(NOTE, note)?);
         Ok(())
     }
 
-    /// Makes all that was appended durable.
+    /// Makes all appended entries durable.
     ///
     /// # Errors
-    /// [`JournalError::Failed`] now and ever after.
+    /// Returns [`JournalError::Failed`] if this or an earlier write failed.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.journal.sync()
     }
 
-    /// The application named its state at a height: its snapshot waits for a certificate, with the notes that the
-    /// application restates.
+    /// Holds the application's snapshot at `height`, and the notes to keep with it, until the checkpoint is
+    /// certified.
     pub fn name_state(&mut self, height: Height, snapshot: Snapshot, notes: Vec<Vec<u8>>) {
         self.named.retain(|named| named.height != height);
         self.named.push_back(Named { height, snapshot, notes, notes_before: self.notes.len() });
@@ -217,17 +221,17 @@ impl<D: Disk> History<D> {
         }
     }
 
-    /// The application still needs the blocks above this height.
+    /// Keeps the blocks above `height`, because the application still needs them.
     pub const fn keep_above(&mut self, height: Height) {
         self.keep_above = Some(height);
     }
 
-    /// Writes the base of a checkpoint whose state was named and is here still, and removes what is older than the
-    /// base before it. It is durable then. Says whether there is one now: not when the snapshot is no longer here or a
-    /// block above it cannot be read; the older base stays then, and all that is above it.
+    /// Durably writes the checkpoint record for a staged snapshot, and removes data older than the previous
+    /// checkpoint record. Returns `false` if the snapshot is no longer staged or a block above it cannot be
+    /// read. In that case the previous checkpoint record and everything after it are kept.
     ///
     /// # Errors
-    /// [`JournalError`], as of [`Journal::append`].
+    /// Returns the same [`JournalError`]s as [`Journal::append`].
     pub fn stable(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -248,11 +252,11 @@ impl<D: Disk> History<D> {
         }
     }
 
-    /// The state of the base at this height, for an application that begins there anew: what it named meanwhile counts no
-    /// more. `None` when there is no such base.
+    /// Loads the snapshot of the checkpoint record at `height` so that the application can reset to it, and
+    /// discards all staged snapshots. Returns `None` if there is no such record.
     ///
     /// # Errors
-    /// [`ArchiveError`]: the journal's disk is at fault.
+    /// Returns [`ArchiveError`] on a disk fault.
     pub fn reload(&mut self, height: Height) -> Result<Option<Snapshot>, ArchiveError> {
         let base = self.bases.iter().find(|base| base.checkpoint.height() == height);
         let Some(base) = base.map(|base| self.read_base(base)).transpose()? else { return Ok(None) };
@@ -260,10 +264,11 @@ impl<D: Disk> History<D> {
         Ok(Some(base.snapshot))
     }
 
-    /// Writes the base of a checkpoint that came from peers, as [`Self::stable`] does; all notes stay.
+    /// Writes the checkpoint record for a snapshot received from peers. Works like [`Self::stable`], but
+    /// keeps all notes.
     ///
     /// # Errors
-    /// [`JournalError`], as of [`Journal::append`].
+    /// Returns the same [`JournalError`]s as [`Journal::append`].
     pub fn install(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -324,8 +329,9 @@ impl<D: Disk> History<D> {
         Ok(true)
     }
 
-    /// Restates in a base the notes of a state that was named and those that came later; gives where they lie now. One
-    /// that cannot be read is an error: what this replica signed would be forgotten with the older base.
+    /// Copies a staged snapshot's notes and all later notes into the checkpoint record, and returns their new
+    /// locations. An unreadable note is an error, because the record of what this replica signed would be
+    /// lost with the older checkpoint record.
     fn restate_notes(&mut self, named: &Named) -> Result<Vec<EntryLocation>, JournalError> {
         let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
         for note in &named.notes {
@@ -354,7 +360,8 @@ impl<D: Disk> History<D> {
         self.journal.append(BASE, &payload)
     }
 
-    /// Two beginnings stay, and more while the application needs them or a peer takes the oldest state, up to the bounds.
+    /// Prunes the journal to two recovery points (checkpoint records or the first block). Keeps more, up to a
+    /// limit, while the application needs them or a peer is downloading the oldest snapshot.
     fn remove_old(&mut self) -> Result<(), JournalError> {
         self.held = 0;
         loop {
@@ -380,7 +387,7 @@ impl<D: Disk> History<D> {
         let Some(oldest) = self.bases.front().filter(|_| !self.is_complete) else { return Ok(()) };
         self.archive.forget_through(oldest.checkpoint.height());
         match self.journal.remove_before(oldest.segment) {
-            // They take room and do no harm; the next base tries it again.
+            // Leftover segments only waste disk space. The next checkpoint retries the removal.
             Err(error @ JournalError::NotRemoved(_)) => {
                 let before = self.failed_removals.as_ref().map_or(0, |(times, _)| *times);
                 self.failed_removals = Some((before + 1, error));
@@ -390,16 +397,18 @@ impl<D: Disk> History<D> {
         }
     }
 
-    /// How often old segments could not be removed since the start, and why the last time. Each new base tries it again.
+    /// Returns the number of failed segment removals since startup, and the most recent error. Each new
+    /// checkpoint record retries the removal.
     #[must_use]
     pub const fn failed_removals(&self) -> Option<&(u64, JournalError)> {
         self.failed_removals.as_ref()
     }
 
-    /// The answer to a fetch: blocks, lowest first and within the limits of an answer, or a checkpoint above them.
+    /// Answers a block request with blocks, lowest first and up to the response limits, or with a later
+    /// checkpoint if the blocks were pruned.
     ///
     /// # Errors
-    /// [`ArchiveError`]: the journal's disk is at fault, not the asker.
+    /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
     pub fn answer(&self, request: &BlockRequest) -> Result<PeerAnswer, ArchiveError> {
         match self.archive.answer(&self.journal, request) {
             Ok(blocks) => Ok(PeerAnswer::of(self.protocol, blocks)),
@@ -413,11 +422,11 @@ impl<D: Disk> History<D> {
         }
     }
 
-    /// The answer to a request for chunks: as many as an answer may have, or a newer checkpoint when that one is not
-    /// here any more. What is taken stays while it is taken, up to a bound.
+    /// Answers a chunk request with as many chunks as fit, or with a newer checkpoint if the requested one
+    /// was pruned. A snapshot is retained while peers download it, up to a limit.
     ///
     /// # Errors
-    /// [`ArchiveError`]: the journal's disk is at fault, not the asker.
+    /// Returns [`ArchiveError`] on a local disk fault. The requesting peer is not at fault.
     pub fn chunks(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
         let ChunkRequest { height, root, first } = *request;
         let base = self.bases.iter_mut().find(|base| {
@@ -448,27 +457,30 @@ impl<D: Disk> History<D> {
         Ok(PeerAnswer::Chunks(Chunks { height, root, first, chunks }))
     }
 
-    /// The committed blocks above a height, lowest first: a piece of them, none when that height is the newest.
+    /// Reads the next page of committed blocks above a height, lowest first. The result is empty if `above`
+    /// is the newest height.
     ///
     /// # Errors
-    /// [`ArchiveError::Pruned`] when the next one was removed; otherwise the journal's disk is at fault.
+    /// Returns [`ArchiveError::Pruned`] if the next block was removed. Any other error indicates a disk
+    /// fault.
     pub fn blocks_above(&self, above: Height) -> Result<Vec<Arc<Block>>, ArchiveError> {
         self.archive.blocks_above(&self.journal, above)
     }
 
-    /// All committed blocks above a height, lowest first.
+    /// Reads all committed blocks above a height, lowest first.
     ///
     /// # Errors
-    /// As [`Self::blocks_above`].
+    /// Returns the same errors as [`Self::blocks_above`].
     pub fn committed_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
         self.archive.all_above(&self.journal, above)
     }
 
-    /// The newest base at or below a height from which the blocks go on without a gap, otherwise the oldest such one; `None`
-    /// when they go on from the beginning.
+    /// Returns a checkpoint record after which all blocks are available: the newest one at or below `height`,
+    /// or else the oldest one. Returns `None` if there is none at or below `height` and all blocks since the
+    /// first are available.
     ///
     /// # Errors
-    /// [`ArchiveError`]: the journal's disk is at fault.
+    /// Returns [`ArchiveError`] on a disk fault.
     pub fn base_for(&self, height: Height) -> Result<Option<Base>, ArchiveError> {
         let lowest = self.archive.below();
         let usable = || self.bases.iter().filter(|base| base.checkpoint.height() >= lowest);
@@ -490,7 +502,8 @@ impl<D: Disk> History<D> {
         Ok(Base { checkpoint: base.checkpoint.clone(), snapshot })
     }
 
-    /// How many blocks' places, bases, notes and segments there are: all bounded while checkpoints become stable.
+    /// Returns the numbers of retained blocks, checkpoint records, notes and segments. All are bounded as
+    /// long as checkpoints keep becoming stable.
     #[must_use]
     pub fn kept(&self) -> Kept {
         Kept {
@@ -514,18 +527,19 @@ fn read_chunk<D: Disk>(
     }
 }
 
-/// How much of a history is kept.
+/// The amount of data that a history retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Committed blocks that can be read back.
+    /// The number of committed blocks that can be read back.
     pub blocks: usize,
-    /// Bases.
+    /// The number of checkpoint records.
     pub bases: usize,
-    /// How many beginnings beyond two stay because peers take the oldest state.
+    /// The number of recovery points kept beyond the usual two, because peers are downloading the oldest
+    /// snapshot.
     pub held: usize,
-    /// Notes that a start would give.
+    /// The number of notes that recovery would return.
     pub notes: usize,
-    /// The journal's segments.
+    /// The number of journal segments.
     pub segments: usize,
 }
 

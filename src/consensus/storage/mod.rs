@@ -1,4 +1,4 @@
-//! What consensus stores in the journal, and how it is read back after a restart.
+//! The data that consensus stores in the journal, and its recovery after a restart.
 
 pub(super) mod archive;
 pub(super) mod base;

@@ -1,4 +1,4 @@
-//! What consensus writes to the journal, and must find there again.
+//! The records that consensus writes to the journal and reads back during recovery.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
@@ -15,65 +15,66 @@ use crate::{
 };
 use quorate_types::{Height, View};
 
-/// The kind of a consensus record in the journal.
+/// The journal entry kind for a consensus record.
 pub const RECORD: u8 = 1;
 
-/// The kind of an application's note in the journal.
+/// The journal entry kind for an application note.
 pub const NOTE: u8 = 2;
 
-/// The kind of a base's entries in the journal.
+/// The journal entry kind for a part of a checkpoint record.
 pub const BASE: u8 = 3;
 
-/// One entry of the journal.
+/// A consensus record in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Record {
-    /// A block that this replica votes for, proposes, or fetched below a certificate.
+    /// A block that this replica votes for, proposes, or has fetched as part of a certified chain.
     Block(Arc<Block>),
-    /// This replica's own proposal; its block stands in an earlier record.
+    /// A proposal by this replica. Its block is stored in an earlier record.
     Proposal {
-        /// The block's identity.
+        /// The ID of the proposed block.
         block: BlockId,
-        /// The proposal without the block, which is found by its identity.
+        /// The proposal without its block, which is looked up by ID.
         proposal: StoredProposal,
     },
-    /// This replica's vote, with the certificates that it relies on; the block stands in an earlier record.
+    /// A vote by this replica, with the certificates that it relies on. The block is stored in an earlier
+    /// record.
     Vote {
         /// The signed vote.
         vote: Vote,
-        /// How the view was entered.
+        /// The certificate by which the replica entered the vote's view.
         entry: VoteEntry,
-        /// The highest QC when it is not the block's justification.
+        /// The highest QC, if it differs from the block's parent certificate.
         high_qc: Option<QuorumCertificate>,
     },
-    /// This replica's timeout; the certificates that it relies on are inside.
+    /// A timeout by this replica, including the certificates that it relies on.
     Timeout(Timeout),
-    /// A block is committed.
+    /// The commit of a block.
     Committed {
-        /// Its height.
+        /// The height of the committed block.
         height: Height,
-        /// Its identity; the block stands in an earlier record.
+        /// The ID of the committed block, which is stored in an earlier record.
         block: BlockId,
-        /// A certificate of the block, the proof that a fetch can be answered with.
+        /// A certificate for the block, sent as proof when a peer fetches it.
         certificate: QuorumCertificate,
     },
-    /// This replica's statement about the state after a committed block.
+    /// This replica's vote for the state after a committed block.
     CheckpointVote(CheckpointVote),
-    /// This replica signed in this view and its journal does not hold it (rule CONS-R2).
+    /// A view in which this replica signed a message that is missing from its journal (rule CONS-R2).
     Forgotten(View),
-    /// What is written in PBFT alone.
+    /// A record that is only used in PBFT.
     Pbft(PbftRecord),
 }
 
-/// How the view of a vote was entered.
+/// The certificate by which a replica entered the view in which it voted.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum VoteEntry {
-    /// By the block's justification.
+    /// The certificate of the block's parent.
     Justification,
-    /// By a timeout certificate.
+    /// A timeout certificate.
     Timeout(TimeoutCertificate),
 }
 
-/// An own proposal without its block.
+/// One of this replica's proposals, without its block.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct StoredProposal {
     entry: Option<TimeoutCertificate>,
@@ -81,13 +82,13 @@ pub struct StoredProposal {
 }
 
 impl StoredProposal {
-    /// What is stored of a proposal.
+    /// Extracts the parts of a proposal that are stored separately from its block.
     #[must_use]
     pub fn of(proposal: &Proposal) -> Self {
         Self { entry: proposal.entry.clone(), signature: proposal.signature }
     }
 
-    /// The proposal again, with its block.
+    /// Rebuilds the proposal by adding its block.
     #[must_use]
     pub fn with_block(self, block: Arc<Block>) -> Proposal {
         Proposal { block, entry: self.entry, signature: self.signature }

@@ -1,4 +1,5 @@
-//! Fetching blocks below a verified certificate (rules CONS-F1, CONS-F2): whom to ask, and when to ask the next.
+//! Fetches the missing blocks that lead up to a verified certificate (rules CONS-F1, CONS-F2). Decides which
+//! peer to ask, and when to try the next one.
 
 use super::named::Named;
 use crate::{
@@ -14,7 +15,8 @@ use crate::{
 use quorate_types::{Height, Millis, ReplicaIndex};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// After how many misses in a row a peer loses no more turns for a further one: 15 by then.
+/// The number of consecutive misses at which a peer's backoff stops growing. The peer is then skipped for 15
+/// turns.
 const MOST_MISSES: u32 = 5;
 
 /// A fetched block with its verified certificate.
@@ -23,35 +25,36 @@ pub(crate) type CertifiedBlock = (Arc<Block>, Verified<QuorumCertificate>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fetch {
     wanted: Option<Wanted>,
-    /// Who was asked last, and the peers whose newest answers were missing or false: both outlive what is wanted.
+    /// The peer that was asked last. Like `misses`, which tracks peers whose latest responses were missing or
+    /// invalid, it persists across fetch targets.
     asked: Option<ReplicaIndex>,
     misses: BTreeMap<ReplicaIndex, Misses>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Misses {
-    /// How many in a row, up to [`MOST_MISSES`].
+    /// The number of consecutive misses, capped at [`MOST_MISSES`].
     in_a_row: u32,
-    /// How many of its next turns are others'.
+    /// How many of the peer's next turns are skipped.
     turns_lost: u32,
 }
 
 #[derive(Clone, Debug)]
 struct Wanted {
     target: Verified<QuorumCertificate>,
-    /// Who was asked last; `None` when the next request is due.
+    /// The most recent request, or `None` if the next request is due.
     awaited: Option<Awaited>,
     owed: BTreeMap<ReplicaIndex, Owed>,
-    /// How many requests there were since an answer helped.
+    /// The number of requests since the last useful response.
     in_vain: usize,
-    /// Up to which height useful answers have brought blocks.
+    /// The height up to which useful responses have delivered blocks.
     reached: Option<Height>,
-    /// What was named by those who no longer have the blocks.
+    /// The checkpoints offered by peers that have pruned the blocks.
     named: Named,
 }
 
-/// Who was asked. The next peer is asked at the deadline, answered or not: otherwise peers whose answers do not help
-/// would be asked again as fast as they answer.
+/// The most recent block request. The next peer is not asked until the deadline, even if this one has
+/// responded. Otherwise peers with useless responses would be asked again as fast as they respond.
 #[derive(Clone, Copy, Debug)]
 struct Awaited {
     peer: ReplicaIndex,
@@ -59,21 +62,21 @@ struct Awaited {
     deadline: Millis,
 }
 
-/// What a peer was asked for. However late an answer comes, it is taken: otherwise over lines on which every answer is late, none
-/// ever would be.
+/// The unanswered requests to one peer. Late responses are always accepted. Otherwise the fetch could never
+/// progress on a link where every response is late.
 #[derive(Clone, Copy, Debug)]
 struct Owed {
     newest: BlockRequest,
-    /// One for each request that it has not answered.
+    /// The number of requests that the peer has not answered.
     answers: u32,
 }
 
 impl Fetch {
-    /// Wants the chain up to this certified block, when it is higher than what is wanted already.
+    /// Sets the fetch target to this certified block, unless the current target is at least as high.
     pub(crate) fn want(&mut self, target: &Verified<QuorumCertificate>) {
         match &mut self.wanted {
-            // Who was asked, and until when, stays: otherwise a peer that never answers would be asked for ever while
-            // certificates keep coming.
+            // Keep the pending request and its deadline. Otherwise an unresponsive peer would be asked
+            // forever while new certificates keep arriving.
             Some(wanted) if slot(&wanted.target) < slot(target) => wanted.target = target.clone(),
             Some(_) => {}
             None => {
@@ -89,7 +92,7 @@ impl Fetch {
         }
     }
 
-    /// The wanted certificate.
+    /// Returns the certificate of the block that is being fetched.
     pub(crate) fn target(&self) -> Option<&Verified<QuorumCertificate>> {
         self.wanted.as_ref().map(|wanted| &wanted.target)
     }
@@ -98,8 +101,9 @@ impl Fetch {
         self.wanted = None;
     }
 
-    /// Whom to ask now for the blocks above what is committed: a signer of the certificate, each in turn, never
-    /// oneself. A peer that missed its last turns loses some of the next.
+    /// Returns the next request for blocks above `committed` and the peer to send it to, if a request is due.
+    /// Rotates through the certificate's signers other than this replica. A peer that missed its recent turns
+    /// is skipped for a while.
     pub(crate) fn next_request(
         &mut self,
         me: ReplicaIndex,
@@ -128,14 +132,14 @@ impl Fetch {
             Some(_) | None => true,
         };
         let peer = in_turn().find(may_help).or_else(|| {
-            // Where all have lost their turn, as after an outage of one's own, none is worse than another.
+            // If every peer is in backoff, for example after a local outage, treat them all equally again.
             self.misses.clear();
             in_turn().next()
         })?;
         self.asked = Some(peer);
-        // Nothing of what useful answers brought may be committed yet: a block is committed by its certified child,
-        // which may not fit into the same answer.
-        // Where they reached the target's height, it was by another block.
+        // Continue above the blocks already received, even if none is committed yet. A block is committed by
+        // its certified child, which may not fit into the same response. If the received blocks already reach
+        // the target's height, they are on another fork, so start again from the committed height.
         let reached = wanted.reached.filter(|reached| *reached < target.height);
         let above = reached.unwrap_or_default().max(committed);
         let request = BlockRequest { target: target.block, target_height: target.height, above };
@@ -147,15 +151,17 @@ impl Fetch {
         Some((peer, request))
     }
 
-    /// A peer did not answer in time, or what it gave is of no use.
+    /// Records that a peer did not respond in time, or that its response was useless.
     pub(crate) fn missed(&mut self, peer: ReplicaIndex) {
         let misses = self.misses.entry(peer).or_default();
         misses.in_a_row = MOST_MISSES.min(misses.in_a_row + 1);
-        // The first costs nothing: an honest peer paces its answers, and says nothing to whoever asks too soon.
+        // The first miss has no penalty, because an honest peer rate-limits its responses and ignores
+        // requests that come too soon.
         misses.turns_lost = (1 << (misses.in_a_row - 1)) - 1;
     }
 
-    /// Takes an answer: whether this peer owed one. Only one is taken for each request.
+    /// Records a response, and returns whether the peer had an outstanding request. Each request admits one
+    /// response.
     pub(crate) fn answered(&mut self, from: ReplicaIndex) -> bool {
         let Some(wanted) = &mut self.wanted else { return false };
         let Some(owed) = wanted.owed.get_mut(&from).filter(|owed| owed.answers > 0) else { return false };
@@ -166,14 +172,14 @@ impl Fetch {
         true
     }
 
-    /// Whether this is what the peer was asked for last, and it owes an answer.
+    /// Returns whether `request` is the latest request to this peer and a response is still outstanding.
     pub(crate) fn awaits(&self, from: ReplicaIndex, request: &BlockRequest) -> bool {
         let owed = self.wanted.as_ref().and_then(|wanted| wanted.owed.get(&from));
         owed.is_some_and(|owed| owed.answers > 0 && owed.newest == *request)
     }
 
-    /// A peer's answer brought blocks that were missing, up to this height: the next peer is asked for the next
-    /// part, at once. Every peer has its turn, so that a slow one cannot set the pace.
+    /// Records that a peer delivered missing blocks up to height `reached`, so that the next peer is asked
+    /// for the rest immediately. Peers rotate, so a slow one cannot set the pace.
     pub(crate) fn helped(&mut self, from: ReplicaIndex, reached: Height) {
         self.misses.remove(&from);
         if let Some(wanted) = self.wanted.as_mut() {
@@ -184,20 +190,21 @@ impl Fetch {
         }
     }
 
-    /// A peer's answer brought nothing new. If it leads further all the same, up to this height, the next peer is asked for what
-    /// follows, in its time.
+    /// Records a response that contained no new blocks. If it still advances the chain to `leads_to`, the
+    /// next scheduled request continues from there.
     pub(crate) fn brought_nothing(&mut self, from: ReplicaIndex, leads_to: Option<Height>) {
         let Some(wanted) = self.wanted.as_mut() else { return };
         if leads_to > wanted.reached {
             wanted.reached = leads_to;
         } else if wanted.awaited.is_some_and(|awaited| awaited.peer == from) {
-            // A late answer may have been forestalled, and its peer has had its miss.
+            // Only penalize the latest request. Another peer may have overtaken a late response, and its
+            // sender was already charged a miss.
             self.missed(from);
         }
     }
 
-    /// A peer's answer is not a certified chain above what is here. Perhaps that is not part of the wanted one: the next request
-    /// starts at the newest committed block again.
+    /// Records a response that is not a certified extension of the local chain. The blocks received so far
+    /// may be on the wrong fork, so the next request starts from the newest committed block again.
     pub(crate) fn is_broken(&mut self, from: ReplicaIndex) {
         self.missed(from);
         if let Some(wanted) = self.wanted.as_mut() {
@@ -205,8 +212,9 @@ impl Fetch {
         }
     }
 
-    /// A peer's awaited answer was that it no longer has the blocks, and this checkpoint instead. Gives where to begin once
-    /// an honest peer is among those who said so (rule CONS-K4).
+    /// Records that a peer has pruned the requested blocks and offers `checkpoint` instead. Returns the
+    /// checkpoint to start from once enough peers have made offers that one of them must be honest (rule
+    /// CONS-K4).
     pub(crate) fn gone(
         &mut self,
         from: ReplicaIndex,
@@ -225,7 +233,7 @@ impl Fetch {
     }
 }
 
-/// In PBFT one view has many heights.
+/// Returns the target's view and height. Both are needed, because in PBFT one view spans many heights.
 fn slot(target: &Verified<QuorumCertificate>) -> Slot {
     Slot { view: target.get().view, height: target.get().height }
 }
@@ -241,7 +249,7 @@ mod tests {
 
     const ME: ReplicaIndex = ReplicaIndex::new(6);
 
-    /// f + 1 of seven.
+    /// The value of f + 1 for seven replicas.
     const ONE_HONEST: usize = 3;
 
     fn qc(height: u64) -> QuorumCertificate {
@@ -259,8 +267,9 @@ mod tests {
         Verified::vouch(StableCheckpoint { certificate, qc: qc(height.number()) })
     }
 
-    /// What a fetch far below a certificate begins at when the peers answer in turn as they are asked: with a checkpoint
-    /// at the height that is given for a peer, or with the next block.
+    /// Returns the checkpoint height that a fetch far behind its target switches to within `asked` requests.
+    /// Each peer responds with a checkpoint at its height in `names`, or with the next block if its entry is
+    /// `None`.
     fn begins_at(names: [Option<u64>; 5], asked: usize) -> Option<u64> {
         let mut fetch = Fetch::default();
         fetch.want(&Verified::vouch(qc(1_000)));
@@ -288,7 +297,7 @@ mod tests {
 
     #[test]
     fn f_peers_that_give_a_block_each_time_unsay_nothing_that_honest_ones_said() {
-        // Between any two honest answers but two there is a block, for ever.
+        // Faulty peers keep delivering single blocks between the honest responses.
         assert_eq!(begins_at([Some(512), None, Some(512), None, Some(512)], 5), Some(512));
         assert_eq!(begins_at([None, Some(512), None, Some(512), Some(512)], 5), Some(512));
         assert_eq!(
@@ -323,7 +332,7 @@ mod tests {
         assert_eq!(asked(20, true), 20);
     }
 
-    /// A line on which every answer takes longer than a request waits.
+    /// Simulates a link on which every response takes longer than the request timeout.
     #[test]
     fn answers_that_are_always_late_are_taken_all_the_same() {
         for delay in [2, 3, 7].map(|deadlines| FETCH_DEADLINE.times(deadlines)) {
@@ -369,7 +378,7 @@ mod tests {
         assert_eq!(fetch.deadline(), Some(now.plus(FETCH_DEADLINE)));
     }
 
-    /// With one peer left that could help, nobody is passed over for ever.
+    /// No peer is skipped forever, because it may be the only one that has the blocks.
     #[test]
     fn where_nobody_answers_all_are_asked() {
         let mut fetch = Fetch::default();
@@ -403,7 +412,7 @@ mod tests {
     fn the_place_to_begin_is_no_higher_than_what_an_honest_peer_named_and_above_what_is_committed() {
         assert_eq!(begins_at([Some(768), Some(256), Some(512), None, None], 5), Some(256));
         assert_eq!(begins_at([Some(768), Some(256), None, None, Some(512)], 5), Some(256));
-        // What is at the committed height or below it helps nobody.
+        // A checkpoint at or below the committed height is useless.
         assert_eq!(begins_at([Some(768), Some(1), None, None, Some(512)], 5), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Catching up: fetching blocks and state from peers, and limiting how often peers are served.
+//! Catch-up: fetches blocks and state from peers, and rate-limits responses to peers.
 
 pub(super) mod fetch;
 pub(super) mod named;

@@ -1,7 +1,8 @@
-//! What peers named in the place of what they no longer hold, blocks or a state (rule CONS-K4).
+//! The checkpoints that peers offer in place of blocks or snapshots that they have pruned (rule CONS-K4).
 //!
-//! It asks nobody and verifies nothing. Invariant: one checkpoint is kept of each peer, and only that peer's own later
-//! word or help takes it away, so nobody can unsay what others said.
+//! This module sends no requests and verifies nothing. Invariant: one offer is kept per peer. Only that peer
+//! can replace or withdraw it, by making a new offer or delivering data, so no peer can cancel another's
+//! offer.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -14,18 +15,19 @@ pub(crate) struct Named {
 }
 
 impl Named {
-    /// A peer no longer holds what it was asked for, and names this instead.
+    /// Records the checkpoint that a peer offers because it has pruned the requested data.
     pub(crate) fn name(&mut self, by: ReplicaIndex, checkpoint: Verified<StableCheckpoint>) {
         self.by.insert(by, checkpoint);
     }
 
-    /// A peer gave some of what was wanted: what it said before counts no more.
+    /// Withdraws a peer's offer, because the peer has since delivered some of the requested data.
     pub(crate) fn helped(&mut self, by: ReplicaIndex) {
         self.by.remove(&by);
     }
 
-    /// The highest checkpoint above a height that an honest peer named, or one below what it named: so nobody makes this
-    /// replica wait for a state that only he has. `None` while all who name one above that height may be lying.
+    /// Returns the highest checkpoint above `above` that is no higher than some honest peer's offer. So a
+    /// faulty peer cannot make this replica wait for a state that only that peer has. Returns `None` while
+    /// all peers that offer such a checkpoint could be faulty.
     pub(crate) fn sure(&self, above: Height, one_honest: usize) -> Option<&Verified<StableCheckpoint>> {
         let mut named: Vec<_> =
             self.by.values().filter(|checkpoint| checkpoint.get().height() > above).collect();

@@ -1,46 +1,49 @@
-//! How often each peer is answered (rule CONS-L3): what it sends may be small, and repeated, and the answer large.
+//! Rate-limits the responses to each peer (rule CONS-L3), because small, repeated requests can trigger large
+//! responses.
 //!
-//! It answers nobody. Invariant: one time is kept for each peer and kind of answer, whatever the peer sends.
+//! This module sends nothing. Invariant: it stores one timestamp per peer and response kind, whatever the
+//! peer sends.
 
 use std::collections::BTreeMap;
 
 use crate::limits::{CHUNK_CREDIT, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL, STALE_ANSWER_INTERVAL};
 use quorate_types::{Millis, ReplicaIndex};
 
-/// What a peer is given.
+/// A kind of response that is rate-limited separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Answer {
-    /// The newest certificates, for a stale message (rule HS-P6).
+    /// The newest certificates, sent in reply to a stale message (rule HS-P6).
     Certificates,
-    /// Which of its commands are committed (rule CONS-D1).
+    /// The list of the peer's commands that are already committed (rule CONS-D1).
     Committed,
-    /// The stable checkpoint, for a late statement (rule CONS-K1).
+    /// The stable checkpoint, sent in reply to a late checkpoint vote (rule CONS-K1).
     Checkpoint,
-    /// Blocks (rule CONS-F1).
+    /// Blocks that the peer requested (rule CONS-F1).
     Blocks,
-    /// Chunks of a state (rule CONS-K4).
+    /// Snapshot chunks that the peer requested (rule CONS-K4).
     Chunks,
 }
 
-/// Until when each peer waits for its next answer of a kind, so that it pays for those that it was given.
+/// The earliest time at which each peer may receive its next response of each kind. Every response moves that
+/// time forward.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RateLimiter(BTreeMap<ReplicaIndex, BTreeMap<Answer, Millis>>);
 
 impl RateLimiter {
-    /// How many peers were given anything.
+    /// Returns the number of peers that have received a response.
     pub(crate) fn peers(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether a peer may be given such an answer now. Chunks have some credit: the next request for them comes as soon
-    /// as an answer is there.
+    /// Returns whether a peer may receive this kind of response now. Chunks have a burst allowance, because
+    /// the next chunk request follows each response immediately.
     pub(crate) fn allows(&self, now: Millis, to: ReplicaIndex, answer: Answer) -> bool {
         let credit = if answer == Answer::Chunks { CHUNK_CREDIT } else { Millis::ZERO };
         let paid = self.0.get(&to).and_then(|answers| answers.get(&answer));
         paid.is_none_or(|paid| *paid <= now.plus(credit))
     }
 
-    /// A peer is given an answer with so many bytes of blocks or chunks.
+    /// Charges a peer for a response with `bytes` bytes of blocks or chunks.
     pub(crate) fn charge(&mut self, now: Millis, to: ReplicaIndex, answer: Answer, bytes: usize) {
         let least = match answer {
             Answer::Certificates | Answer::Committed | Answer::Checkpoint => STALE_ANSWER_INTERVAL,
@@ -51,7 +54,7 @@ impl RateLimiter {
         *paid = now.max(*paid).plus(price.max(least));
     }
 
-    /// Whether a peer may be given such an answer now; if so, it is charged for it.
+    /// Returns whether a peer may receive this kind of response now, and charges the peer if so.
     pub(crate) fn admit(&mut self, now: Millis, to: ReplicaIndex, answer: Answer, bytes: usize) -> bool {
         let allowed = self.allows(now, to, answer);
         if allowed {
@@ -66,7 +69,7 @@ mod tests {
     use super::{Answer, RateLimiter};
     use quorate_types::{Millis, ReplicaIndex};
 
-    /// CONS-L3.
+    /// Tests CONS-L3.
     #[test]
     fn a_peer_that_asks_all_the_time_is_answered_at_the_rate_of_each_kind_and_delays_nobody_else() {
         let mebibyte = 1 << 20;

@@ -1,7 +1,8 @@
-//! A state transfer: which chunks of a certified snapshot are here, and whom to ask for the next (rule CONS-K4).
+//! State transfer: tracks which chunks of a certified snapshot have been received, and which peer to ask for
+//! the next (rule CONS-K4).
 //!
-//! It verifies no certificate and sends nothing. Invariant: a chunk that is kept is the certified one of its place, so
-//! no more is kept than the certificate's signers said there is.
+//! This module does not verify certificates or send messages. Invariant: every stored chunk is the certified
+//! chunk for its index, so no more data is stored than the certificate specifies.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,16 +15,16 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Height, Millis, ReplicaIndex};
 
-/// How far a transfer has come.
+/// The progress of a state transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferProgress {
     /// The checkpoint's height.
     pub height: Height,
-    /// How many chunks are here.
+    /// The number of chunks received.
     pub here: u32,
-    /// How many there are.
+    /// The total number of chunks.
     pub chunks: u32,
-    /// Who was asked last.
+    /// The peer that was asked last.
     pub from: Option<ReplicaIndex>,
 }
 
@@ -37,43 +38,45 @@ pub(crate) struct Transfer {
 #[derive(Clone, Debug)]
 struct Target {
     checkpoint: Verified<StableCheckpoint>,
-    /// Whether the own state at that height is another one: then it is wanted though the height is committed.
+    /// Whether the local state at this height has diverged. If so, the snapshot is needed even though the
+    /// height is committed.
     replaces: bool,
     chunks: Vec<Option<Arc<[u8]>>>,
     peers: BTreeMap<ReplicaIndex, Peer>,
-    /// Who was asked last; `None` when the next request is due.
+    /// The most recent request, or `None` if the next request is due.
     awaited: Option<Awaited>,
-    /// What each peer was asked for last, unless it gave some of it.
+    /// The latest request to each peer, until the peer delivers a new chunk.
     open: BTreeMap<ReplicaIndex, ChunkRequest>,
     asked_last: Option<ReplicaIndex>,
-    /// What was named by those who no longer hold it.
+    /// The newer checkpoints offered by peers that have pruned this snapshot.
     named: Named,
 }
 
-/// Who was asked, and when the next peer is.
+/// The peer that was asked last, and the deadline after which the next peer is asked.
 #[derive(Clone, Copy, Debug)]
 struct Awaited {
     peer: ReplicaIndex,
     deadline: Millis,
 }
 
-/// What is known of a peer: who failed least, and among these who was asked least, is asked next.
+/// A peer's record in this transfer. The peer with the fewest failures is asked next, and ties go to the one
+/// asked least often.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Peer {
     failures: u32,
     asked: u32,
 }
 
-/// What became of an answer.
+/// The result of processing a response with chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// Some chunks were missing.
+    /// At least one missing chunk was stored.
     Yes,
-    /// Nothing was new.
+    /// The response contained no new chunks.
     Again,
-    /// Nobody asked this peer for them.
+    /// The chunks were not requested from this peer.
     Unsolicited,
-    /// A chunk is not the certified one.
+    /// A chunk does not match the certified snapshot.
     False,
 }
 
@@ -82,14 +85,14 @@ impl Transfer {
         Self { me, size, target: None }
     }
 
-    /// Wants the state of this checkpoint, unless one is wanted already.
+    /// Starts downloading this checkpoint's snapshot, unless a transfer is already in progress.
     pub(crate) fn want(&mut self, checkpoint: Verified<StableCheckpoint>, replaces: bool) {
         if self.target.is_none() {
             self.target = Some(Target::new(checkpoint, replaces));
         }
     }
 
-    /// Gives the target up when the replica came past it by other ways.
+    /// Cancels the transfer if the replica has already passed its checkpoint by other means.
     pub(crate) fn drop_overtaken(&mut self, committed: Height, stable: Height) {
         let overtaken = self.target.as_ref().is_some_and(|target| {
             let height = target.checkpoint.get().height();
@@ -111,13 +114,13 @@ impl Transfer {
         })
     }
 
-    /// Whom to ask now for what.
+    /// Returns the next chunk request and the peer to send it to, if a request is due.
     pub(crate) fn next_request(&mut self, now: Millis) -> Option<(ReplicaIndex, ChunkRequest)> {
         let (me, size) = (self.me, self.size);
         let target = self.target.as_mut()?;
         match target.awaited {
             Some(awaited) if awaited.deadline > now => return None,
-            // It did not answer in time.
+            // The peer did not respond in time.
             Some(awaited) => target.peers.entry(awaited.peer).or_default().failures += 1,
             None => {}
         }
@@ -140,7 +143,8 @@ impl Transfer {
         self.target.as_ref()?.awaited.map(|awaited| awaited.deadline)
     }
 
-    /// Takes an answer. Only one that brings a missing chunk is followed by the next request before the deadline.
+    /// Processes a response with chunks. The next request is only sent before the deadline if the response
+    /// contained a missing chunk.
     pub(crate) fn take(&mut self, from: ReplicaIndex, answer: Chunks) -> Taken {
         let Some(target) = self.target.as_mut() else { return Taken::Unsolicited };
         let checkpoint = *target.checkpoint.get().checkpoint();
@@ -169,7 +173,8 @@ impl Transfer {
         taken
     }
 
-    /// Takes the answer that a peer has no chunks: whether this is what it was asked for last, however long ago.
+    /// Records a response without chunks. Returns whether it matches the latest request to that peer, however
+    /// old that request is.
     pub(crate) fn answered(&mut self, from: ReplicaIndex, request: &ChunkRequest) -> bool {
         let Some(target) = &mut self.target else { return false };
         let is_open = target.open.get(&from) == Some(request);
@@ -179,8 +184,9 @@ impl Transfer {
         is_open
     }
 
-    /// A peer that was asked no longer holds the snapshot and names a newer checkpoint. Once an honest one is among those
-    /// who do, a newer one is wanted instead, and what was named stays: it may turn out that that one is gone as well.
+    /// Records that a peer has pruned the snapshot and offers a newer checkpoint. Once an honest peer must be
+    /// among those that made offers, the transfer switches to a newer checkpoint. The offers are kept,
+    /// because the new target may also have been pruned.
     pub(crate) fn gone(&mut self, from: ReplicaIndex, newer: &Verified<StableCheckpoint>) {
         let Some(target) = self.target.as_mut() else { return };
         target.named.name(from, newer.clone());
@@ -191,7 +197,7 @@ impl Transfer {
         }
     }
 
-    /// The whole snapshot, once all of it is here. Nothing is wanted any more then.
+    /// Returns the snapshot and ends the transfer, once all chunks have been received.
     pub(crate) fn finished(&mut self) -> Option<(Verified<StableCheckpoint>, Snapshot)> {
         let target = self.target.as_ref()?;
         let chunks: Vec<_> = target.chunks.iter().flatten().cloned().collect();
@@ -200,7 +206,7 @@ impl Transfer {
         }
         let checkpoint = self.target.take()?.checkpoint;
         let snapshot = Snapshot::of_chunks(chunks).ok()?;
-        // Every chunk is proven; only a quorum that signed another number of bytes could differ.
+        // Every chunk has been verified, so the ID can only differ if a quorum signed the wrong byte count.
         (snapshot.id() == checkpoint.get().checkpoint().state).then_some((checkpoint, snapshot))
     }
 }
@@ -253,7 +259,7 @@ mod tests {
         transfer
     }
 
-    /// The honest answer with so many chunks.
+    /// Returns an honest response with up to `chunks` chunks.
     fn honest(request: &ChunkRequest, chunks: usize) -> Chunks {
         let snapshot = snapshot();
         let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
@@ -358,7 +364,7 @@ mod tests {
         transfer.gone(ReplicaIndex::new(1), &checkpoint(24));
         transfer.gone(ReplicaIndex::new(2), &checkpoint(12));
         assert_eq!(target(&transfer), 12);
-        // Nobody but its liar has that one any more.
+        // Only the faulty peer that offered that checkpoint still has it.
         transfer.gone(ReplicaIndex::new(3), &checkpoint(20));
         assert_eq!(target(&transfer), 20, "what replica 1 said stands");
         let (peer, request) = transfer.next_request(Millis::ZERO).expect("a chunk is missing");

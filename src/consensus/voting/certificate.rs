@@ -1,5 +1,5 @@
-//! Certificates: proofs that a quorum of distinct replicas signed. The committee and the threshold are the
-//! verifier's own; nothing of them is taken from the message.
+//! Certificates, which prove that a quorum of distinct replicas signed a statement. The verifier supplies the
+//! committee and the threshold, and never takes them from the message.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -7,45 +7,46 @@ use quorate_types::{
     Committee, Digest, Height, Protocol, ReplicaIndex, Signature, StatementKind, View, statement_bytes,
 };
 
-/// A value whose signatures were checked against the committee. Only this module makes one.
+/// A value whose signatures have been verified against the committee. Only this crate can create one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified<T>(T);
 
 impl<T> Verified<T> {
-    /// Vouches for a value whose parts were verified one by one.
+    /// Marks a value as verified without checking it. The caller must already have verified each of its
+    /// parts.
     pub(crate) const fn vouch(value: T) -> Self {
         Self(value)
     }
 
-    /// The value.
+    /// Returns a reference to the verified value.
     pub const fn get(&self) -> &T {
         &self.0
     }
 
-    /// The value, without the proof.
+    /// Returns the value without the `Verified` wrapper.
     pub fn into_inner(self) -> T {
         self.0
     }
 }
 
-/// A block's identity, by which certificates name it.
+/// A block's ID, which certificates use to refer to it.
 pub type BlockId = Digest;
 
-/// Why a certificate or a signed message is refused.
+/// The reason why a certificate or signed message failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// A signer is not in the committee.
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
-    /// Signers are not in ascending order, or one stands twice.
+    /// The signers are not in ascending order, or one appears twice.
     #[error("the signers are not distinct and in order")]
     SignersOutOfOrder,
     /// There are too few or too many signers.
     #[error("{got} signers; a certificate has {needed} to {most}")]
     WrongCount {
-        /// How many there are.
+        /// The number of signers in the certificate.
         got: usize,
-        /// The quorum.
+        /// The quorum size.
         needed: usize,
         /// The committee's size.
         most: usize,
@@ -53,21 +54,21 @@ pub enum CertificateError {
     /// A signature does not verify.
     #[error("the signature of {0} does not verify")]
     BadSignature(ReplicaIndex),
-    /// A certificate of view 0 that is not genesis' own.
+    /// A certificate is for view 0 but is not the genesis certificate.
     #[error("the certificate is not the one of genesis")]
     NotGenesis,
-    /// The highest certificate inside a timeout or a timeout certificate is not the one that was signed for.
+    /// The QC inside a timeout or timeout certificate is not from the highest view that was signed for.
     #[error("the highest certificate is not the one that the signers named")]
     HighestNotProven,
-    /// A certificate is of a view not below the one that it may justify.
+    /// An embedded certificate is not from an earlier view than the message that it justifies.
     #[error("a certificate is of its own or a later view")]
     FromTheFuture,
-    /// A checkpoint comes with the certificate of another block than its own.
+    /// A checkpoint or prepared block comes with a certificate for a different block.
     #[error("the checkpoint and the certificate beside it are of different blocks")]
     AnotherBlock,
 }
 
-/// The kind of the votes that certify a block: in PBFT its commits.
+/// Returns the kind of vote that certifies a block: a vote in HotStuff, or a commit in PBFT.
 pub(crate) const fn vote_kind(protocol: Protocol) -> StatementKind {
     match protocol {
         Protocol::HotStuff2 | Protocol::ChainedHotStuff => StatementKind::Vote,
@@ -98,21 +99,22 @@ pub(crate) fn statement<T: BorshSerialize>(committee: &Committee, kind: Statemen
     statement_bytes(kind, &committee.consensus_domain(), &body)
 }
 
-/// A quorum's votes for one block in one view. Its identity is view and block, never its bytes.
+/// A quorum's votes for one block in one view. The view and block identify it, so certificates with different
+/// signers are equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct QuorumCertificate {
     /// The view of the votes.
     pub view: View,
     /// The block's height.
     pub height: Height,
-    /// The block.
+    /// The ID of the certified block.
     pub block: BlockId,
-    /// The votes' signatures by signer, in ascending order. None for genesis.
+    /// The votes' signatures, sorted by signer. It is empty for genesis.
     pub signatures: Vec<(ReplicaIndex, Signature)>,
 }
 
 impl QuorumCertificate {
-    /// The certificate of genesis, the block that every replica of this epoch knows (rule CONS-E1).
+    /// Returns the certificate of the epoch's genesis block, which every replica can compute (rule CONS-E1).
     #[must_use]
     pub fn genesis(committee: &Committee) -> Self {
         let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
@@ -123,16 +125,17 @@ impl QuorumCertificate {
         Self { view: View::ZERO, height, block, signatures: Vec::new() }
     }
 
-    /// Whether both certify the same block in the same view.
+    /// Returns whether both certificates are for the same block in the same view.
     #[must_use]
     pub fn same_statement(&self, other: &Self) -> bool {
         (self.view, self.height, self.block) == (other.view, other.height, other.block)
     }
 
-    /// Checks the signatures of a quorum of distinct members.
+    /// Verifies that a quorum of distinct committee members signed the certificate.
     ///
     /// # Errors
-    /// [`CertificateError`] says what is wrong.
+    /// Returns [`CertificateError`] if the signer list or a signature is invalid, or if a certificate for
+    /// view 0 is not genesis.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         if self.view == View::ZERO {
             let genesis = Self::genesis(committee);
@@ -156,14 +159,14 @@ impl QuorumCertificate {
     }
 }
 
-/// One replica's part in a timeout certificate.
+/// One replica's entry in a timeout certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedTimeoutView {
-    /// Who timed out.
+    /// The replica that timed out.
     pub signer: ReplicaIndex,
-    /// The view of its highest QC, which it signed together with the view that timed out.
+    /// The view of the signer's highest QC.
     pub high_qc_view: View,
-    /// Its signature.
+    /// The signature over the view that timed out and `high_qc_view`.
     pub signature: Signature,
 }
 
@@ -172,17 +175,18 @@ pub struct SignedTimeoutView {
 pub struct TimeoutCertificate {
     /// The view that timed out.
     pub view: View,
-    /// The signers' parts, in ascending order.
+    /// The signers' entries, sorted by signer.
     pub timeouts: Vec<SignedTimeoutView>,
-    /// The QC with the largest view that a signer named.
+    /// The QC with the highest view that any signer reported.
     pub high_qc: QuorumCertificate,
 }
 
 impl TimeoutCertificate {
-    /// Checks the signatures of a quorum of distinct members and that the QC is the one they prove.
+    /// Verifies that a quorum of distinct committee members signed, and that the QC is from the highest view
+    /// that they reported.
     ///
     /// # Errors
-    /// [`CertificateError`] says what is wrong.
+    /// Returns [`CertificateError`] if the signer list, a signature or the QC is invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         check_signers(committee, self.timeouts.iter().map(|timeout| timeout.signer))?;
         let highest = self.timeouts.iter().map(|timeout| timeout.high_qc_view).max();
@@ -202,14 +206,15 @@ impl TimeoutCertificate {
 }
 
 impl Verified<TimeoutCertificate> {
-    /// The highest QC, which was verified with the whole.
+    /// Returns the highest QC, which was verified as part of the timeout certificate.
     #[must_use]
     pub fn high_qc(&self) -> Verified<QuorumCertificate> {
         Verified(self.0.high_qc.clone())
     }
 }
 
-/// Returns the bytes that a suspicion signs (rule PBFT-V7). No statement or document starts like them.
+/// Returns the bytes to sign for a suspicion (rule PBFT-V7). Their prefix differs from that of every
+/// statement and document.
 pub(crate) fn suspicion_bytes(committee: &Committee, view: View) -> Vec<u8> {
     borsh::to_vec(&(b"quorate/suspicion/1\0", committee.consensus_domain(), view))
         .expect("writing to memory does not fail")
@@ -242,13 +247,13 @@ pub(crate) fn check_signers(
         None => Ok(()),
     }
 }
-/// What became of a signed statement on its way to a certificate.
+/// The result of counting a signed statement towards a certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Counted {
-    /// It was counted.
+    /// The statement is new and was counted.
     Yes,
-    /// The signer's same statement was counted before.
+    /// The same statement from this signer was already counted.
     Again,
-    /// The signer said something else of the same subject.
+    /// The signer has already signed a different statement for the same slot or height.
     Contradiction,
 }

@@ -1,7 +1,8 @@
-//! The signer: the only code that holds this replica's key for consensus.
+//! The signer, which is the only consensus code that holds this replica's key.
 //!
-//! It does not decide what is said. Invariant: of each kind a slot gets at most one signature, and none after a later slot has one. The
-//! journal holds what was signed before it is seen, and gives it back after a restart.
+//! It does not decide what to sign. Invariant: for each kind of statement, it signs at most once per slot,
+//! and never for a slot before one that it has signed. Signatures are journaled before they are sent, and
+//! restored from the journal after a restart.
 
 use borsh::BorshSerialize;
 use std::{collections::BTreeMap, sync::Arc};
@@ -23,9 +24,9 @@ pub(crate) struct Signer {
     committee: Arc<Committee>,
     me: ReplicaIndex,
     key: SecretKey,
-    /// The newest slot that has a signature, by kind.
+    /// The newest signed slot for each kind of statement.
     newest: BTreeMap<StatementKind, Slot>,
-    /// The newest checkpoint statements.
+    /// This replica's newest checkpoint votes.
     checkpoints: BTreeMap<Height, CheckpointVote>,
 }
 
@@ -42,29 +43,29 @@ impl Signer {
         &self.committee
     }
 
-    /// The newest slot for which a statement of this kind was signed; the one before all when there was none.
+    /// Returns the newest slot for which a statement of `kind` was signed, or the zero slot if there is none.
     pub(crate) fn newest(&self, kind: StatementKind) -> Slot {
         self.newest.get(&kind).copied().unwrap_or_default()
     }
 
-    /// The newest slot in which anything was signed, checkpoints aside.
+    /// Returns the newest slot in which any statement other than a checkpoint vote was signed.
     pub(crate) fn signed_slot(&self) -> Slot {
         self.newest.values().max().copied().unwrap_or_default()
     }
 
-    /// Signs the one statement of its kind for a slot.
+    /// Signs the only statement of `kind` for `slot`. Panics if this or a later slot is already signed.
     pub(crate) fn sign<T: BorshSerialize>(&mut self, kind: StatementKind, slot: Slot, body: &T) -> Signature {
         assert!(self.newest(kind) < slot, "one {kind:?} a slot, and none for an earlier one");
         self.newest.insert(kind, slot);
         self.key.sign(&statement(&self.committee, kind, body))
     }
 
-    /// Signs a suspicion. It binds nobody, so it has no slot (rule PBFT-V7).
+    /// Signs a suspicion. Suspicions are not binding, so no slot is recorded (rule PBFT-V7).
     pub(crate) fn sign_suspicion(&self, view: View) -> Signature {
         self.key.sign(&suspicion_bytes(&self.committee, view))
     }
 
-    /// Signs a vote of this kind for a block, in a view.
+    /// Signs a vote of `kind` for `block` in `view`.
     pub(crate) fn vote(&mut self, kind: StatementKind, view: View, block: &Block) -> Vote {
         let (height, id) = (block.height(), block.id());
         let slot = Slot::of(kind, view, height);
@@ -72,18 +73,19 @@ impl Signer {
         Vote { view, height, block: id, voter: self.me, signature }
     }
 
-    /// Takes back from the journal that a slot has its statement. A base restates what earlier records said, so nothing lowers it.
+    /// Restores from the journal that `slot` was signed. The newest slot never decreases, because a
+    /// checkpoint record may repeat earlier records.
     pub(crate) fn recover(&mut self, kind: StatementKind, slot: Slot) {
         let newest = self.newest.entry(kind).or_default();
         *newest = slot.max(*newest);
     }
 
-    /// The newest slots, for a base (rule CONS-K3).
+    /// Returns the newest signed slot of each kind, to store in a checkpoint record (rule CONS-K3).
     pub(crate) fn restate(&self) -> Vec<(u8, Slot)> {
         self.newest.iter().map(|(kind, slot)| (*kind as u8, *slot)).collect()
     }
 
-    /// Takes back what [`Self::restate`] gave.
+    /// Restores the slots that [`Self::restate`] returned.
     pub(crate) fn recover_all(&mut self, newest: Vec<(u8, Slot)>) {
         for (kind, slot) in newest {
             if let Some(kind) = StatementKind::numbered(kind) {
@@ -92,14 +94,17 @@ impl Signer {
         }
     }
 
-    /// Whether a certificate of votes of this kind holds one of this replica that the journal does not know (rule CONS-R2): a vote is
-    /// durable before it leaves, so there is none above the newest recorded one unless the journal was lost.
+    /// Returns whether `qc` contains a vote of this replica that is missing from the journal (rule CONS-R2).
+    ///
+    /// A vote is durable before it is sent, so a vote above the newest recorded one means that the journal
+    /// was lost.
     pub(crate) fn has_forgotten(&self, kind: StatementKind, qc: &QuorumCertificate) -> bool {
         let mine = qc.signatures.iter().any(|(signer, _)| *signer == self.me);
         mine && self.newest(kind) < Slot::of(kind, qc.view, qc.height)
     }
 
-    /// Signs this replica's one statement for a checkpoint (rule CONS-K1): none at or below an earlier one's height.
+    /// Signs this replica's only vote for a checkpoint (rule CONS-K1). Returns `None` if it has already
+    /// signed this or a greater height.
     pub(crate) fn sign_checkpoint(&mut self, checkpoint: Checkpoint) -> Option<CheckpointVote> {
         if checkpoint.height <= self.checkpoint_height() {
             return None;
@@ -110,12 +115,12 @@ impl Signer {
         Some(vote)
     }
 
-    /// The highest height of a checkpoint statement.
+    /// Returns the height of this replica's newest checkpoint vote.
     pub(crate) fn checkpoint_height(&self) -> Height {
         self.checkpoints.last_key_value().map_or(Height::ZERO, |(height, _)| *height)
     }
 
-    /// The newest checkpoint statements, lowest height first.
+    /// Returns this replica's newest checkpoint votes, lowest height first.
     pub(crate) fn checkpoint_votes(&self) -> impl Iterator<Item = &CheckpointVote> {
         self.checkpoints.values()
     }

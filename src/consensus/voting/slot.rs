@@ -1,28 +1,28 @@
-//! Slots: what a statement is about, of which an honest replica signs one of each kind.
+//! Slots, the positions in the protocol for which an honest replica signs at most one statement of each kind.
 //!
-//! Invariant: a replica comes to its slots in their order.
+//! Invariant: a replica moves through slots in ascending order.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use quorate_types::{Height, StatementKind, View};
 
-/// A view, and in PBFT a height in it.
+/// A position in the protocol: a view and, in PBFT, a height within that view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Slot {
-    /// The view.
+    /// The slot's view.
     pub view: View,
-    /// The height; zero where a statement is about the whole view.
+    /// The slot's height, or zero for a statement that applies to the whole view.
     pub height: Height,
 }
 
 impl Slot {
-    /// A whole view.
+    /// Returns the slot that covers a whole view.
     #[must_use]
     pub const fn view(view: View) -> Self {
         Self { view, height: Height::ZERO }
     }
 
-    /// The slot of a statement of this kind about a block of this height.
+    /// Returns the slot for a statement of `kind` about a block at `height` in `view`.
     #[must_use]
     pub const fn of(kind: StatementKind, view: View, height: Height) -> Self {
         match kind {

@@ -1,6 +1,6 @@
-//! A vote: one replica's word for one block.
+//! One replica's signed vote for one block.
 //!
-//! Of which kind it is, and what it leads to, is the protocol's. Decoding gives an unverified value.
+//! The protocol determines the kind of the vote and its effect. A decoded vote is unverified.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -10,23 +10,23 @@ use quorate_types::{Committee, Height, ReplicaIndex, Signature, View};
 /// A vote for a block (rules HS-V1, PBFT-N3 and PBFT-N4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Vote {
-    /// In which view.
+    /// The view in which the vote was cast.
     pub view: View,
     /// The block's height.
     pub height: Height,
-    /// The block.
+    /// The ID of the block that the vote is for.
     pub block: BlockId,
-    /// Who votes.
+    /// The replica that cast the vote.
     pub voter: ReplicaIndex,
-    /// Its signature.
+    /// The voter's signature.
     pub signature: Signature,
 }
 
 impl Vote {
-    /// Checks the voter's signature.
+    /// Verifies the voter's signature.
     ///
     /// # Errors
-    /// [`CertificateError`] when it is not a member's.
+    /// Returns [`CertificateError`] if the voter is not a committee member or the signature is invalid.
     pub fn verify(self, committee: &Committee) -> Result<Verified<Self>, CertificateError> {
         let kind = vote_kind(committee.protocol());
         let statement = statement(committee, kind, &(self.view, self.height, self.block));

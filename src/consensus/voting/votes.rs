@@ -1,7 +1,7 @@
-//! Votes on their way to a quorum certificate: one per voter in each slot.
+//! Collects votes into quorum certificates, with one vote per voter in each slot.
 //!
-//! Invariant: a certificate is made of signatures over one statement, so a vote that names another height for
-//! the same block spoils none.
+//! Invariant: all signatures in a certificate cover the same statement, so a vote with a wrong height for the
+//! same block cannot corrupt it.
 
 use std::collections::BTreeMap;
 
@@ -24,17 +24,17 @@ impl Votes {
         Self { kind, size, by_slot: BTreeMap::new() }
     }
 
-    /// How many are kept.
+    /// Returns the number of stored votes.
     pub(crate) fn len(&self) -> usize {
         self.by_slot.values().map(BTreeMap::len).sum()
     }
 
-    /// Forgets the votes of slots before this one.
+    /// Drops the votes for all slots before `slot`.
     pub(crate) fn enter(&mut self, slot: Slot) {
         self.by_slot.retain(|of, _| *of >= slot);
     }
 
-    /// Counts a vote. The caller lets only votes of few slots in.
+    /// Counts a vote. To bound memory, the caller must admit votes for only a few slots.
     pub(crate) fn count(&mut self, vote: Verified<Vote>) -> Counted {
         let votes = self.by_slot.entry(self.slot_of(vote.get())).or_default();
         match votes.get(&vote.get().voter) {
@@ -47,17 +47,17 @@ impl Votes {
         }
     }
 
-    /// Whether this voter's vote for the slot is counted already, so that its copy need not be verified.
+    /// Returns whether this exact vote is already counted, so that a duplicate need not be verified.
     pub(crate) fn has(&self, vote: &Vote) -> bool {
         self.of(self.slot_of(vote), vote.voter).is_some_and(|known| known == vote)
     }
 
-    /// A voter's vote in a slot.
+    /// Returns the vote of `voter` in `slot`, if there is one.
     pub(crate) fn of(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
         self.by_slot.get(&slot)?.get(&voter).map(Verified::get)
     }
 
-    /// The QC of a slot once a quorum voted for one block in it (rule HS-V3).
+    /// Returns the QC for `slot` once a quorum has voted for the same block (rule HS-V3).
     pub(crate) fn certificate(&self, slot: Slot) -> Option<Verified<QuorumCertificate>> {
         let quorum = self.size.quorum();
         let votes = self.by_slot.get(&slot).filter(|votes| votes.len() >= quorum)?;
@@ -80,7 +80,7 @@ impl Votes {
     }
 }
 
-/// What a vote says about its slot.
+/// Returns the block and height that a vote is for.
 const fn statement_of(vote: &Vote) -> (BlockId, Height) {
     (vote.block, vote.height)
 }

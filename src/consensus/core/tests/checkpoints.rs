@@ -1,4 +1,4 @@
-//! Rules CONS-K1 and CONS-K2: what is signed at a checkpoint, when it is stable, and when a replica has diverged.
+//! Tests of checkpoint votes, stable checkpoints and divergence (rules CONS-K1 and CONS-K2).
 
 use super::{Cluster, command, committee, key};
 use crate::{
@@ -11,19 +11,19 @@ use crate::{
 };
 use quorate_types::{Digest, Height, Millis, ReplicaIndex, View};
 
-/// The interval of the tests' replicas.
+/// The height of the first checkpoint, which equals the checkpoint interval in these tests.
 const HEIGHT: Height = Height::new(2);
 
 fn state(text: &str) -> SnapshotId {
     Snapshot::of(text.as_bytes()).expect("small").id()
 }
 
-/// The application names a state; it was never told to begin at another.
+/// Returns the input that reports a state from an application that has never loaded a checkpoint.
 fn state_at(height: Height, text: &str) -> Input {
     Input::StateAt { height, snapshot: state(text), installed: Height::ZERO }
 }
 
-/// Four replicas that have committed some blocks past the first checkpoint's height.
+/// Returns four replicas that have committed past the first checkpoint height.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new(4);
     for number in 0..4 {
@@ -197,7 +197,7 @@ fn statements_and_certificates_that_wait_are_bounded() {
     assert_eq!((due, votes, certificates), (0, 4 * KEPT_CHECKPOINT_VOTES, MAX_OPEN_CHECKPOINTS));
 }
 
-/// Lets the time pass after which statements are sent again.
+/// Advances the clock by the checkpoint resend interval, and delivers the resulting messages.
 fn pass_time(cluster: &mut Cluster) {
     cluster.now = cluster.now.plus(CHECKPOINT_RESEND_INTERVAL);
     for place in 0..4 {
@@ -208,7 +208,8 @@ fn pass_time(cluster: &mut Cluster) {
 
 #[test]
 fn statements_that_were_lost_are_sent_again_until_there_is_a_certificate() {
-    // What is lost: all of them, or those to one replica, which the others then give the certificate.
+    // Either all votes are lost, or only those of and to replica 3. In that case its peers send it the
+    // certificate.
     for everybody in [true, false] {
         let mut cluster = cluster();
         cluster.cut = if everybody { vec![0, 1, 2, 3] } else { vec![3] };
@@ -302,7 +303,7 @@ fn a_replica_that_agrees_again_after_it_had_diverged_must_begin_at_that_checkpoi
     name(&mut cluster, 4, &|_| "later", 0);
     assert_eq!(cluster.reloads[2], [Height::new(4)]);
     assert_eq!(cluster.cores[2].transfer(), None, "its own journal has that state");
-    // The driver could not: it is asked again at the next one.
+    // The driver did not reload, so the next checkpoint requests it again.
     name(&mut cluster, 6, &|_| "later still", 0);
     assert_eq!(cluster.reloads[2], [4, 6].map(Height::new));
     cluster.give(2, Input::Reloaded(Height::new(6))).expect("no bad input");
@@ -312,7 +313,8 @@ fn a_replica_that_agrees_again_after_it_had_diverged_must_begin_at_that_checkpoi
     assert!([0, 1, 3].iter().all(|place| cluster.reloads[*place].is_empty()));
 }
 
-/// How many of ten checkpoints a quorum of three certifies while the last one's application is always so many blocks behind.
+/// Returns how many of ten checkpoints three replicas certify when the third one's application always lags by
+/// `behind` blocks.
 fn certified_of_ten(interval: u64, behind: u64) -> usize {
     let mut here = Checkpoints::new(committee(4).size(), interval);
     for newest in 1..=10 * interval + behind {
@@ -333,7 +335,7 @@ fn certified_of_ten(interval: u64, behind: u64) -> usize {
     here.kept().2
 }
 
-/// CONS-K2.
+/// Tests the minimum checkpoint interval (rule CONS-K2).
 #[test]
 fn two_intervals_must_be_longer_than_a_slow_application_is_behind() {
     let steady = MAX_WAITING_BLOCKS as u64;
@@ -349,7 +351,8 @@ fn two_intervals_must_be_longer_than_a_slow_application_is_behind() {
     }
 }
 
-/// CONS-K3: the segments before a base are removed, so a block that only they hold must be stored again before it is used.
+/// Tests rule CONS-K3. Segments before a checkpoint record get deleted, so a block stored only there must be
+/// persisted again before it is used.
 #[test]
 fn a_block_that_the_newest_base_does_not_restate_is_stored_again() {
     let mut cluster = cluster();

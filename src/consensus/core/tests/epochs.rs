@@ -1,4 +1,5 @@
-//! Rules CONS-E1 to CONS-E4: where an epoch ends, how the next one begins, and what closes one that has lost its quorum.
+//! Tests of ending an epoch, starting the next one, and closing an epoch that has lost its quorum (rules
+//! CONS-E1 to CONS-E4).
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ fn next_committee(replicas: u16, origin: Origin) -> Arc<Committee> {
     Arc::new(committee.beginning_at(origin))
 }
 
-/// Four replicas whose epoch has ended at height 3, where there is no checkpoint otherwise; where the next one begins.
+/// Returns four replicas whose epoch ended at height 3, which is not a regular checkpoint height, and the
+/// origin of the next epoch.
 fn ended(state: &Snapshot) -> (Cluster, Origin) {
     let mut cluster = Cluster::new(4);
     for number in 0..4 {
@@ -81,7 +83,7 @@ fn nothing_of_one_epoch_means_anything_in_another() {
     let refused = core.handle(old.now, Input::Message { from, message });
     assert!(matches!(refused, Err(Rejected::Certificate(CertificateError::BadSignature(_)))), "{refused:?}");
 
-    // Another state or another height make another genesis.
+    // A different state or height yields a different genesis.
     let genesis = QuorumCertificate::genesis(&committee);
     for other in [Origin { height: origin.height.next(), ..origin }, Origin { bytes: 6, ..origin }] {
         let other = next_committee(4, other);
@@ -118,7 +120,7 @@ fn a_replica_that_has_closed_an_epoch_says_how_far_it_came_and_nothing_more() {
     );
     assert_eq!(close(&mut cluster.cores[3]), closing, "it says the same again");
 
-    // The mark is durable before the statement is.
+    // The closing marker is persisted before the checkpoint vote.
     let mut kept = Recovery::new(config(4, 3));
     cluster.collect(3);
     let records: Vec<Record> = cluster.journals[3].drain(..).rev().take(2).rev().collect();
@@ -129,7 +131,7 @@ fn a_replica_that_has_closed_an_epoch_says_how_far_it_came_and_nothing_more() {
     records.into_iter().for_each(|record| drop(kept.record(record).expect("it was written")));
     assert!(kept.finish().is_silent());
 
-    // The three others go on without it; two could not.
+    // The other three replicas still form a quorum and continue.
     cluster.give(0, Input::Submit(command("two"))).expect("room");
     cluster.settle();
     cluster.run_timers();
@@ -139,7 +141,7 @@ fn a_replica_that_has_closed_an_epoch_says_how_far_it_came_and_nothing_more() {
     assert!(!voted(&cluster.committed[0][1].certificate));
     assert!(cluster.cores[3].signed_view() <= closing.qc.view.next());
 
-    // Whoever has lost its journal does not know what it has signed.
+    // A replica that has lost its journal has no record of what it signed, so it cannot close the epoch.
     let mut lost = core_of(&committee, 1);
     let high_qc = cluster.cores[0].high_qc().get().clone();
     let message = Message::Certificates(crate::Certificates { high_qc, high_tc: None });
@@ -153,7 +155,7 @@ fn an_epoch_ends_only_once_somebody_who_stays_has_the_state() {
     let mut cluster = Cluster::new(4);
     cluster.give(0, Input::Submit(command("last"))).expect("room");
     cluster.settle();
-    // Of the four only r3 stays, and it is slow.
+    // Only r3 remains in the next committee, and it signs last.
     let members = [3, 7, 8].map(|place| key(place).public()).to_vec();
     let next = Committee::new(Digest::of(b"test"), Epoch::new(2), members).expect("distinct keys");
     let (state, last) = (Snapshot::of(b"state").expect("small").id(), cluster.committed[0][0].clone());

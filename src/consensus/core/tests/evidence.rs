@@ -1,4 +1,4 @@
-//! Rules CONS-Y1 to CONS-Y4: what is evidence, and that nothing else is.
+//! Tests of which messages count as evidence of misbehaviour, and which do not (rules CONS-Y1 to CONS-Y4).
 
 use super::{
     Cluster, Input, Rejected, certificate, certificates_bytes, command, committee, key, proposal_bytes,
@@ -39,12 +39,12 @@ fn timeout(sender: u16, view: u64, high_qc: &QuorumCertificate) -> Timeout {
     }
 }
 
-/// Gives replica 0 a message of a peer; whether it is taken is another matter.
+/// Delivers a peer's message to replica 0, and ignores whether it is accepted.
 fn hear(cluster: &mut Cluster, from: u16, message: Message) {
     let _ = cluster.give(0, Input::Message { from: ReplicaIndex::new(from), message });
 }
 
-/// What replica 0 put out, verified: against whom, and of what.
+/// Verifies the evidence that replica 0 emitted, and returns the offender and kind of each item.
 fn proven(cluster: &Cluster) -> Vec<(u16, EvidenceKind)> {
     let verified = cluster.evidence.iter().map(|(_, evidence)| {
         let verified = VerifiedEvidence::verify(evidence.clone(), &committee(4)).expect("it is evidence");
@@ -84,7 +84,7 @@ fn a_vote_meets_the_other_one_inside_a_certificate() {
     let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
     hear(&mut cluster, 3, Message::Certificates(certificates));
     assert_eq!(proven(&cluster), [(2, EvidenceKind::DoubleVote)]);
-    // And when it comes after the certificate, for a view that is over.
+    // A conflicting vote is also detected if it arrives after the certificate, for a past view.
     hear(&mut cluster, 1, Message::Vote(vote(1, 1, 1, b"late")));
     assert_eq!(proven(&cluster), [(2, EvidenceKind::DoubleVote), (1, EvidenceKind::DoubleVote)]);
 }
@@ -129,7 +129,7 @@ fn a_second_timeout_with_another_certificate_is_evidence() {
     for high_qc in [&genesis, &genesis, &high_qc] {
         hear(&mut cluster, 3, Message::Timeout(timeout(3, 2, high_qc)));
     }
-    // Replica 0 was in view 1 when the first ones came, and view 2 is the next one.
+    // Replica 0 was in view 1 when the first timeouts arrived, so view 2 was the next view.
     assert_eq!(proven(&cluster), [(3, EvidenceKind::DoubleTimeout)]);
 }
 
@@ -197,7 +197,8 @@ fn a_leader_that_proposes_on_a_false_certificate_has_signed_it_and_who_swaps_one
     assert_eq!(proven(&cluster), [(1, EvidenceKind::InvalidCertificate)]);
 }
 
-/// Evidence against replica 1 for its proposal on these certificates, whatever they are.
+/// Returns evidence that accuses replica 1 of proposing with these certificates, whether or not they are
+/// valid.
 fn accusation(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -> Evidence {
     let proposal = proposal("a", justify.clone(), entry.cloned());
     let certificates = certificates_bytes(justify, entry);
@@ -207,7 +208,8 @@ fn accusation(justify: &QuorumCertificate, entry: Option<&TimeoutCertificate>) -
     Evidence::InvalidCertificate { offender: ReplicaIndex::new(1), proposal, certificates }
 }
 
-/// The two judgements on certificates, which share no code.
+/// Returns whether consensus accepts the certificates, and whether the evidence verifier does. The two checks
+/// share no code.
 fn judgements(
     committee: &Committee,
     justify: &QuorumCertificate,
@@ -278,7 +280,7 @@ fn what_consensus_takes_is_never_evidence_and_what_it_refuses_always_is() {
         let (verifies, is_cleared) = judgements(&committee, &sound, Some(&entry));
         assert_eq!((verifies, is_cleared), (number == 0, number == 0), "entry {number}");
     }
-    // The proposal's own bytes of the fixture are those that replicas sign.
+    // The fixture's proposal bytes match the bytes that replicas sign.
     let statement = proposal_bytes(&committee, &block);
     let signed = proposal("a", genesis, None).signature;
     assert!(key(1).public().verify(&statement, &signed).is_ok());

@@ -1,10 +1,10 @@
-//! What one faulty replica costs the others (rules HS-P5, HS-P6).
+//! Tests that limit how much one faulty replica can slow down the others (rules HS-P5, HS-P6).
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// The certificate that ends a view in which nobody knew any block.
+/// Returns a timeout certificate for `view` whose highest QC is genesis.
 fn ended(view: u64) -> TimeoutCertificate {
     let (committee, view) = (committee(4), View::new(view));
     let timeouts = [1, 2, 3].map(|sender| SignedTimeoutView {
@@ -15,7 +15,7 @@ fn ended(view: u64) -> TimeoutCertificate {
     TimeoutCertificate { view, timeouts: timeouts.to_vec(), high_qc: QuorumCertificate::genesis(&committee) }
 }
 
-/// Replica 1 proposes on genesis in one of its views.
+/// Returns replica 1's proposal on top of genesis, for a view that it leads.
 fn proposal_in(view: u64) -> Proposal {
     let committee = committee(4);
     let (justify, leader) = (QuorumCertificate::genesis(&committee), ReplicaIndex::new(1));
@@ -26,7 +26,7 @@ fn proposal_in(view: u64) -> Proposal {
     Proposal { signature: key(1).sign(&statement), block, entry }
 }
 
-/// Replica 0 after views 1 to 4, in the first of which replica 1 said nothing.
+/// Returns a cluster whose replica 0 has passed views 1 to 4. Replica 1 led view 1 and sent nothing.
 fn after_a_silent_turn() -> Cluster {
     let mut cluster = Cluster::new(4);
     cluster.give(0, Input::Submit(command("one"))).expect("room");
@@ -41,7 +41,7 @@ fn after_a_silent_turn() -> Cluster {
     cluster
 }
 
-/// HS-P5.
+/// Tests when a leader stops counting as silent (rule HS-P5).
 #[test]
 fn only_what_is_new_in_its_view_ends_the_silence_of_a_leader() {
     let certified = |view| {
@@ -59,14 +59,14 @@ fn only_what_is_new_in_its_view_ends_the_silence_of_a_leader() {
         assert!(cluster.cores[0].hotstuff().misses(ReplicaIndex::new(1)), "it missed its turn");
         for from in [1, 3, 1] {
             let message = message.clone();
-            // A copy may be refused; what counts is what it changes.
+            // A duplicate may be rejected. The test checks only its effect on the state.
             let _ = cluster.give(0, Input::Message { from: ReplicaIndex::new(from), message });
         }
         assert_eq!(cluster.cores[0].hotstuff().misses(ReplicaIndex::new(1)), !is_heard, "{what}");
     }
 }
 
-/// HS-P6.
+/// Tests the handling of stale timeouts (rule HS-P6).
 #[test]
 fn a_timeout_that_teaches_nothing_is_answered_and_not_verified() {
     let committee = committee(4);
@@ -82,7 +82,7 @@ fn a_timeout_that_teaches_nothing_is_answered_and_not_verified() {
         let mut cluster = after_a_silent_turn();
         cluster.wires.clear();
         let (view, from) = (View::new(view), ReplicaIndex::new(3));
-        // Signed by another than its sender: whoever looks refuses it.
+        // The signature is not the sender's, so the timeout is rejected if it is verified.
         let signature = key(2).sign(&timeout_statement(&committee, view, high_qc.view));
         let timeout = Timeout { view, high_qc: high_qc.clone(), entry, sender: from, signature };
         let taken = cluster.give(0, Input::Message { from, message: Message::Timeout(timeout) });
@@ -94,7 +94,7 @@ fn a_timeout_that_teaches_nothing_is_answered_and_not_verified() {
     }
 }
 
-/// HS-P6 spares only what teaches nothing, and CONS-R2 is learnt from old certificates, too.
+/// Checks that HS-P6 does not skip a stale timeout whose certificate reveals a lost journal (rule CONS-R2).
 #[test]
 fn a_timeout_of_a_view_that_is_over_still_shows_that_the_journal_is_lost() {
     let committee = committee(4);
@@ -112,10 +112,10 @@ fn a_timeout_of_a_view_that_is_over_still_shows_that_the_journal_is_lost() {
     assert_eq!(cluster.cores[0].forgotten(), Some(View::new(5)));
 }
 
-/// Replica 2 is far from the others, who are near each other.
+/// The one replica with high latency to all others. The others have low latency to each other.
 const FAR: ReplicaIndex = ReplicaIndex::new(2);
 
-/// A cluster whose messages take their time.
+/// A test cluster with simulated network latency.
 struct Distant {
     cluster: Cluster,
     travelling: BTreeMap<(Millis, usize), (ReplicaIndex, ReplicaIndex, Message)>,
@@ -123,7 +123,8 @@ struct Distant {
 }
 
 impl Distant {
-    /// Delivers the next message, or lets the next timers end. There is always something to agree on.
+    /// Delivers the next message or fires the next timers. It keeps a command pending, so the cluster never
+    /// goes idle.
     fn step(&mut self, is_cut_off: bool) {
         let Self { cluster, travelling, sent } = self;
         if cluster.cores[1].pending_commands() == 0 {
@@ -144,7 +145,7 @@ impl Distant {
         if arrival == Some(next)
             && let Some((_, (from, to, message))) = travelling.pop_first()
         {
-            // One that comes late or early is refused.
+            // A message that arrives too late or too early may be rejected.
             let _ = cluster.give(to.place(), Input::Message { from, message });
         } else {
             (0..4).for_each(|place| cluster.give(place, Input::Timer).expect("a timer is not bad input"));
@@ -156,7 +157,7 @@ impl Distant {
     }
 }
 
-/// HS-P5.
+/// Tests that a silent leader occasionally gets a full timeout (rule HS-P5).
 #[test]
 fn a_leader_whose_round_trip_is_longer_than_the_short_timer_comes_back() {
     let mut distant = Distant { cluster: Cluster::new(4), travelling: BTreeMap::new(), sent: 0 };

@@ -1,4 +1,5 @@
-//! Blocks that a replica missed: who asks whom, and what an answer brings (rules CONS-F1, CONS-F2).
+//! Tests of fetching missed blocks: which peer is asked, and how responses are handled (rules CONS-F1,
+//! CONS-F2).
 
 use super::*;
 
@@ -23,7 +24,8 @@ fn a_replica_that_was_away_fetches_what_it_missed() {
 fn blocks_too_large_for_one_answer_together_are_fetched_one_by_one() {
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![3];
-    // Consecutive blocks of 2.5 MiB: an answer has room for two, and some of these need three to be committed.
+    // Consecutive blocks of 2.5 MiB each. A response holds two, but some of them need three blocks to be
+    // committed.
     for number in 0..6u8 {
         let large = Command::new(vec![number], vec![number; 5 << 19]).expect("within the limit");
         cluster.give(0, Input::Submit(large)).expect("room");
@@ -74,7 +76,7 @@ fn a_peer_that_asks_the_same_again_at_once_is_answered_once() {
     }
 }
 
-/// The requests for blocks that were sent since the last look, with whom they went to.
+/// Drains the in-flight messages, and returns the block requests among them with their recipients.
 fn requests(cluster: &mut Cluster) -> Vec<(ReplicaIndex, BlockRequest)> {
     let mut requests = Vec::new();
     for (_, to, message) in std::mem::take(&mut cluster.wires) {
@@ -85,7 +87,7 @@ fn requests(cluster: &mut Cluster) -> Vec<(ReplicaIndex, BlockRequest)> {
     requests
 }
 
-/// Blocks of the first views, each with its certificate.
+/// Returns a chain with one block for each of the first `views` views, each with its certificate.
 fn certified_chain(views: u64) -> Vec<(Arc<Block>, QuorumCertificate)> {
     let mut chain = Vec::new();
     let mut justify = QuorumCertificate::genesis(&committee(4));
@@ -99,14 +101,14 @@ fn certified_chain(views: u64) -> Vec<(Arc<Block>, QuorumCertificate)> {
     chain
 }
 
-/// Replica 3 hears of a certificate.
+/// Delivers a quorum certificate to replica 3.
 fn hear_of(cluster: &mut Cluster, high_qc: &QuorumCertificate) {
     let certificates = Certificates { high_qc: high_qc.clone(), high_tc: None };
     let from = ReplicaIndex::new(1);
     cluster.give(3, Input::Message { from, message: Message::Certificates(certificates) }).expect("valid");
 }
 
-/// Replica 3 is answered with one block.
+/// Delivers a fetch response with one block to replica 3.
 fn answer(
     cluster: &mut Cluster,
     from: ReplicaIndex,
@@ -139,7 +141,8 @@ fn an_answer_that_brings_nothing_new_is_not_followed_by_another_request_at_once(
     assert!(next.len() == 1 && next[0].0 != second, "the next signer is asked: {next:?}");
 }
 
-/// Peers have room for one of these blocks in an answer, and the first that is not committed is here.
+/// Covers peers that fit only one block in a response, when the replica already has the first uncommitted
+/// block.
 #[test]
 fn a_fetch_goes_on_above_a_block_that_is_here_and_not_committed() {
     let mut cluster = Cluster::new(4);

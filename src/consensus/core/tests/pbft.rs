@@ -1,4 +1,4 @@
-//! What only PBFT does: its pipeline, its view changes, and what it refuses.
+//! PBFT-specific tests: pipelining, view changes and rejected messages.
 
 use super::*;
 use crate::{PbftMessage, PbftRecord, PrePrepare, Prepared, Status, ViewChange, limits::PBFT_WINDOW};
@@ -13,7 +13,7 @@ fn pbft(from: u16, message: PbftMessage) -> Input {
     Input::Message { from: ReplicaIndex::new(from), message: Message::Pbft(message) }
 }
 
-/// What the primary has proposed and not sent yet.
+/// Returns the primary's proposals that have not been delivered yet.
 fn proposals(cluster: &Cluster) -> Vec<PrePrepare> {
     let mut proposals: Vec<PrePrepare> = Vec::new();
     for (from, _, message) in &cluster.wires {
@@ -27,7 +27,7 @@ fn proposals(cluster: &Cluster) -> Vec<PrePrepare> {
     proposals
 }
 
-/// PBFT-N1.
+/// Tests the primary's pipeline (rule PBFT-N1).
 #[test]
 fn the_primary_works_on_several_heights_at_once_and_on_no_more_than_the_watermarks_allow() {
     let mut cluster = cluster();
@@ -42,7 +42,8 @@ fn the_primary_works_on_several_heights_at_once_and_on_no_more_than_the_watermar
     assert_eq!(cluster.cores[0].committed_height().number(), PBFT_WINDOW + 1, "the rest came in one block");
 }
 
-/// PBFT-V5. Only replica 0 learns that the first block is decided, and then it is cut off with the primary.
+/// Tests rule PBFT-V5. Only replica 0 sees the first block decided, and then it and the primary are
+/// disconnected.
 #[test]
 fn what_one_replica_has_decided_the_next_view_decides_too() {
     let mut cluster = Cluster::by(Protocol::Pbft, 7);
@@ -76,7 +77,7 @@ fn what_one_replica_has_decided_the_next_view_decides_too() {
     assert!(cluster.commits.iter().all(|commits| *commits == cluster.commits[0]), "{:?}", heights(&cluster));
 }
 
-/// PBFT-N2 and CONS-Y1.
+/// Tests equivocation by the primary (rules PBFT-N2 and CONS-Y1).
 #[test]
 fn a_second_proposal_for_a_slot_is_refused_and_proven() {
     let mut cluster = cluster();
@@ -98,7 +99,7 @@ fn a_second_proposal_for_a_slot_is_refused_and_proven() {
     assert!(matches!(cluster.evidence.as_slice(), [(0, evidence)] if evidence.offender().place() == PRIMARY));
 }
 
-/// PBFT-R1.
+/// Tests recovery after a restart (rule PBFT-R1).
 #[test]
 fn a_replica_that_restarts_votes_for_nothing_else_in_a_slot_and_says_again_what_it_said() {
     let mut cluster = cluster();
@@ -134,7 +135,7 @@ fn messages_of_another_protocol_are_refused() {
     assert_eq!(hotstuff.give(0, pbft(PRIMARY, proposal)), Err(Rejected::OtherProtocol));
 }
 
-/// A valid view change of a replica that has decided nothing.
+/// Returns a valid view change from a replica that has decided no block.
 fn view_change(sender: u16, view: u64, prepared: Option<Prepared>) -> PbftMessage {
     let committee = committee_by(Protocol::Pbft, 4);
     let (view, decided) = (View::new(view), QuorumCertificate::genesis(&committee));
@@ -149,7 +150,7 @@ fn view_change(sender: u16, view: u64, prepared: Option<Prepared>) -> PbftMessag
     })
 }
 
-/// PBFT-V4.
+/// Tests how the new primary selects view changes (rule PBFT-V4).
 #[test]
 fn a_view_begins_without_a_view_change_that_names_a_block_which_nobody_gives() {
     let committee = committee_by(Protocol::Pbft, 4);
@@ -173,7 +174,8 @@ fn a_view_begins_without_a_view_change_that_names_a_block_which_nobody_gives() {
     assert_eq!(cluster.cores[2].view(), View::new(2), "the others are a quorum with its leader");
 }
 
-/// PBFT-V2: a view change of who knows less than it has committed would be refused by all.
+/// Tests rule PBFT-V2. Every peer would reject a view change whose decided certificate is below its sender's
+/// committed height.
 #[test]
 fn whoever_is_given_more_than_it_asked_for_knows_all_of_it_as_decided() {
     let mut cluster = cluster();
@@ -192,7 +194,7 @@ fn whoever_is_given_more_than_it_asked_for_knows_all_of_it_as_decided() {
     assert_eq!(cluster.cores[3].high_qc().get().height, Height::new(3));
 }
 
-/// PBFT-N4. After a restart a replica may commit to a block without having prepared it.
+/// Tests rule PBFT-N4. After a restart, a replica may vote to commit a block that it has not prepared.
 #[test]
 fn a_block_is_stored_before_its_commit_is_signed() {
     let mut cluster = cluster();
@@ -232,13 +234,13 @@ fn a_block_is_stored_before_its_commit_is_signed() {
     cluster.journals[3].truncate(until_the_commit);
     assert!(cluster.journals[3].iter().any(is_its_block));
     cluster.restart(3);
-    // As format 2 wrote it.
+    // Reproduce a format 2 journal, which could hold a commit vote without its block.
     cluster.journals[3].truncate(until_the_commit);
     cluster.journals[3].retain(|record| !is_its_block(record));
     cluster.restart(3);
 }
 
-/// CONS-D3.
+/// Tests that the block size limit recovers (rule CONS-D3).
 #[test]
 fn a_large_command_is_committed_once_the_links_carry_it_again() {
     let mut cluster = cluster();
@@ -252,7 +254,8 @@ fn a_large_command_is_committed_once_the_links_carry_it_again() {
     assert_eq!(cluster.cores[0].pending_commands(), 0);
 }
 
-/// PBFT-V6. The primary fills blocks with its own commands, and takes one of each other submitter's ten in a step.
+/// Tests rule PBFT-V6. The primary fills blocks with its own commands, and in each step includes only one in
+/// ten from each other submitter.
 #[test]
 fn a_primary_that_throttles_other_submitters_is_replaced() {
     let mut cluster = cluster();
@@ -272,7 +275,7 @@ fn a_primary_that_throttles_other_submitters_is_replaced() {
     assert_eq!((cluster.cores[0].view(), cluster.cores[0].pending_commands()), (View::new(2), 0));
 }
 
-/// PBFT-V6.
+/// Tests that the fairness check does not blame an honest primary (rule PBFT-V6).
 #[test]
 fn commands_that_their_submitter_keeps_from_the_primary_cause_no_view_change() {
     let mut cluster = cluster();
@@ -292,7 +295,7 @@ fn suspecting_cluster() -> Cluster {
     cluster
 }
 
-/// PBFT-V7.
+/// Tests that a suspicion does not stop its sender from voting (rule PBFT-V7).
 #[test]
 fn a_replica_votes_again_after_its_links_have_paused() {
     let mut cluster = suspecting_cluster();
@@ -312,7 +315,7 @@ fn a_replica_votes_again_after_its_links_have_paused() {
     }
 }
 
-/// PBFT-V7.
+/// Tests that a suspicion certificate survives a restart (rule PBFT-V7).
 #[test]
 fn a_replica_that_alone_saw_a_quorum_of_suspicions_takes_the_others_along_after_a_restart() {
     let mut cluster = suspecting_cluster();
@@ -332,7 +335,7 @@ fn a_replica_that_alone_saw_a_quorum_of_suspicions_takes_the_others_along_after_
     assert_eq!((cluster.cores[0].view(), cluster.cores[0].pending_commands()), (View::new(2), 0));
 }
 
-/// PBFT-V7.
+/// Tests the validation of suspicions (rule PBFT-V7).
 #[test]
 fn forged_or_too_few_suspicions_change_no_view() {
     let (mut cluster, view) = (suspecting_cluster(), View::new(2));

@@ -1,4 +1,4 @@
-//! A replica that starts again, or whose key is elsewhere.
+//! Tests of restarts, lost journals, and a key that another process is using.
 
 use super::*;
 use crate::{RestatedSafety, machine::Agreement as _};
@@ -10,7 +10,7 @@ fn a_replica_that_sees_its_own_vote_and_has_no_record_of_it_signs_nothing_any_mo
         cluster.give(number, Input::Submit(command(&number.to_string()))).expect("room");
         cluster.settle();
     }
-    // The journal is gone: the replica starts with an empty one, and its peers know better.
+    // The replica restarts with an empty journal, while its peers still hold its votes.
     cluster.journals[0].clear();
     cluster.restart(0);
     for peer in 1..4 {
@@ -136,7 +136,7 @@ fn a_replica_that_restarts_says_nothing_new_about_views_it_has_spoken_on() {
         cluster.restart(place);
         cluster.run_timers();
     }
-    // Nobody can have left the view: two of four are not a quorum.
+    // No replica can have left the view, because two of four are not a quorum.
     for place in [0, 1] {
         let votes = |records: &[Record]| {
             records.iter().filter(|record| matches!(record, Record::Vote { .. } | Record::Timeout(_))).count()
@@ -170,7 +170,7 @@ fn all_replicas_restart_from_their_journals_and_go_on() {
 
 #[test]
 fn a_leader_that_crashes_right_after_its_proposal_sends_the_same_one_again() {
-    // The leader of view 2 enters it by a timeout certificate, for the leader of view 1 is away.
+    // The leader of view 1 is down, so the leader of view 2 enters its view with a timeout certificate.
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![1];
     cluster.give(2, Input::Submit(command("one"))).expect("room");

@@ -1,4 +1,5 @@
-//! Rule CONS-K4: a replica that is too far behind for blocks, or whose state is wrong, begins at a certified checkpoint.
+//! Tests of state transfer (rule CONS-K4). A replica that is too far behind to fetch blocks, or whose state
+//! has diverged, loads a certified checkpoint.
 
 use super::{Cluster, command};
 use crate::{
@@ -13,8 +14,8 @@ fn snapshot() -> Snapshot {
     Snapshot::cut(b"the state of all who were there", 5).expect("small")
 }
 
-/// Four replicas, the last of which was never heard of. The others have a stable checkpoint, and none has the
-/// blocks below it in memory.
+/// Returns four replicas, the last of which has never been connected, and the height of the others' stable
+/// checkpoint. The oldest blocks are no longer in any replica's memory.
 fn cluster_without_the_last() -> (Cluster, Height) {
     let mut cluster = Cluster::new(4);
     cluster.cut = vec![LATE];
@@ -34,7 +35,7 @@ fn cluster_without_the_last() -> (Cluster, Height) {
     (cluster, height)
 }
 
-/// An application names its state that has taken in whatever was installed.
+/// Returns the input that reports a state from an application that has loaded every installed checkpoint.
 fn named(cluster: &Cluster, place: u16, height: Height, snapshot: &Snapshot) -> Input {
     let installed = cluster.cores[usize::from(place)].installed();
     Input::StateAt { height, snapshot: snapshot.id(), installed }
@@ -75,7 +76,7 @@ fn a_replica_that_joins_when_the_first_blocks_are_gone_begins_at_the_checkpoint_
     assert!(cluster.commits[usize::from(LATE)].len() < cluster.commits[0].len(), "without the first blocks");
 }
 
-/// Requests are small and answers are not.
+/// Checks the rate limit on chunk requests, which are much smaller than their responses.
 #[test]
 fn a_peer_gets_no_more_chunks_at_a_time_than_its_credit_covers() {
     let mut core = Cluster::new(4).cores.swap_remove(0);
@@ -98,7 +99,8 @@ fn one_peer_that_says_blocks_are_gone_starts_no_transfer() {
     let stable = cluster.stable[0][0].clone();
     cluster.cut.clear();
     cluster.give(0, Input::PeerConnected(ReplicaIndex::new(LATE))).expect("no bad input");
-    // Only what replica 0 says arrives, and it answers all that is asked of anybody.
+    // Only replica 0's messages arrive, and it responds to every request, including those sent to other
+    // peers.
     let mut asked = 0;
     for _ in 0..12 {
         while let Some((from, to, message)) = cluster.wires.pop_front() {
@@ -274,7 +276,7 @@ fn a_state_that_was_named_before_an_installed_one_was_taken_in_is_not_signed() {
         let own = |record: &&Record| matches!(record, Record::CheckpointVote(_));
         cluster.journals[usize::from(LATE)].iter().filter(own).count()
     };
-    // What was on its way when consensus installed the state.
+    // This report was in flight when consensus installed the checkpoint.
     let stale = Input::StateAt { height: next, snapshot: snapshot().id(), installed: Height::ZERO };
     cluster.give(LATE, stale).expect("no bad input");
     assert_eq!(signed(&cluster), 0);
@@ -288,7 +290,7 @@ fn a_state_that_was_named_before_an_installed_one_was_taken_in_is_not_signed() {
 fn a_command_that_others_committed_below_the_own_beginning_keeps_nobody_awake_alone() {
     let (mut cluster, _) = cluster_without_the_last();
     connect_and_wait(&mut cluster);
-    // A late copy of what was ordered long ago: only this replica does not know that.
+    // A late duplicate of a command that was ordered long ago. Only this replica has no record of it.
     cluster.give(LATE, Input::Submit(command("command 0"))).expect("room");
     assert_eq!(cluster.cores[usize::from(LATE)].pending_commands(), 1);
     let from = ReplicaIndex::new(0);

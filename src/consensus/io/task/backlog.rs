@@ -1,6 +1,8 @@
-//! What the application has not taken yet: events in their order, and peers' endorsements, which pass the blocks among them.
+//! The events that the application has not received yet. They stay in order, except that peers' endorsements
+//! may overtake the other events.
 //!
-//! Invariant: no peer has more than its bound of endorsements waiting, and [`Waiting`] is what the committed blocks amount to.
+//! Invariant: the number of queued endorsements per peer is bounded, and [`Waiting`] equals the totals of the
+//! queued committed blocks.
 
 use std::collections::VecDeque;
 
@@ -11,24 +13,28 @@ use quorate_consensus::{
 };
 use quorate_types::ReplicaIndex;
 
-/// How many endorsements of one peer wait: as many as its link sends at once, when a cycle plans for a whole fleet.
+/// The maximum number of queued endorsements per peer. It matches the burst that a link can send when one
+/// cycle produces plans for a whole fleet.
 const MAX_WAITING_ENDORSEMENTS: usize = 8_192;
 
-/// How many endorsements pass an event at most: to verify them takes about as long as to apply a block, so that peers who
-/// send them without end halve the pace of the application, and do not stop it.
+/// The maximum number of endorsements that may overtake one event. Verifying that many takes about as long as
+/// applying a block, so peers that flood the replica with endorsements can halve the application's speed but
+/// cannot stall it.
 const MAX_PASSING: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     events: VecDeque<Event>,
-    /// The peers that have some, in turn, so that one's flood delays no other's.
+    /// One queue for each peer that has pending endorsements. They are served round-robin, so that a flood
+    /// from one peer does not delay the others.
     endorsements: VecDeque<(ReplicaIndex, VecDeque<Endorsement>)>,
-    /// How many have passed the first event.
+    /// The number of endorsements that have overtaken the event at the front of the queue.
     passed: usize,
     waiting: Waiting,
 }
 
-/// Committed blocks that the application has not taken, and the bytes of their commands.
+/// The number of committed blocks that the application has not received yet, and the total size of their
+/// commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Waiting {
     blocks: usize,
@@ -36,7 +42,7 @@ pub(super) struct Waiting {
 }
 
 impl Backlog {
-    /// Whether more blocks wait than may (rule CONS-L1).
+    /// Returns whether the queued blocks have reached the count or size limit (rule CONS-L1).
     pub(super) const fn is_full(&self) -> bool {
         self.waiting.blocks >= MAX_WAITING_BLOCKS || self.waiting.bytes >= MAX_WAITING_BYTES
     }
@@ -62,7 +68,7 @@ impl Backlog {
         self.events.push_back(event);
     }
 
-    /// Adds a peer's endorsement; says whether there is room for it.
+    /// Queues a peer's endorsement. Returns `false` and drops it if that peer's queue is full.
     pub(super) fn endorse(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> bool {
         let Some((_, waiting)) = self.endorsements.iter_mut().find(|(peer, _)| *peer == from) else {
             self.endorsements.push_back((from, [endorsement].into()));
@@ -75,7 +81,7 @@ impl Backlog {
         has_room
     }
 
-    /// What the application gets next.
+    /// Removes and returns the next event for the application.
     pub(super) fn pop(&mut self) -> Option<Event> {
         if (self.passed < MAX_PASSING || self.events.is_empty())
             && let Some((from, mut waiting)) = self.endorsements.pop_front()

@@ -1,6 +1,6 @@
-//! What the application asks of the task, what the task tells it, and the channels between them.
+//! The interface between the application and the consensus task: requests, events, status and their channels.
 //!
-//! Nothing is done here. Invariant: every queue has a bound.
+//! This module has no logic. Invariant: every queue is bounded.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -12,165 +12,176 @@ use quorate_consensus::{
 };
 use quorate_types::{ConductCounts, Evidence, Height, ReplicaIndex, View};
 
-/// How many requests wait for the task: enough for a burst of a client, small enough to push back soon.
+/// The capacity of the request channel: large enough for a burst from a client, and small enough to apply
+/// backpressure early.
 const REQUEST_QUEUE: usize = 1_024;
 
-/// How many events wait for the application before the task keeps them itself, and counts them (rule CONS-L1).
+/// The capacity of the event channel. The task keeps further events in its backlog, where they count towards
+/// the limit of rule CONS-L1.
 const EVENT_QUEUE: usize = 8;
 
-/// What the application asks of the task.
+/// A request from the application to the consensus task.
 #[derive(Debug)]
 pub enum ConsensusRequest {
-    /// Have a command ordered.
+    /// Submits a command for ordering.
     Submit {
-        /// To what it counts.
+        /// The quota class that the command counts against.
         share: Share,
-        /// The command.
+        /// The command to order.
         command: Command,
-        /// Where to say that it waits now, or why not.
+        /// The channel for the result: `Ok` if the command was queued, or the reason it was rejected.
         answer: Option<oneshot::Sender<Result<(), Rejected>>>,
     },
-    /// Have many of the replica's own commands ordered. One that finds no room is counted and tried again.
+    /// Submits several of this replica's own commands for ordering. A command that does not fit in the
+    /// mempool is counted and retried.
     SubmitAll(Vec<Command>),
-    /// Write these notes to the journal, and when they are durable, send these endorsements to all.
+    /// Writes notes to the journal and, once they are durable, broadcasts endorsements.
     Endorse {
-        /// The application's notes, in order.
+        /// The application's records to write to the journal, in order.
         notes: Vec<Vec<u8>>,
-        /// What may leave once they are durable.
+        /// The endorsements to broadcast once the notes are durable.
         then: Vec<Endorsement>,
-        /// The replica's own commands, which may leave once they are durable. One that finds no room is counted and
-        /// tried again.
+        /// This replica's own commands, which may be sent once the notes are durable. A command that does not
+        /// fit in the mempool is counted and retried.
         submit: Vec<Command>,
-        /// Where to say that they are durable, for what leaves by other ways.
+        /// The channel that signals when the notes are durable, for data that the application sends by other
+        /// means.
         durable: Option<oneshot::Sender<()>>,
     },
-    /// Send these endorsements to one peer, which has just come back.
+    /// Resends endorsements to a peer that has just reconnected.
     Remind {
-        /// The peer.
+        /// The peer that reconnected.
         to: ReplicaIndex,
-        /// What it may lack.
+        /// The endorsements that the peer may have missed.
         endorsements: Vec<Endorsement>,
     },
-    /// A checkpoint is due at this height: the application's state after it, and its notes that are still
-    /// needed, restated. What was noted before is forgotten once the checkpoint is stable.
+    /// Provides the application's state for a checkpoint, with a copy of the notes that it still needs.
+    /// Earlier notes are discarded once the checkpoint is stable.
     Checkpoint {
-        /// The height, which [`Config::checkpoint_interval`](quorate_consensus::Config::checkpoint_interval) divides.
+        /// The checkpoint's height, a multiple of
+        /// [`Config::checkpoint_interval`](quorate_consensus::Config::checkpoint_interval).
         height: Height,
-        /// The state after the block of that height.
+        /// The application's state after applying the block at `height`.
         snapshot: Snapshot,
-        /// The notes.
+        /// The notes that the application still needs after this checkpoint.
         notes: Vec<Vec<u8>>,
-        /// The height of the newest [`Event::Installed`] that the application had taken in when it named the state; zero
-        /// before any. A state that was named before a newer one was taken in is dropped.
+        /// The height of the latest [`Event::Installed`] that the application had processed when it took the
+        /// snapshot, or zero if there was none. The request is dropped as stale if a newer checkpoint has
+        /// been installed since.
         installed: Height,
-        /// When the epoch ends with this block, whatever the height (rule CONS-E2).
+        /// Set if this block ends the epoch, in which case any height is allowed (rule CONS-E2).
         ends: Option<EpochEnd>,
     },
-    /// An endorsement of this peer does not verify: its next messages wait a moment (rule CONS-L2).
+    /// Reports that an endorsement from this peer failed verification, so its next messages are briefly
+    /// delayed (rule CONS-L2).
     Unsound(ReplicaIndex),
-    /// Wait for leaders with this caution (rule CONS-O4).
+    /// Sets which leader timeouts to shorten (rule CONS-O4).
     Heed(Caution),
-    /// A drill begins or ends: be hindered so from now on.
+    /// Replaces the set of injected faults when a drill starts or stops.
     Hinder(Hindrance),
-    /// Keep the blocks above this height readable, within [`MAX_KEPT_CHECKPOINTS`](quorate_consensus::limits::MAX_KEPT_CHECKPOINTS).
+    /// Retains the blocks above this height in the journal, for up to
+    /// [`MAX_KEPT_CHECKPOINTS`](quorate_consensus::limits::MAX_KEPT_CHECKPOINTS) checkpoints.
     KeepAbove(Height),
-    /// Read a checkpoint with its state back from the journal: the newest at or below a height, otherwise the oldest.
-    /// There is none while the journal holds all blocks from the first and no checkpoint is at or below the height.
+    /// Reads a checkpoint and its snapshot from the journal: the newest one at or below a height, or else the
+    /// oldest one. The result is `None` if no checkpoint is at or below the height and the journal still
+    /// holds every block from the first.
     ReadBase {
-        /// The height.
+        /// The height for which a checkpoint is wanted.
         for_height: Height,
-        /// Where to say it.
+        /// The channel for the result.
         answer: oneshot::Sender<Result<Option<Base>, ArchiveError>>,
     },
-    /// Read committed blocks back from the journal.
+    /// Reads committed blocks from the journal.
     Read {
-        /// Blocks above this height, lowest first: a piece of them, none when it is the newest.
+        /// The height above which to read. The result is one page of blocks, lowest first, and is empty if
+        /// this is the newest height.
         above: Height,
-        /// Where to say them.
+        /// The channel for the result.
         answer: oneshot::Sender<Result<Vec<Arc<Block>>, ArchiveError>>,
     },
 }
 
-/// What the task tells the application.
+/// An event that the consensus task sends to the application.
 #[derive(Debug)]
 pub enum Event {
-    /// A block is committed; heights rise by one, each comes once.
+    /// A block was committed. Heights increase by one, and each is delivered once.
     Committed(CommittedBlock),
-    /// A peer endorses a document.
+    /// A peer sent an endorsement of a document.
     Endorsement {
-        /// Whose link it came over.
+        /// The peer on whose link the endorsement arrived.
         from: ReplicaIndex,
-        /// What it says.
+        /// The endorsement that was received.
         endorsement: Endorsement,
     },
     /// A link to a peer came up.
     PeerConnected(ReplicaIndex),
-    /// A quorum certified the state that the application named at this height.
+    /// A quorum certified the state that the application reported at this height.
     Stable(StableCheckpoint),
-    /// A quorum certified another state at this height than the application named: it must endorse nothing any
-    /// more until a later [`Event::Installed`].
+    /// A quorum certified a state that differs from the one the application reported at this height. The
+    /// application must stop endorsing until a later [`Event::Installed`].
     Diverged {
-        /// What was certified.
+        /// The checkpoint that the quorum certified.
         certified: StableCheckpoint,
-        /// What the application named.
+        /// The ID of the state that the application reported.
         own: SnapshotId,
     },
-    /// The application's state is now this one, and the next committed block is the one above it, whatever came
-    /// before.
+    /// The application must replace its state with this snapshot. The next committed block is the one
+    /// directly above the checkpoint, regardless of which blocks were delivered before.
     Installed {
         /// The certified checkpoint.
         checkpoint: StableCheckpoint,
-        /// Its state.
+        /// The application state at the checkpoint.
         snapshot: Snapshot,
     },
-    /// A replica broke a rule and signed it.
+    /// Signed proof that a replica broke a protocol rule.
     Evidence(Box<Evidence>),
 }
 
-/// Where consensus stands.
+/// A snapshot of the consensus task's progress and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
     /// The current view.
     pub view: View,
     /// The newest committed height.
     pub height: Height,
-    /// Commands that wait to be committed.
+    /// The number of commands waiting to be committed.
     pub pending: usize,
-    /// Commands that found no room among those that wait, since the start.
+    /// The number of commands that did not fit in the mempool, since startup.
     pub without_room: u64,
-    /// The newest view in which this replica signed anything, as far as the journal holds it durably.
+    /// The newest view in which this replica signed anything, according to the synced part of the journal.
     pub signed: View,
-    /// The newest height that it signed for in that view. Only PBFT has one.
+    /// The newest height that this replica signed in the view `signed`. Only PBFT uses it.
     pub signed_height: Height,
     /// The height that is being fetched, while this replica is behind.
     pub fetching: Option<Height>,
-    /// A view in which this replica signed what its journal does not hold: it signs nothing any more.
+    /// A view in which this replica signed a message that is missing from its journal. If set, the replica
+    /// has stopped signing.
     pub forgotten: Option<View>,
-    /// The peers that met another process with this replica's key after this one, once they are so many that one is
-    /// honest: it signs nothing until it is started again. Else empty.
+    /// The peers that saw another process connect with this replica's key after this process did. Empty until
+    /// f + 1 peers report it. The replica then stops signing until it is restarted.
     pub key_in_use: Vec<ReplicaIndex>,
-    /// Syncs of the journal since the start.
+    /// The number of journal syncs since startup.
     pub syncs: u64,
-    /// How long they took together.
+    /// The total time spent in journal syncs.
     pub sync_time: Duration,
-    /// How often old segments of the journal could not be removed, since the start.
+    /// The number of failed attempts to remove old journal segments, since startup.
     pub failed_removals: u64,
-    /// The newest checkpoint whose certified state is this replica's own.
+    /// The newest certified checkpoint that matches this replica's own state.
     pub checkpoint: Option<Checkpoint>,
-    /// How far a state transfer has come, while there is one.
+    /// The progress of the current state transfer, if any.
     pub transfer: Option<TransferProgress>,
-    /// Events that wait for the application beyond its queue.
+    /// The number of events held back because the application's channel is full.
     pub backlog: usize,
-    /// Messages of each peer that were refused since the start, by kind.
+    /// The number of rejected messages since startup, by peer and kind.
     pub rejected: BTreeMap<(ReplicaIndex, &'static str), u64>,
-    /// What was counted of peers since the start (rules CONS-O1 to CONS-O3).
+    /// The conduct counters for each peer since startup (rules CONS-O1 to CONS-O3).
     pub observed: ConductCounts,
     /// The peers that have stopped voting.
     pub not_voting: Vec<ReplicaIndex>,
 }
 
 impl ConsensusStatus {
-    /// Whether others have committed what is not here yet.
+    /// Returns whether peers have committed blocks that this replica does not have yet.
     #[must_use]
     pub const fn is_behind(&self) -> bool {
         self.fetching.is_some() || self.transfer.is_some()
@@ -180,15 +191,15 @@ impl ConsensusStatus {
 /// The application's ends of the task's channels.
 #[derive(Debug)]
 pub struct Handles {
-    /// Asks something of the task.
+    /// Sends requests to the task.
     pub requests: mpsc::Sender<ConsensusRequest>,
-    /// What the task tells.
+    /// Receives events from the task.
     pub events: mpsc::Receiver<Event>,
-    /// Where consensus stands.
+    /// Watches the task's latest status.
     pub status: watch::Receiver<ConsensusStatus>,
 }
 
-/// The task's own ends.
+/// The consensus task's ends of its channels to the application.
 #[derive(Debug)]
 pub struct Ends {
     pub(super) requests: mpsc::Receiver<ConsensusRequest>,
@@ -196,7 +207,7 @@ pub struct Ends {
     pub(super) status: watch::Sender<ConsensusStatus>,
 }
 
-/// Makes the channels between the task and the application.
+/// Creates the channels between the task and the application.
 #[must_use]
 pub fn channels() -> (Handles, Ends) {
     let (request_sender, requests) = mpsc::channel(REQUEST_QUEUE);

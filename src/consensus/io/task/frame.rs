@@ -1,6 +1,7 @@
-//! What a link's data frames hold, and what their first bytes tell before the task sees them.
+//! The payload of a link's data frames, and functions that classify a frame by its first bytes before it
+//! reaches the task.
 //!
-//! Invariant: [`batch_in`] finds exactly the commands that decoding the frame would give.
+//! Invariant: [`batch_in`] returns exactly the commands that fully decoding the frame would produce.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -8,34 +9,35 @@ use bytes::Bytes;
 use crate::transport::BUFFER_BYTES;
 use quorate_consensus::{Command, Message, batches::BatchMessage, certify::Endorsement, read_batch};
 
-/// What travels between two replicas in one frame.
+/// The payload of one data frame between two replicas.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub enum Frame {
-    /// For consensus.
+    /// A consensus protocol message.
     Consensus(Message),
-    /// For certification.
+    /// An endorsement, used to certify a document.
     Endorsement(Endorsement),
-    /// About batches.
+    /// A message of the batch layer, which disseminates commands.
     Batch(BatchMessage),
 }
 
-/// How the bytes of [`Frame::Endorsement`] begin.
+/// The first byte of an encoded [`Frame::Endorsement`].
 const ENDORSEMENT: u8 = 1;
 
-/// Whether a frame passes the others of its peer: an endorsement is small, and what it is about waits for it, not for the blocks
-/// that came before.
+/// Returns whether a frame may overtake other frames from the same peer. Endorsements may: they are small,
+/// and certifying a document should not have to wait for earlier blocks.
 pub(super) fn passes(frame: &[u8]) -> bool {
     frame.first() == Some(&ENDORSEMENT)
 }
 
-/// How the bytes of a [`Frame::Consensus`] with [`Message::Commands`] begin.
+/// The first bytes of an encoded [`Frame::Consensus`] that contains [`Message::Commands`].
 const BATCH: [u8; 2] = [0, 4];
 
-/// The commands of a frame that is a sound batch, without a copy of their bytes.
+/// Returns the commands in a frame if it is a valid batch. The commands of a large frame are not copied.
 #[must_use]
 pub fn batch_in(frame: &Bytes) -> Option<Vec<Command>> {
     let commands = frame.strip_prefix(&BATCH)?;
-    // A smaller frame shares the memory of its connection, which a command must not keep alive.
+    // A small frame shares its connection's read buffer. Copy it, so that a command does not keep that buffer
+    // alive.
     read_batch(if frame.len() > BUFFER_BYTES {
         frame.slice_ref(commands)
     } else {

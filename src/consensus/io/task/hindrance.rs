@@ -1,6 +1,7 @@
-//! Trouble on purpose: what a drill does to a replica's links and disk.
+//! The faults that a drill injects into a replica's links and disk.
 //!
-//! It only loses or delays, as networks and disks do anyway. Invariant: frames that are held back leave in their order.
+//! They only drop or delay data, as real networks and disks do. Invariant: delayed frames are sent in their
+//! original order.
 
 use bytes::Bytes;
 use std::{
@@ -13,21 +14,21 @@ use crate::transport::Class;
 use quorate_consensus::{Message, PbftMessage};
 use quorate_types::ReplicaIndex;
 
-/// How many bytes are held back at most; more are lost, as on a link that is full.
+/// The maximum total size of delayed frames. Further frames are dropped, as on a congested link.
 const MAX_HELD_BYTES: usize = 64 * 1024 * 1024;
 
-/// How a replica is hindered; by default it is not.
+/// The faults injected into a replica's consensus task. The default is none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hindrance {
-    /// Whether it keeps its proposals to itself.
+    /// Whether the replica drops its own proposals instead of sending them.
     pub withholds_proposals: bool,
-    /// How long each frame waits before it leaves.
+    /// The delay added to each outgoing frame.
     pub link_delay: Duration,
-    /// The peers to which nothing is sent.
+    /// The peers to which all outgoing frames are dropped.
     pub cut: BTreeSet<ReplicaIndex>,
-    /// Whether nothing is taken from them either.
+    /// Whether incoming frames from the peers in `cut` are dropped too.
     pub is_deaf: bool,
-    /// How much longer each sync of the journal takes.
+    /// The delay added to each journal sync.
     pub sync_delay: Duration,
 }
 
@@ -41,10 +42,10 @@ impl Hindrance {
     }
 }
 
-/// A frame, and for whom it is: one peer or all.
+/// An encoded frame with its destination (one peer, or `None` for all) and its priority class.
 pub(super) type Addressed = (Option<ReplicaIndex>, Bytes, Class);
 
-/// The frames that wait for their time.
+/// The outgoing frames held back by an injected link delay.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     frames: VecDeque<(Instant, Addressed)>,
@@ -59,7 +60,7 @@ impl Held {
         }
     }
 
-    /// When the first may leave.
+    /// Returns when the oldest frame is due to be sent.
     pub(super) fn due(&self) -> Option<Instant> {
         self.frames.front().map(|(until, _)| *until)
     }

@@ -1,6 +1,7 @@
-//! [I/O] A replica's consensus while no task runs it: read back from its journal, begun for an epoch, or closed.
+//! [I/O] Operations on a replica's consensus state while no task is running: recovering it from the journal,
+//! initialising it for an epoch, and closing it.
 //!
-//! It has no links. Invariant: a journal that is refused gives no core.
+//! This module does not use the network. Invariant: no core is created from a rejected journal.
 
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
@@ -16,31 +17,31 @@ use quorate_types::{Height, Millis, ReplicaIndex, View};
 
 const LOG_TARGET: &str = "quorate::consensus::task::opened";
 
-/// Why a replica's consensus cannot start.
+/// An error that prevents a replica's consensus from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The journal's folder cannot be used.
+    /// The journal directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FileDiskError),
-    /// The journal is refused: the replica must not vote.
+    /// The journal was rejected, so the replica must not vote.
     #[error("the journal in {} is refused, so this replica does not vote: {error}", folder.display())]
     Journal {
-        /// The folder.
+        /// The journal directory.
         folder: PathBuf,
-        /// Why.
+        /// The reason the journal was rejected.
         error: HistoryError,
     },
     /// The journal of a new epoch cannot be written.
     #[error("the journal in {} cannot be begun: {error}", folder.display())]
     NotBegun {
-        /// The folder.
+        /// The journal directory.
         folder: PathBuf,
-        /// Why.
+        /// The error from writing the journal.
         error: JournalError,
     },
 }
 
-/// A replica's consensus, read back and ready to run.
+/// A replica's consensus state, recovered from its journal and ready to run.
 #[derive(Debug)]
 pub struct Opened<D = FileDisk> {
     pub(super) core: Core,
@@ -51,10 +52,10 @@ pub struct Opened<D = FileDisk> {
     pub(super) keeps_formats_1: bool,
 }
 
-/// Opens the journal in the folder and reads a replica's consensus back from it.
+/// Opens the journal in `folder` and recovers the replica's consensus state from it.
 ///
 /// # Errors
-/// [`StartError`] says why this replica must not take part.
+/// Returns [`StartError`] if the journal cannot be used. The replica must then not take part in consensus.
 pub fn open(config: Config, folder: &Path, salt: Salt) -> Result<(Opened, Recovered), StartError> {
     let disk = FileDisk::open(folder)?;
     let key = config.key.public().id();
@@ -69,8 +70,8 @@ pub fn open(config: Config, folder: &Path, salt: Salt) -> Result<(Opened, Recove
     Ok((Opened { core, history, one_honest, me, peers, keeps_formats_1: false }, recovered))
 }
 
-/// Answers readers of the journal of an epoch that is over, until nobody can ask any more. It is opened once somebody does, and blocks the
-/// thread.
+/// Serves read requests for the journal of a finished epoch until all request senders are dropped. The
+/// journal is opened on the first request. This function blocks the thread.
 pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc::Receiver<ConsensusRequest>) {
     let mut past = None;
     while let Some(request) = requests.blocking_recv() {
@@ -86,7 +87,7 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
             }
         }
         let Some(history) = &past else { return };
-        // A reader that is gone needs no answer.
+        // Ignore send errors: the requester may have dropped its receiver.
         match request {
             ConsensusRequest::ReadBase { for_height, answer } => {
                 drop(answer.send(history.base_for(for_height)));
@@ -105,14 +106,15 @@ pub fn read_past(config: &Config, folder: &Path, salt: Salt, mut requests: mpsc:
     }
 }
 
-/// Begins the journal of an epoch with the state that the epoch begins with (rule CONS-E3). One that has begun stays as it is.
+/// Initialises the journal of an epoch with the epoch's initial state (rule CONS-E3). A journal that is
+/// already initialised is left unchanged.
 ///
 /// # Errors
-/// As [`open`], and [`StartError::NotBegun`].
+/// Returns the same errors as [`open`], or [`StartError::NotBegun`] if the journal cannot be written.
 pub fn begin(config: Config, folder: &Path, salt: Salt, state: Snapshot) -> Result<(), StartError> {
     let (Opened { mut core, mut history, .. }, _) = open(config, folder, salt)?;
     let not_begun = |error| StartError::NotBegun { folder: folder.to_owned(), error };
-    // It refuses no snapshot, and another than the epoch's changes nothing.
+    // The core never rejects this input. It ignores a snapshot that is not the epoch's initial state.
     let _ = core.handle(Millis::ZERO, Input::Begin(state));
     while let Some(output) = core.poll_output() {
         if let Output::Install { checkpoint, snapshot, restated } = output {
@@ -123,21 +125,23 @@ pub fn begin(config: Config, folder: &Path, salt: Salt, state: Snapshot) -> Resu
 }
 
 impl Opened {
-    /// Sends and writes only what every release reads: no [outlines](quorate_consensus::batches), and no checksums in the journal.
+    /// Restricts messages and journal records to the formats that every release can read: no
+    /// [outlines](quorate_consensus::batches), and no checksums in the journal.
     #[must_use]
     pub fn keeping_formats_1(self) -> Self {
         Self { keeps_formats_1: true, ..self }
     }
 
-    /// As [`Core::enable_suspicions`].
+    /// Calls [`Core::enable_suspicions`] on the recovered core.
     pub fn enable_suspicions(&mut self) {
         self.core.enable_suspicions();
     }
 
-    /// Closes the epoch, the application's state being this one (rule CONS-E4), durably; `None` when the journal was lost before.
+    /// Closes the epoch with `state` as the application's final state, and syncs the journal (rule CONS-E4).
+    /// Returns `None` if the journal was lost earlier.
     ///
     /// # Errors
-    /// [`JournalError`]: the disk fails.
+    /// Returns [`JournalError`] if the disk fails.
     pub fn close(mut self, state: SnapshotId) -> Result<Option<Closing>, JournalError> {
         let closing = self.core.close(state);
         while let Some(output) = self.core.poll_output() {
@@ -149,13 +153,13 @@ impl Opened {
         Ok(closing)
     }
 
-    /// The newest view in which the journal's replica signed anything.
+    /// Returns the newest view in which this replica signed anything, according to the journal.
     #[must_use]
     pub fn signed_view(&self) -> View {
         self.core.signed_view()
     }
 
-    /// As [`Core::signed_slot`].
+    /// Returns the newest slot in which this replica signed anything. See [`Core::signed_slot`].
     #[must_use]
     pub fn signed_slot(&self) -> Slot {
         self.core.signed_slot()
@@ -167,7 +171,7 @@ impl Opened {
         self.core.forgotten() == Some(CLOSED)
     }
 
-    /// The newest committed height.
+    /// Returns the newest committed height.
     #[must_use]
     pub fn committed_height(&self) -> Height {
         self.core.committed_height()

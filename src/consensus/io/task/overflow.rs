@@ -1,21 +1,22 @@
-//! A replica's own commands that found no room among those that wait: the newest are kept and tried again.
+//! A retry buffer for a replica's own commands that did not fit in the mempool. Only the newest are kept.
 //!
-//! It is not a second queue: with room for its own share a replica never uses it. Invariant: it holds at most
-//! [`MAX_TRIED_AGAIN`] commands, and gives them back oldest first.
+//! This is not a second mempool: it stays empty while the replica is within its own quota. Invariant: it
+//! holds at most [`MAX_TRIED_AGAIN`] commands and retries the oldest first.
 
 use std::collections::VecDeque;
 
 use quorate_consensus::Command;
 
-/// How many are tried again, the newest: a replica hands in a few a window, and those of old windows help nobody.
+/// The maximum number of commands kept for retry. A replica submits only a few per window, and commands for
+/// old windows are useless.
 const MAX_TRIED_AGAIN: usize = 64;
 
-/// The commands, oldest first.
+/// The commands waiting to be retried, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Overflow(VecDeque<Command>);
 
 impl Overflow {
-    /// Keeps one more; the oldest goes when there are too many.
+    /// Adds a command, dropping the oldest if the buffer is full.
     pub(crate) fn keep(&mut self, command: Command) {
         if self.0.len() == MAX_TRIED_AGAIN {
             self.0.pop_front();
@@ -23,7 +24,7 @@ impl Overflow {
         self.0.push_back(command);
     }
 
-    /// Tries them, oldest first, until one finds no room again.
+    /// Resubmits the commands, oldest first, until one is rejected again.
     pub(crate) fn try_again(&mut self, mut found_room: impl FnMut(Command) -> bool) {
         while let Some(command) = self.0.front().cloned()
             && found_room(command)

@@ -1,4 +1,4 @@
-//! The task of a replica that is its own quorum, driven by hand.
+//! Tests that drive the consensus task of a single-replica committee step by step.
 
 use std::{path::Path, sync::Arc};
 use tokio::{
@@ -56,13 +56,13 @@ async fn driven<D: Disk>(core: Core, history: History<D>) -> (Task<D>, Links, In
     };
     let (links, inbox) = Links::start(links).expect("the configuration is sound");
     let opened = Opened { core, history, one_honest: 1, me: ME, peers: Vec::new(), keeps_formats_1: false };
-    // Nobody takes events, so they stay in the backlog.
+    // The event receiver is dropped, so events stay in the backlog.
     let task = Task::new(opened, links.sender(), mpsc::channel(1).0);
     (task, links, inbox)
 }
 
 impl<D: Disk> Task<D> {
-    /// Has so many commands ordered, one block each, and gives what the application is told.
+    /// Commits `commands` commands, one per block, and returns the events for the application.
     fn order(&mut self, commands: u64) -> Vec<String> {
         for number in 0..commands {
             let head = (self.core.committed_height().number(), number);
@@ -104,7 +104,7 @@ impl<D: Disk> Task<D> {
     }
 }
 
-/// What a base restates does not matter to a base that is written already.
+/// Returns an empty `Restated`. Its contents do not matter, because the checkpoint record is already written.
 fn restated<D>(task: &Task<D>) -> Restated {
     let safety = quorate_consensus::testing::empty_safety(task.core.high_qc().get().clone());
     Restated { safety: RestatedSafety::HotStuff(Box::new(safety)), uncommitted: Vec::new() }
@@ -127,7 +127,7 @@ async fn an_application_that_must_begin_anew_gets_the_state_of_the_base_and_the_
     assert_eq!(task.told(), expected.collect::<Vec<_>>());
     assert_eq!(task.core.installed(), height);
 
-    // Before the application knows, it names one more state: of what it was.
+    // Before it processes the reload, the application reports one more snapshot, of its old state.
     let next = Height::new(2 * INTERVAL);
     while task.core.committed_height() < next {
         task.order(1);
@@ -169,7 +169,7 @@ async fn what_may_be_sent_once_notes_are_durable_waits_for_them() {
     assert!(durable.try_recv().is_err(), "and nobody is told that it were");
 }
 
-/// CONS-R3.
+/// Tests rule CONS-R3.
 #[tokio::test]
 async fn the_word_of_fewer_peers_than_include_an_honest_one_silences_nobody() {
     let folder = tempfile::tempdir().expect("a temporary folder");
@@ -182,7 +182,7 @@ async fn the_word_of_fewer_peers_than_include_an_honest_one_silences_nobody() {
     assert_eq!((task.order(1).len(), task.status.key_in_use.len()), (0, 2));
 }
 
-/// CONS-L1.
+/// Tests rule CONS-L1.
 #[tokio::test]
 async fn peers_wait_while_the_application_has_more_than_its_bound_of_blocks_or_bytes_to_take() {
     let folder = tempfile::tempdir().expect("a temporary folder");

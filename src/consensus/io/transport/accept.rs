@@ -1,7 +1,7 @@
-//! The connections that a replica accepts from its peers, to receive on them. Rules TRANSPORT-1, TRANSPORT-3,
-//! TRANSPORT-6 and TRANSPORT-7.
+//! Inbound connections, which a replica accepts from its peers and receives frames on. See rules TRANSPORT-1,
+//! TRANSPORT-3, TRANSPORT-6 and TRANSPORT-7.
 //!
-//! Invariant: nothing is read into the inbox before the key of the other side is known to be a peer's.
+//! Invariant: nothing is read into the inbox until the remote side has been authenticated as a peer.
 
 use std::{
     cmp::Reverse,
@@ -32,22 +32,22 @@ use super::{
 };
 use quorate_types::ReplicaIndex;
 
-/// The most connections that are not yet known to be a peer's. When one more comes, the oldest of the address that has
-/// most of them is closed: a peer is through within milliseconds, so strangers who only hold connections open keep nobody
-/// out, however fast they open new ones.
+/// The maximum number of unauthenticated connections. When another one arrives, the oldest connection from
+/// the IP address with the most connections is closed. A real peer authenticates within milliseconds, so an
+/// attacker that only holds connections open cannot lock peers out, no matter how fast it opens new ones.
 const HANDSHAKES: usize = 256;
 
-/// How long to wait when the system has no descriptor for a new connection.
+/// The backoff after `accept` fails because no file descriptor is available.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A connection that is not yet known to be a peer's.
+/// A connection that has not been authenticated yet.
 struct Handshake {
     from: IpAddr,
     task: AbortHandle,
     done: Arc<AtomicBool>,
 }
 
-/// Accepts connections until it is cancelled, and all connections with it.
+/// Accepts connections until it is cancelled. Cancelling it also closes all accepted connections.
 pub(super) async fn accept_all(
     shared: Arc<Shared>,
     listener: TcpListener,
@@ -79,7 +79,8 @@ pub(super) async fn accept_all(
     }
 }
 
-/// The place of the first connection from the address that has most of them; of several such, from the one that came first.
+/// Returns the index of the oldest connection from the address with the most connections. On a tie, the
+/// address that connected first is chosen.
 fn oldest_of_the_most(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
     let mut seen: BTreeMap<IpAddr, (usize, Reverse<usize>)> = BTreeMap::new();
     for (place, address) in from.enumerate() {
@@ -88,7 +89,7 @@ fn oldest_of_the_most(from: impl Iterator<Item = IpAddr>) -> Option<usize> {
     seen.into_values().max().map(|(_, Reverse(first))| first)
 }
 
-/// One accepted connection from its first byte to its last.
+/// Handles one accepted connection from the handshake until it closes.
 async fn receive(shared: Arc<Shared>, acceptor: TlsAcceptor, tcp: TcpStream, done: Arc<AtomicBool>) {
     let opened = timeout(HANDSHAKE_TIMEOUT, Connection::open(&shared, &acceptor, tcp)).await;
     done.store(true, Ordering::Relaxed);
@@ -112,7 +113,8 @@ struct Connection {
 }
 
 impl Connection {
-    /// A connection of a peer, and whether its hello is right; `None` if it only asked a question.
+    /// Performs the TLS handshake and the hello exchange. Returns the connection and the result of checking
+    /// the peer's hello, or `None` for a probe.
     async fn open(
         shared: &Shared,
         acceptor: &TlsAcceptor,
@@ -121,7 +123,7 @@ impl Connection {
         tcp.set_nodelay(true)?;
         let mut stream = acceptor.accept(tcp).await.map_err(LinkError::Handshake)?;
         let key = tls::peer_key(stream.get_ref().1.peer_certificates()).ok_or(LinkError::Closed)?;
-        // One without a place took part in an earlier epoch.
+        // A key that is not in the committee belongs to a member of an earlier epoch.
         let from = shared.committee.place_of(&key);
         let mut arriving = FrameReader::default();
         let greeted = match arriving.greeting(&mut stream).await {
@@ -131,7 +133,7 @@ impl Connection {
         };
         let process = greeted.as_ref().ok().filter(|theirs| theirs.hello == shared.hello);
         let met = process.and_then(|theirs| shared.peer(from?)?.meet(theirs.process));
-        // The answer comes in any case: the other side then knows what differs.
+        // Always reply, so that the remote side can see what differs.
         stream.write_all(&control(&Frame::Hello(shared.greeting(met)))).await?;
         stream.flush().await?;
         let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
@@ -147,7 +149,8 @@ impl Connection {
         Ok(Some((Self { from, stream, arriving }, greeted)))
     }
 
-    /// Serves as the newest connection of the peer, until it ends or a newer one comes; says why it ended.
+    /// Serves this connection as the peer's current one until it closes or a newer one replaces it. Returns
+    /// the reason it ended.
     async fn serve_until_replaced(&mut self, shared: &Shared, peer: &Peer) -> LinkError {
         let mut newest = {
             let mut status = lock(&peer.status);
@@ -169,7 +172,8 @@ impl Connection {
 
     async fn serve(&mut self, shared: &Shared, peer: &Peer) -> LinkError {
         loop {
-            // However slow the line is on which a large frame comes: whoever sends is not silent.
+            // The timeout applies to each read, so a large frame on a slow network does not time out while
+            // bytes keep arriving.
             let frame = match timeout(shared.times.silence, self.arriving.read(&mut self.stream)).await {
                 Ok(Ok(Some(frame))) => frame,
                 Ok(Ok(None)) => continue,

@@ -1,6 +1,7 @@
-//! The connection that a replica dials to one peer, to send on it. Rules TRANSPORT-1, TRANSPORT-3, TRANSPORT-5 and TRANSPORT-7.
+//! The outbound connection, which a replica dials to one peer and sends frames on. See rules TRANSPORT-1,
+//! TRANSPORT-3, TRANSPORT-5 and TRANSPORT-7.
 //!
-//! Invariant: frames are taken from the queue only while a connection stands, and are written in order.
+//! Invariant: frames are dequeued only while the connection is established, and are written in order.
 
 use bytes::Bytes;
 use std::{sync::Arc, time::Duration};
@@ -22,23 +23,23 @@ use super::{
 };
 use quorate_types::{ReplicaIndex, UnixMillis};
 
-/// The delay after a first failure: a peer that restarts is back soon.
+/// The initial reconnect backoff. It is short because a restarting peer is soon back up.
 const FIRST_DELAY: Duration = Duration::from_millis(50);
 
-/// The longest delay: a peer that returns after hours is met within seconds.
+/// The maximum reconnect backoff, so that a peer that was down for hours is reconnected within seconds.
 const LONGEST_DELAY: Duration = Duration::from_secs(2);
 
-/// How much is taken from the queue at once: some records of TLS, far below what delays a ping noticeably.
+/// The number of bytes dequeued per batch: several TLS records, but far too few to delay a ping noticeably.
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// Whom to dial.
+/// The peer to dial.
 pub(super) struct Target {
     pub(super) place: ReplicaIndex,
     pub(super) address: String,
     pub(super) connector: TlsConnector,
 }
 
-/// Dials one peer again and again until the links close.
+/// Keeps a connection to one peer open, redialling after each failure, until the links shut down.
 pub(super) async fn keep_connected(shared: Arc<Shared>, target: Target, mut closing: watch::Receiver<bool>) {
     let Some(peer) = shared.peer(target.place) else { return };
     let mut delay = FIRST_DELAY;
@@ -54,7 +55,8 @@ pub(super) async fn keep_connected(shared: Arc<Shared>, target: Target, mut clos
                 peer.connected((shared.now)(), other.is_some());
                 let began = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;
-                // A peer that keeps closing what it has just accepted is not dialled without pause.
+                // Reset the backoff only after a lasting connection, so that a peer that accepts and closes
+                // immediately is not redialled in a tight loop.
                 if began.elapsed() >= LONGEST_DELAY {
                     delay = FIRST_DELAY;
                 }
@@ -75,20 +77,21 @@ pub(super) async fn keep_connected(shared: Arc<Shared>, target: Target, mut clos
     }
 }
 
-/// Ends when the links close.
+/// Resolves when the links shut down.
 async fn closed(closing: &mut watch::Receiver<bool>) {
     drop(closing.wait_for(|closing| *closing).await);
 }
 
-/// Between half and all of the delay, so that a committee that restarts does not dial in step.
+/// Returns a random duration between 50% and 100% of `delay`, so that replicas that restart together do not
+/// dial in lockstep.
 fn jittered(delay: Duration) -> Duration {
-    // Without randomness the delay is merely not jittered.
+    // If no random number is available, use the full delay.
     let random = getrandom::u32().unwrap_or(u32::MAX);
     delay / 2 + (delay / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
 }
 
 struct Connection {
-    /// The process with this replica's key that the peer says it met last before.
+    /// The previous process that connected with this replica's key, as reported by the peer.
     met: Option<Process>,
     stream: BufWriter<TlsStream<TcpStream>>,
     arriving: FrameReader,
@@ -127,18 +130,18 @@ impl Connection {
         Ok(Self { met: theirs.met, stream, arriving, silence, ticks, pings, ping: None, next_ping: 1 })
     }
 
-    /// Sends what is queued until the connection ends; says why it did.
+    /// Sends queued frames until the connection ends, and returns the reason it ended.
     async fn serve(
         &mut self,
         shared: &Shared,
         peer: &Peer,
         closing: &mut watch::Receiver<bool>,
     ) -> LinkError {
-        // A connection that ended may have taken the notice that something waits.
+        // The previous connection may have consumed the notification for frames that are still queued.
         peer.waiting.notify_one();
         loop {
-            // In this order: a pong that came during a long write is read before its ping is judged, and what waits to be
-            // written keeps nothing else waiting.
+            // The order of the branches matters. A pong that arrived during a long write must be read before
+            // its ping is checked for a timeout, and queued writes must not starve the other branches.
             let step = tokio::select! {
                 biased;
                 frame = self.arriving.next(&mut self.stream) => match frame {
@@ -146,7 +149,7 @@ impl Connection {
                     Err(error) => Err(error),
                 },
                 () = closed(closing) => {
-                    // Best effort: the peer does without the rest.
+                    // Best effort: frames that cannot be sent in time are dropped.
                     let _ended = timeout(shared.times.flush, self.finish(peer)).await;
                     Err(LinkError::ShutDown)
                 }
@@ -211,7 +214,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Writes in pieces: however slow the line, each of them must be taken in time.
+    /// Writes `bytes` in chunks. The timeout applies to each chunk, so a slow network does not fail a large
+    /// write.
     async fn write(&mut self, bytes: &[u8]) -> Result<(), LinkError> {
         for piece in bytes.chunks(BUFFER_BYTES) {
             timeout(self.silence, self.stream.write_all(piece)).await.map_err(|_| LinkError::Silent)??;
@@ -228,8 +232,8 @@ impl Connection {
             self.write_batch(peer).await?;
         }
         self.stream.shutdown().await?;
-        // A socket that is closed with something unread resets the connection, and the peer loses what it has
-        // not read yet. So the end is the peer's.
+        // Closing a socket with unread data resets the connection, and the peer loses any data that it has
+        // not read yet. So wait for the peer to close first.
         while self.arriving.next(&mut self.stream).await.is_ok() {}
         Ok(())
     }

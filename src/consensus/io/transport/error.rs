@@ -1,30 +1,31 @@
-//! Why bytes are not a frame, and why a connection ended or did not come to be. It is shown in the status, and the link goes on.
+//! Frame decoding errors and connection errors. They are shown in the link status and do not stop the link
+//! from reconnecting.
 
 use std::io;
 
-/// Bytes that are not a frame.
+/// An error from decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// It is longer than any of its kind.
+    /// The frame exceeds the size limit for its kind.
     #[error("its length of {bytes} bytes is over the limit of {limit} for its kind")]
     TooLong {
-        /// What it claims.
+        /// The length declared in the frame header.
         bytes: usize,
-        /// The most that is allowed.
+        /// The maximum length for this kind of frame.
         limit: usize,
     },
-    /// There is no such kind.
+    /// The frame kind is unknown.
     #[error("its kind {0} is unknown")]
     Kind(u8),
-    /// Its body is none of its kind.
+    /// The body cannot be decoded as the declared kind.
     #[error("its body is malformed")]
     Body,
-    /// It is a frame that nobody sends at this point.
+    /// The frame kind is not allowed at this point in the protocol.
     #[error("its kind does not belong there")]
     Unexpected,
 }
 
-/// Why there is no connection.
+/// The reason a connection closed or could not be established.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
     #[error("cannot connect to {address}: {error}")]

@@ -1,7 +1,7 @@
-//! Frames: length (4 bytes, little-endian, of the body), kind (1 byte), body (TRANSPORT-4).
+//! The frame format: body length (4 bytes, little-endian), kind (1 byte), body (TRANSPORT-4).
 //!
-//! No connection here. Invariant: a body is never longer than its kind allows, and memory grows with
-//! the bytes that have arrived, not with those that are claimed.
+//! This module does not manage connections. Invariant: a body never exceeds the limit for its kind, and
+//! memory use grows with the bytes received, not with the declared length.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -14,17 +14,18 @@ use super::{
 };
 use quorate_types::{Committee, Digest, Epoch, UnixMillis};
 
-/// The most bytes of a frame that consensus sends: a block of the largest size with its certificates.
+/// The maximum size of a data frame: enough for the largest block and its certificates.
 pub const MAX_FRAME_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most bytes of what is told of an epoch's end: a root with the signatures of all owners, and two certificates of a hundred
+/// The maximum size of an epoch ending: enough for a root signed by all owners and two certificates from 100
 /// replicas.
 pub const MAX_ENDING_BYTES: usize = 256 * 1024;
 
-/// Bytes before a body.
+/// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 5;
 
-/// So many times what has arrived of a frame is reserved for the rest at most: one record of TLS vouches for a full batch.
+/// The maximum buffer space reserved for the rest of a frame, as a multiple of the bytes received so far.
+/// Receiving one TLS record is enough to reserve space for a full batch.
 const GROWTH: usize = 16;
 
 /// The version of this link protocol.
@@ -38,40 +39,42 @@ const ENDED: u8 = 4;
 
 const HELLO_BYTES: usize = 4 + 32 + 8 + PROCESS_BYTES + 1 + PROCESS_BYTES;
 
-/// Enough that two processes never have the same number by chance.
+/// The size of a process ID, large enough to rule out accidental collisions.
 const PROCESS_BYTES: usize = 16;
 const PROBE_PREFIX: &[u8] = b"\0probe\0\0";
 const PING_BYTES: usize = 8;
 const PONG_BYTES: usize = 8 + 8;
 
-/// What travels over a connection.
+/// A frame on a connection between two replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// Consensus's bytes.
+    /// An opaque payload from the consensus task.
     Data(Bytes),
-    /// The first frame of each side.
+    /// The first frame that each side sends.
     Hello(Greeting),
-    /// To be answered.
+    /// A liveness check, which the peer answers with a pong.
     Ping {
-        /// Returns in the answer.
+        /// The sequence number, which the pong echoes.
         number: u64,
     },
-    /// The answer.
+    /// The response to a ping.
     Pong {
-        /// The number of what is answered.
+        /// The sequence number of the ping being answered.
         number: u64,
-        /// The answerer's time.
+        /// The responder's wall-clock time.
         time: UnixMillis,
     },
-    /// How the other side's epoch ended.
+    /// The encoded ending of the recipient's epoch, sent by a peer in a later epoch.
     Ended(Bytes),
 }
 
 impl Frame {
-    /// Takes the first frame out of what has arrived; `None` while a part of it is missing.
+    /// Removes the first frame from `arrived` and decodes it. Returns `None` if the frame is still
+    /// incomplete.
     ///
     /// # Errors
-    /// [`FrameError`] when it begins with no frame; nothing after it can be read either.
+    /// Returns [`FrameError`] if the buffer does not start with a valid frame. The rest of the stream is then
+    /// unreadable too.
     pub fn take(arrived: &mut BytesMut) -> Result<Option<Self>, FrameError> {
         take(arrived).map(|taken| match taken {
             Taken::Frame(frame) => Some(frame),
@@ -79,14 +82,14 @@ impl Frame {
         })
     }
 
-    /// Its bytes on the wire.
+    /// Returns the frame's wire encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         control(self)
     }
 }
 
-/// What both sides must have in common.
+/// The protocol version, cluster and epoch, which must match on both sides of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Hello {
     version: u32,
@@ -95,13 +98,13 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// What members of this committee say.
+    /// Returns the hello that members of this committee send.
     #[must_use]
     pub const fn of(committee: &Committee) -> Self {
         Self::in_epoch(committee.cluster(), committee.epoch())
     }
 
-    /// What somebody says who is in this epoch of a cluster.
+    /// Returns the hello for the given cluster and epoch.
     pub(super) const fn in_epoch(cluster: Digest, epoch: Epoch) -> Self {
         Self { version: VERSION, cluster, epoch }
     }
@@ -110,51 +113,52 @@ impl Hello {
         self.epoch
     }
 
-    /// Whether it is of an earlier epoch, and all else is equal.
+    /// Returns whether this hello has an earlier epoch than `other` and is otherwise identical.
     pub(super) fn is_before(&self, other: &Self) -> bool {
         self.epoch < other.epoch && *self == Self { epoch: self.epoch, ..*other }
     }
 }
 
-/// A process, by a number that it draws when its links start. It proves nothing: it only tells two apart.
+/// A random ID that a process generates when its links start. It distinguishes two processes but does not
+/// authenticate them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Process([u8; PROCESS_BYTES]);
 
 impl Process {
-    /// Draws a number.
+    /// Generates a random process ID.
     pub(super) fn draw() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; PROCESS_BYTES];
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
     }
 
-    /// Draws the number of a connection that only asks a question. Peers of earlier releases remember it like any other, so it must be
-    /// recognisable when they return it.
+    /// Generates a process ID for a probe connection. Peers on earlier releases record it like any other ID,
+    /// so it must be recognisable when they send it back.
     pub(super) fn draw_probe() -> Result<Self, getrandom::Error> {
         let mut process = Self::draw()?;
         process.0[..PROBE_PREFIX.len()].copy_from_slice(PROBE_PREFIX);
         Ok(process)
     }
 
-    /// Rule TRANSPORT-9.
+    /// Returns whether this ID belongs to a probe connection (rule TRANSPORT-9).
     pub(super) fn is_probe(&self) -> bool {
         self.0.starts_with(PROBE_PREFIX)
     }
 
-    /// The process with this number in each byte.
+    /// Returns the process ID in which every byte is `number`.
     #[must_use]
     pub const fn numbered(number: u8) -> Self {
         Self([number; PROCESS_BYTES])
     }
 }
 
-/// What each side says first.
+/// The body of the hello frame, which each side sends first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Greeting {
-    /// What both sides must have in common.
+    /// The protocol version, cluster and epoch, which must match on both sides.
     pub hello: Hello,
-    /// Which process says so.
+    /// The sender's process ID.
     pub process: Process,
-    /// In an answer: the process with the other side's key that was met last before.
+    /// The previous process that connected with the dialler's key. Only the acceptor's response sets it.
     pub met: Option<Process>,
 }
 
@@ -164,12 +168,12 @@ impl fmt::Display for Hello {
     }
 }
 
-/// The header of a data frame.
+/// Returns the header of a data frame with this body.
 pub(super) fn data_header(body: &Bytes) -> [u8; HEADER_BYTES] {
     header(DATA, body.len())
 }
 
-/// The whole bytes of a frame that is not data.
+/// Encodes a whole frame, including its header. Intended for control frames, because it copies the body.
 pub(super) fn control(frame: &Frame) -> Vec<u8> {
     let (kind, body) = match frame {
         Frame::Data(body) => (DATA, body.to_vec()),
@@ -189,14 +193,15 @@ fn header(kind: u8, body_bytes: usize) -> [u8; HEADER_BYTES] {
     [a, b, c, d, kind]
 }
 
-/// The frames that arrive on a connection.
+/// A buffered decoder for the frames that arrive on one connection.
 #[derive(Debug, Default)]
 pub(super) struct FrameReader {
     buffer: BytesMut,
 }
 
 impl FrameReader {
-    /// The first frame. Nothing is read beyond the header of one that is not a hello: whoever has not greeted gets no memory.
+    /// Reads the first frame, which must be a hello. For any other kind only the header is read, so no memory
+    /// is allocated for a peer that has not sent its hello.
     pub(super) async fn greeting<R: AsyncRead + Unpin>(
         &mut self,
         stream: &mut R,
@@ -218,7 +223,7 @@ impl FrameReader {
         }
     }
 
-    /// The next frame. It can be cancelled: what has arrived stays.
+    /// Reads the next frame. This is cancel safe: bytes already received stay in the buffer.
     pub(super) async fn next<R: AsyncRead + Unpin>(&mut self, stream: &mut R) -> Result<Frame, LinkError> {
         loop {
             if let Some(frame) = self.read(stream).await? {
@@ -227,7 +232,8 @@ impl FrameReader {
         }
     }
 
-    /// The next frame, if all of it is there; otherwise waits for some more bytes of it. It can be cancelled, too.
+    /// Returns the next frame if it is fully buffered. Otherwise reads more bytes once and returns `None`.
+    /// This is cancel safe.
     pub(super) async fn read<R: AsyncRead + Unpin>(
         &mut self,
         stream: &mut R,
@@ -236,7 +242,8 @@ impl FrameReader {
             Taken::Frame(frame) => return Ok(Some(frame)),
             Taken::Missing(bytes) => bytes,
         };
-        // Growing copies what is there, so it happens seldom; and by what has arrived, not by what is claimed.
+        // Growing the buffer copies it, so grow rarely, and in proportion to the bytes received rather than
+        // the declared length.
         if self.buffer.capacity() - self.buffer.len() < missing.min(BUFFER_BYTES) {
             self.buffer.reserve(missing.clamp(BUFFER_BYTES, (GROWTH * self.buffer.len()).max(BUFFER_BYTES)));
         }
@@ -249,7 +256,7 @@ impl FrameReader {
 
 enum Taken {
     Frame(Frame),
-    /// At least so many more bytes are needed.
+    /// The frame is incomplete and needs at least this many more bytes.
     Missing(usize),
 }
 
@@ -275,7 +282,8 @@ fn take(buffer: &mut BytesMut) -> Result<Taken, FrameError> {
     buffer.advance(HEADER_BYTES);
     let body = buffer.split_to(bytes).freeze();
     if bytes > BUFFER_BYTES {
-        // Else what is left would keep the whole of a large frame in memory for as long as the connection stands.
+        // Copy the remainder. Otherwise it would keep the large frame's allocation alive for the lifetime of
+        // the connection.
         *buffer = BytesMut::from(&buffer[..]);
     }
     let frame = match kind {

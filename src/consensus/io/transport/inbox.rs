@@ -1,8 +1,9 @@
-//! What has arrived from all peers and waits for its one reader.
+//! The queues of frames received from all peers, drained by a single reader.
 //!
-//! The reader may name frames that pass the others of their peer, and have batches read by the task that receives them: peers' commands
-//! are then hashed side by side, and while the reader waits for its disk. Invariant: no peer has more than its bounds waiting, and each
-//! peer with something waiting is served once before any is served twice.
+//! The reader can mark frames that overtake others from the same peer. It can also have batches decoded by
+//! the task that receives them, so that commands from different peers are hashed in parallel, even while the
+//! reader waits for the disk. Invariant: each peer's queue stays within its limits, and peers with queued
+//! frames are served round-robin.
 
 use bytes::Bytes;
 use std::{
@@ -18,20 +19,21 @@ use tokio::{
 use quorate_consensus::{Command, weight};
 use quorate_types::{CommitteeSize, ReplicaIndex};
 
-/// The most frames of one peer that wait: as many as are verified within some ten milliseconds.
+/// The maximum number of queued incoming frames per peer: about as many as can be verified in a few tens of
+/// milliseconds.
 pub const INCOMING_FRAMES: usize = 1024;
 
-/// The most bytes of one peer that wait: two of the largest frames.
+/// The maximum number of queued incoming bytes per peer: two frames of the maximum size.
 pub const INCOMING_BYTES: usize = 32 * 1024 * 1024;
 
-/// A frame and who sent it.
+/// A received frame and its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inbound {
-    /// The sender's place, known from its key.
+    /// The sender's index in the committee, derived from its key.
     pub from: ReplicaIndex,
-    /// The bytes, unchecked.
+    /// The frame's body, not yet validated.
     pub frame: Bytes,
-    /// The commands in them, if they are a batch (see [`Inbox::read_batches`]).
+    /// The decoded commands, if the frame is a batch (see [`Inbox::read_batches`]).
     pub batch: Option<Vec<Command>>,
 }
 
@@ -41,28 +43,28 @@ impl Inbound {
     }
 }
 
-/// The reader's end. When it is dropped, all connections that receive are closed.
+/// The reader's end of the incoming queues. Dropping it closes all inbound connections.
 #[derive(Debug)]
 pub struct Inbox(Arc<Mailroom>);
 
-/// The connections' end: one queue per place.
+/// The connections' end of the incoming queues, with one queue per replica.
 #[derive(Debug)]
 pub(super) struct Mailroom {
     queues: Mutex<Queues>,
-    /// Something has arrived, or nothing will any more.
+    /// Notified when a frame arrives or the senders close.
     arrived: Notify,
-    /// Per place: there is room again.
+    /// One notifier per replica, signalled when its queue has free capacity again.
     room: Vec<Notify>,
 }
 
 #[derive(Debug)]
 struct Queues {
     peers: Vec<Queue>,
-    /// Which frames pass the others of their peer.
+    /// Returns whether a frame may overtake other frames from the same peer.
     passes: fn(&[u8]) -> bool,
-    /// The commands of a frame that is a batch.
+    /// Decodes the commands of a frame, if it is a batch.
     batch_in: fn(&Bytes) -> Option<Vec<Command>>,
-    /// The place that is served next.
+    /// The index of the peer to serve next.
     turn: usize,
     reader_is_gone: bool,
     senders_are_gone: bool,
@@ -70,16 +72,16 @@ struct Queues {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// They are taken before all others.
+    /// The priority frames, which are dequeued before all others.
     passing: VecDeque<Inbound>,
     others: VecDeque<Inbound>,
-    /// Of all of them.
+    /// The total size of the frames in both queues.
     bytes: usize,
-    /// Nothing is taken from it before.
+    /// The end of the peer's cooldown. Nothing is dequeued until then.
     rests_until: Option<Instant>,
 }
 
-/// Nobody reads any more.
+/// The error returned when the inbox has been dropped.
 #[derive(Debug)]
 pub(super) struct ReaderGone;
 
@@ -100,8 +102,8 @@ impl Inbox {
         (Self(Arc::clone(&mailroom)), mailroom)
     }
 
-    /// The next frame, from the peers in turn; `None` once the links are shut down and all was taken. It can be
-    /// cancelled without losing a frame.
+    /// Receives the next frame, serving peers round-robin. Returns `None` once the links are shut down and
+    /// all queues are drained. This is cancel safe.
     pub async fn recv(&mut self) -> Option<Inbound> {
         loop {
             if let Some(inbound) = self.try_recv() {
@@ -112,7 +114,7 @@ impl Inbox {
                 (queues.rest_ends(), queues.senders_are_gone)
             };
             match rest_ends {
-                // Whichever comes first, there may be something to take.
+                // Retry when the cooldown ends or a frame arrives, whichever happens first.
                 Some(end) => drop(timeout_at(end, self.0.arrived.notified()).await),
                 None if senders_are_gone => return None,
                 None => self.0.arrived.notified().await,
@@ -120,23 +122,23 @@ impl Inbox {
         }
     }
 
-    /// From now on, frames of which this holds pass the others of their peer: what is small need not wait for the reading
-    /// of what is large.
+    /// Sets the predicate that selects priority frames. They overtake other frames from the same peer, so
+    /// that small frames need not wait while large ones are processed.
     pub fn let_pass(&mut self, passes: fn(&[u8]) -> bool) {
         self.0.lock().passes = passes;
     }
 
-    /// From now on, frames come with the commands that this finds in them.
+    /// Sets the function that decodes the commands of each newly arriving frame into [`Inbound::batch`].
     pub fn read_batches(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
         self.0.lock().batch_in = batch_in;
     }
 
-    /// Takes nothing of a peer for so long.
+    /// Stops dequeuing frames from a peer for the given duration.
     pub fn rest(&mut self, from: ReplicaIndex, span: Duration) {
         self.0.lock().peers[from.as_usize()].rests_until = Some(Instant::now() + span);
     }
 
-    /// The next frame, if one is waiting.
+    /// Returns the next frame if one is ready, without waiting.
     pub fn try_recv(&mut self) -> Option<Inbound> {
         let inbound = self.0.lock().take()?;
         self.0.room[inbound.from.as_usize()].notify_one();
@@ -152,7 +154,7 @@ impl Drop for Inbox {
 }
 
 impl Mailroom {
-    /// Adds a frame of a peer, once there is room for it.
+    /// Queues a frame from a peer, waiting until that peer's queue has capacity.
     pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), ReaderGone> {
         let batch_in = self.lock().batch_in;
         let mut inbound = Some(Inbound { from, batch: batch_in(&frame), frame });
@@ -173,19 +175,19 @@ impl Mailroom {
         Ok(())
     }
 
-    /// Nothing will arrive any more.
+    /// Signals to the reader that no more frames will arrive.
     pub(super) fn close(&self) {
         self.lock().senders_are_gone = true;
         self.arrived.notify_one();
     }
 
-    /// How many frames of a peer wait.
+    /// Returns the number of queued frames from a peer.
     pub(super) fn waiting(&self, from: ReplicaIndex) -> usize {
         self.lock().peers[from.as_usize()].len()
     }
 
     fn lock(&self) -> MutexGuard<'_, Queues> {
-        // Every change under this lock is complete before anything can panic.
+        // Poisoning is harmless: every update under this lock completes before anything can panic.
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -206,7 +208,8 @@ impl Queues {
         None
     }
 
-    /// When the next queue with something waiting may be taken from again; `None` when there is none that rests.
+    /// Returns the earliest end of a cooldown among the non-empty queues, or `None` if none of them is
+    /// paused.
     fn rest_ends(&self) -> Option<Instant> {
         let waiting = self.peers.iter().filter(|queue| queue.len() > 0);
         waiting.filter_map(|queue| queue.rests_until).min()
@@ -214,7 +217,8 @@ impl Queues {
 }
 
 impl Queue {
-    /// Takes the frame if there is room; an empty queue has room for any.
+    /// Moves the frame into the queue if it fits, and returns whether it did. An empty queue accepts a frame
+    /// of any size.
     fn add(&mut self, inbound: &mut Option<Inbound>, passes: fn(&[u8]) -> bool) -> bool {
         let bytes = inbound.as_ref().map_or(0, Inbound::weight);
         let full = self.len() >= INCOMING_FRAMES || self.bytes + bytes > INCOMING_BYTES;

@@ -1,6 +1,6 @@
-//! Starting, using and ending the links of a replica.
+//! Starting, using and shutting down a replica's links.
 //!
-//! The connections themselves are in `dial` and `accept`. Invariant: every task of the links ends when
+//! The connections themselves are implemented in `dial` and `accept`. Invariant: all link tasks stop when
 //! [`Links`] is shut down or dropped.
 
 use bytes::Bytes;
@@ -23,65 +23,66 @@ use super::{
 };
 use quorate_types::{Committee, ReplicaIndex, SecretKey, UnixMillis};
 
-/// What the links of a replica need.
+/// The configuration of a replica's links.
 #[derive(Debug)]
 pub struct LinksConfig {
     /// The committee of the epoch.
     pub committee: Committee,
-    /// This replica's place.
+    /// This replica's index in the committee.
     pub me: ReplicaIndex,
     /// This replica's key.
     pub secret: SecretKey,
-    /// Where peers connect to.
+    /// The listener that accepts connections from peers.
     pub listener: TcpListener,
-    /// All replicas' addresses by place, as `host:port`, resolved at every connecting. The own one is not used.
+    /// The `host:port` address of every replica, by index. Names are resolved on each connection attempt.
+    /// This replica's own entry is unused.
     pub peers: Vec<String>,
-    /// What is known of earlier epochs, for peers who are still in one.
+    /// The data on earlier epochs, for peers that are still in one of them.
     pub past: Past,
-    /// The wall clock, for the difference to the peers' clocks and for the status.
+    /// The wall clock, used to measure clock offsets to peers and for timestamps in the status.
     pub now: fn() -> UnixMillis,
 }
 
-/// Why links cannot start.
+/// An error that prevents the links from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum LinksError {
-    /// The place and the key do not belong together.
+    /// This replica's key does not match the committee's key at its index.
     #[error("this replica's key is not the committee's key at place {me}")]
     NotMyPlace {
-        /// The place.
+        /// This replica's configured index.
         me: ReplicaIndex,
     },
-    /// There must be one address per replica.
+    /// The number of addresses differs from the number of replicas.
     #[error("{got} addresses were given for a committee of {replicas}")]
     Addresses {
         /// The committee's size.
         replicas: usize,
-        /// How many there were.
+        /// The number of addresses given.
         got: usize,
     },
-    /// No randomness for the number by which peers tell this process from others.
+    /// The random process ID could not be generated.
     #[error("the system gives no random numbers: {0}")]
     Random(String),
-    /// The TLS library refuses the configuration.
+    /// The TLS library rejected the configuration.
     #[error("TLS cannot be set up")]
     Tls(#[from] rustls::Error),
 }
 
-/// Why a frame was not queued.
+/// The reason a frame was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The place is this replica's own or outside the committee.
+    /// The destination index is this replica's own or is outside the committee.
     #[error("there is no peer at place {0}")]
     NoSuchPeer(ReplicaIndex),
-    /// No peer would take it.
+    /// The frame exceeds the size that peers accept.
     #[error("a frame of {bytes} bytes is over the limit of {MAX_FRAME_BYTES}")]
     TooLong {
-        /// Its size.
+        /// The frame's size in bytes.
         bytes: usize,
     },
 }
 
-/// The running links of a replica. Dropping them ends all connections at once.
+/// The running links of a replica. Dropping this value closes all connections immediately.
 #[derive(Debug)]
 pub struct Links {
     sender: LinkSender,
@@ -90,7 +91,7 @@ pub struct Links {
     dialling: JoinSet<()>,
 }
 
-/// Sends frames and tells the status. Clones use the same links.
+/// A handle for sending frames and reading the link status. Clones share the same links.
 #[derive(Clone, Debug)]
 pub struct LinkSender(Arc<Shared>);
 
@@ -98,7 +99,7 @@ impl Links {
     /// Starts dialling all peers and accepting their connections. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`LinksError`] when the configuration contradicts itself.
+    /// Returns [`LinksError`] if the configuration is inconsistent.
     pub fn start(config: LinksConfig) -> Result<(Self, Inbox), LinksError> {
         Self::start_with(config, Times::USUAL)
     }
@@ -148,31 +149,32 @@ impl Links {
         Ok((Self { sender, closing, accepting, dialling }, inbox))
     }
 
-    /// A handle to send with.
+    /// Returns a handle for sending frames.
     #[must_use]
     pub fn sender(&self) -> LinkSender {
         self.sender.clone()
     }
 
-    /// How this replica's epoch ended, as soon as anybody has said so: a peer of a later one, or who has this sender. It is not verified.
+    /// Returns the channel that holds the ending of this replica's epoch, once one is reported. A peer in a
+    /// later epoch can set it, and so can any holder of the returned sender. The value is not verified.
     #[must_use]
     pub fn later(&self) -> watch::Sender<Option<Bytes>> {
         self.sender.0.later.clone()
     }
 
-    /// Ends the links: nothing is accepted any more, and what is queued is sent where that is quick.
+    /// Shuts the links down: stops accepting connections and briefly tries to send the queued frames.
     pub async fn shutdown(mut self) {
         self.accepting.shutdown().await;
         self.closing.send_replace(true);
         let all_ended = async { while self.dialling.join_next().await.is_some() {} };
-        // Whoever has not taken the rest by then does without it.
+        // Frames that are still unsent after the timeout are dropped.
         let _late = timeout(self.sender.0.times.flush, all_ended).await;
         self.dialling.shutdown().await;
     }
 }
 
-/// Serves the endings of earlier epochs to their members and to those of `committee`, for a replica that has left (TRANSPORT-8).
-/// It returns only if it cannot start.
+/// Serves the endings of earlier epochs to their members and to the members of `committee` (TRANSPORT-8). A
+/// replica runs this after it has left the committee. It returns only if it cannot start.
 pub async fn serve_endings(
     committee: Committee,
     secret: &SecretKey,
@@ -186,7 +188,7 @@ pub async fn serve_endings(
         (Err(error), _) => return error.into(),
         (_, Err(error)) => return LinksError::Random(error.to_string()),
     };
-    // Without peers, no connection outlasts its handshake.
+    // There are no peers, so every connection closes after its handshake.
     let shared = Shared {
         hello: Hello::of(&committee),
         process,
@@ -209,27 +211,27 @@ impl Drop for Links {
 }
 
 impl LinkSender {
-    /// Queues a frame for a peer. It never waits; the oldest frame of a full queue is dropped.
+    /// Queues a frame for a peer. This never blocks: if the queue is full, its oldest frame is dropped.
     ///
     /// # Errors
-    /// [`SendError`] when it cannot ever be sent.
+    /// Returns [`SendError`] if the frame is too large or `to` is not a peer.
     pub fn send(&self, to: ReplicaIndex, frame: Bytes, class: Class) -> Result<(), SendError> {
         check_length(&frame)?;
         self.0.peer(to).ok_or(SendError::NoSuchPeer(to))?.queue(frame, class);
         Ok(())
     }
 
-    /// Queues a frame for all peers, who share its bytes.
+    /// Queues a frame for all peers without copying its bytes.
     ///
     /// # Errors
-    /// [`SendError::TooLong`].
+    /// Returns [`SendError::TooLong`] if the frame is too large.
     pub fn broadcast(&self, frame: &Bytes, class: Class) -> Result<(), SendError> {
         check_length(frame)?;
         self.0.peers.values().for_each(|peer| peer.queue(frame.clone(), class));
         Ok(())
     }
 
-    /// The state of all links.
+    /// Returns the status of all links.
     #[must_use]
     pub fn status(&self) -> LinksStatus {
         let (refused, last_refusal) = lock(&self.0.refused).clone();

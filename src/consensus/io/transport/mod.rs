@@ -1,37 +1,43 @@
 //! [I/O] The links between the replicas of a committee: TCP, mutual TLS 1.3 with raw public keys, bounded
-//! queues, reconnection.
+//! queues and reconnection.
 //!
-//! It carries opaque frames and knows no consensus message. It promises nothing: a frame may be lost with its
-//! connection or dropped from a full queue; consensus sends again what matters. Frames of one class from one
-//! peer arrive in order, none twice. Invariant: an [`Inbound`]'s `from` held, in a TLS handshake of this
-//! connection, the key that the committee lists at that place.
+//! The transport carries opaque frames and does not interpret consensus messages. Delivery is best effort: a
+//! frame may be lost with its connection or dropped from a full queue, and consensus resends what it needs.
+//! Frames of one class from one peer arrive in order and at most once. Invariant: the sender of an
+//! [`Inbound`] proved, in the TLS handshake of that connection, that it holds the committee's key at index
+//! `from`.
 //!
-//! - **TRANSPORT-1** *Two connections per pair.* A replica sends on the connection that it dials itself and receives on those
-//!   that it accepts; only pongs go the other way. Nobody has to agree on who dials. A newer accepted
-//!   connection of a peer replaces the older.
-//! - **TRANSPORT-2** *Who is there.* Each side shows its Ed25519 key (RFC 7250) and signs the handshake. The dialler accepts
-//!   only the key of the place it dials, the other side only keys of the committee. Nothing is resumed.
-//! - **TRANSPORT-3** *Hello.* Both sides then say protocol version, cluster and epoch; on a difference both close (but see
-//!   TRANSPORT-8). Each
-//!   also says which process it is, by a random number, and whoever accepts says which process with the dialler's key
-//!   it met last before. A process that comes back after another one with its key came shows that two hold the key at
-//!   once: a restart never comes back. Both sides see it; the dialler has only the other's word for it.
-//! - **TRANSPORT-4** *Frames* have a length and a kind, see `frame`. A claimed length is checked and then believed only as far
-//!   as bytes arrive. A malformed frame closes the connection and is counted.
-//! - **TRANSPORT-5** *Outgoing.* Per peer and [`Class`] a queue bounded in frames and bytes. When it is full, the
-//!   oldest frame is dropped and counted: of consensus messages the newest matter most. Before each batch the classes
-//!   are looked at anew, and a batch ends with its first large frame: what is small and waited for is behind one block
-//!   at most, the one that is being written.
-//! - **TRANSPORT-6** *Incoming.* Per peer a queue bounded in frames and bytes. When it is full, that peer's connection
-//!   is not read any more. [`Inbox::recv`] takes from the peers in turn: a flooding peer delays only itself. The reader
-//!   says which frames pass the others of their peer, and which are batches: those are read by the task that receives them.
-//! - **TRANSPORT-7** *Silence.* The dialler pings; the answer gives round-trip time and the difference of the clocks. A peer that
-//!   does not answer, or does not take what is written, for [`SILENCE`] is dialled anew, after a jittered delay
-//!   that doubles.
-//! - **TRANSPORT-8** *Epochs.* When only the epochs differ, whoever is ahead tells how the other one's epoch ended, and only then do they
-//!   close. Those who took part in an earlier epoch and do not any more are let in for that alone.
-//! - **TRANSPORT-9** *Probes.* A connection whose process number starts with `\0probe\0\0` only asks for the answers of TRANSPORT-3 and
-//!   TRANSPORT-8. It is not remembered, and replaces no connection.
+//! - **TRANSPORT-1** *Two connections per pair.* A replica sends on the connections that it dials and
+//!   receives on those that it accepts. Only pongs travel in the opposite direction. Replicas therefore need
+//!   not agree on which one dials. A newly accepted connection from a peer replaces the previous one.
+//! - **TRANSPORT-2** *Authentication.* Each side presents its Ed25519 key (RFC 7250) and signs the handshake.
+//!   The dialler accepts only the key of the replica that it dials. The acceptor accepts only committee keys.
+//!   TLS sessions are never resumed.
+//! - **TRANSPORT-3** *Hello.* Both sides then send their protocol version, cluster and epoch, and close the
+//!   connection if any differ (but see TRANSPORT-8). Each side also sends a random process ID. The acceptor
+//!   includes the ID of the last process that connected with the dialler's key. A restarted process gets a
+//!   new ID, so if an ID reappears after a different one, two processes hold the key at the same time. Both
+//!   sides detect this, but the dialler has to rely on the acceptor's report.
+//! - **TRANSPORT-4** *Frames* have a length and a kind; see `frame`. The declared length is checked against a
+//!   limit, and memory is allocated only as bytes arrive. A malformed frame closes the connection and is
+//!   counted.
+//! - **TRANSPORT-5** *Outgoing queues.* Each peer has one queue per [`Class`], bounded in frames and bytes.
+//!   When a queue is full, its oldest frame is dropped and counted, because the newest consensus messages
+//!   matter most. Class priorities are applied again for each batch, and a batch ends after its first large
+//!   frame. A small, high-priority frame therefore waits for at most one block: the one being written.
+//! - **TRANSPORT-6** *Incoming queues.* Each peer has one queue, bounded in frames and bytes. While it is
+//!   full, that peer's connection is not read. [`Inbox::recv`] serves peers round-robin, so a flooding peer
+//!   delays only itself. The consumer chooses which frames may overtake others from the same peer, and which
+//!   frames are batches. Batches are decoded by the task that receives them.
+//! - **TRANSPORT-7** *Liveness.* The dialler sends pings, and the pongs give the round-trip time and the
+//!   clock offset. If a peer does not respond, or does not accept written data, for [`SILENCE`], the dialler
+//!   reconnects with jittered exponential backoff.
+//! - **TRANSPORT-8** *Epochs.* If only the epochs differ, the side in the later epoch sends the ending of the
+//!   other side's epoch before the connection is closed. Former committee members are admitted only for this
+//!   purpose.
+//! - **TRANSPORT-9** *Probes.* A connection whose process ID starts with `\0probe\0\0` only requests the
+//!   responses of TRANSPORT-3 and TRANSPORT-8. Its ID is not recorded, and it does not replace an existing
+//!   connection.
 
 mod accept;
 mod dial;
@@ -58,23 +64,25 @@ pub use status::{LinkStatus, LinksStatus};
 
 use std::time::Duration;
 
-/// How long a peer may leave a ping unanswered, a write untaken or a connection unused. Longer than a pause of
-/// a loaded machine, shorter than an operator's patience.
+/// The timeout for an unanswered ping, a blocked write or an idle connection. It is long enough to tolerate a
+/// stall on a loaded machine, and short enough not to keep an operator waiting.
 pub const SILENCE: Duration = Duration::from_secs(10);
 
-/// How often the dialler pings. Often enough for a fresh difference of clocks in each window of 10 s.
+/// The interval between pings. It is short enough to give a fresh clock offset in every 10 s window.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a peer's next failure is kept from the log: a flapping or hostile peer does not fill it.
+/// The minimum interval between logged failures of one peer, so that a flapping or hostile peer cannot flood
+/// the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long connecting, TLS handshake and hello may take together.
+/// The total time allowed for connecting, the TLS handshake and the hello exchange.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a shutdown waits for what is queued.
+/// The maximum time that a shutdown waits for queued frames to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The times that tests change: they neither wait for a silence of real length nor lose on a slow machine.
+/// The link timings that tests override, so that they neither wait for the real idle timeout nor fail on a
+/// slow machine.
 #[derive(Clone, Copy, Debug)]
 struct Times {
     ping: Duration,
@@ -86,5 +94,5 @@ impl Times {
     const USUAL: Self = Self { ping: PING_INTERVAL, silence: SILENCE, flush: FLUSH_TIMEOUT };
 }
 
-/// Bytes that are read, and small frames that are written, at once: four TLS records.
+/// The buffer size for reads and for coalescing small writes: four TLS records.
 pub(crate) const BUFFER_BYTES: usize = 64 * 1024;

@@ -1,38 +1,40 @@
-//! What waits to be sent to one peer.
+//! The queues of frames waiting to be sent to one peer.
 //!
-//! No connection here. Invariant: no class ever holds more than its bounds; what goes to make room is the
-//! oldest, and is counted.
+//! This module does not manage connections. Invariant: no class exceeds its limits. When a queue overflows,
+//! its oldest frames are dropped and counted.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
 
 use super::frame::HEADER_BYTES;
 
-/// The most frames that wait for a peer, per class: some seconds of votes of the largest committee.
+/// The maximum number of queued outgoing frames per peer and class: a few seconds of votes in the largest
+/// committee.
 pub const OUTGOING_FRAMES: usize = 8192;
 
-/// The most bytes that wait for a peer, per class: four of the largest frames. Frames that go to all peers
-/// share their bytes.
+/// The maximum number of queued outgoing bytes per peer and class: four frames of the maximum size. Broadcast
+/// frames share one buffer across all peers.
 pub const OUTGOING_BYTES: usize = 64 * 1024 * 1024;
 
-/// What is sent first when both wait.
+/// The send priority of a frame, from highest to lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Endorsements: small, and certificates of plans wait for them. No block is before them but one that is being written.
+    /// Endorsements, which are small and which plan certificates depend on. They wait only for a block that
+    /// is already being written.
     Expedited,
-    /// Proposals, votes, timeouts, certificates: whatever views wait for.
+    /// Messages that a view needs to make progress: proposals, votes, timeouts and certificates.
     Urgent,
-    /// Answers to a replica that catches up, and all that may come a little later.
+    /// Responses to a replica that is catching up, and anything else that can tolerate a short delay.
     Bulk,
 }
 
-/// The queues to one peer.
+/// The outgoing queues for one peer, one per priority class.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     expedited: Lane,
     urgent: Lane,
     bulk: Lane,
-    /// Whether the last batch had no room for anything of the last class, though some waits.
+    /// Whether the previous batch filled up before any queued bulk frame could be added.
     bulk_is_next: bool,
 }
 
@@ -43,7 +45,7 @@ struct Lane {
 }
 
 impl Outbox {
-    /// Adds a frame; returns how many older ones were dropped for it.
+    /// Queues a frame and returns the number of older frames dropped to make space for it.
     pub(super) fn push(&mut self, frame: Bytes, class: Class) -> u64 {
         let lane = match class {
             Class::Expedited => &mut self.expedited,
@@ -60,9 +62,12 @@ impl Outbox {
         dropped
     }
 
-    /// The next frames to send, at least one if any waits: class by class until some `bytes` are together, so that what
-    /// is expedited meanwhile waits for one large frame at most. It leaves the others half of the batch, and the last class begins
-    /// one when it had no room in the one before, so that no class waits for ever.
+    /// Dequeues the next batch of about `bytes` bytes, in priority order. The batch has at least one frame if
+    /// any is queued.
+    ///
+    /// The size limit means that a newly queued expedited frame waits for at most one large frame. To prevent
+    /// starvation, expedited frames use only half of the batch, and a bulk frame goes ahead of the urgent
+    /// frames if none fit in the previous batch.
     pub(super) fn take(&mut self, bytes: usize) -> Vec<Bytes> {
         let mut batch = Vec::new();
         let mut room = bytes / 2;
@@ -98,7 +103,8 @@ impl Lane {
         Some(frame)
     }
 
-    /// Moves the oldest frame to a batch; says whether there was one. The last that finds room may need more than there is.
+    /// Moves the oldest frame to `batch` and returns whether there was one. The frame may be larger than the
+    /// remaining capacity.
     fn move_one(&mut self, batch: &mut Vec<Bytes>, room: &mut usize) -> bool {
         let Some(frame) = self.pop() else { return false };
         *room = room.saturating_sub(HEADER_BYTES + frame.len());
@@ -145,7 +151,8 @@ mod tests {
         assert_eq!(outbox.bytes(), 0);
     }
 
-    /// The classes of what is taken while each always has something waiting; frames of this size fill a batch or do not.
+    /// Returns the classes of the frames in each batch when no queue ever runs empty. `frame_bytes`
+    /// determines whether one frame fills a batch.
     fn taken(frame_bytes: usize, batches: usize) -> Vec<Vec<u8>> {
         let mut outbox = Outbox::default();
         let classes = [Class::Bulk, Class::Urgent, Class::Expedited];

@@ -1,7 +1,7 @@
-//! What replicas of different epochs tell each other (TRANSPORT-8): how the earlier one ended. It is opaque here, and whoever gets it
-//! verifies it.
+//! The exchange between replicas in different epochs (TRANSPORT-8): the replica in the later epoch sends the
+//! ending of the earlier one. The ending is opaque to this module, and the recipient verifies it.
 //!
-//! Invariant: nothing else passes between two epochs.
+//! Invariant: no other data is exchanged across epochs.
 
 use bytes::Bytes;
 use tokio::{
@@ -19,7 +19,7 @@ use super::{
 };
 use quorate_types::{Digest, Epoch, PublicKey, SecretKey};
 
-/// Why a peer did not say how an epoch ended.
+/// An error from querying a peer about an epoch.
 #[derive(Debug, thiserror::Error)]
 #[error("{address}: {error}")]
 pub struct AskError {
@@ -28,7 +28,8 @@ pub struct AskError {
 }
 
 impl Shared {
-    /// Whoever is ahead tells the other side how its epoch ended. Says what the difference was.
+    /// Handles a hello mismatch. If only the epochs differ, the side in the later epoch sends the ending of
+    /// the other side's epoch. Returns an error that describes the mismatch.
     pub(super) async fn bridge<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         theirs: Hello,
@@ -47,22 +48,24 @@ impl Shared {
     }
 }
 
-/// Best effort: the other side asks again.
+/// Sends an epoch ending. Errors are ignored, because the remote side retries.
 async fn tell<S: AsyncRead + AsyncWrite + Unpin>(ending: &Bytes, stream: &mut S, arriving: &mut FrameReader) {
     let told = async {
         stream.write_all(&control(&Frame::Ended(ending.clone()))).await?;
         stream.flush().await
     };
     if told.await.is_ok() {
-        // A socket that is closed with something unread resets the connection. So the end is the other side's.
+        // Closing a socket with unread data resets the connection, so wait for the remote side to close
+        // first.
         while arriving.next(stream).await.is_ok() {}
     }
 }
 
-/// Asks a replica how this epoch ended; `None` while it has not, as far as that one knows.
+/// Fetches the ending of an epoch from a peer. Returns `None` if the peer has not seen the epoch end.
 ///
 /// # Errors
-/// [`AskError`] when it does not answer, or does not know this key: its own epoch may be one without it.
+/// Returns [`AskError`] if the peer does not respond or rejects this key, which may not belong to the peer's
+/// own epoch.
 pub async fn ask_how_it_ended(
     cluster: Digest,
     epoch: Epoch,
@@ -72,10 +75,11 @@ pub async fn ask_how_it_ended(
     Ok(ask(Hello::in_epoch(cluster, epoch), secret, peer).await?.ending)
 }
 
-/// Asks a replica whether one with this key has run in this epoch. A replica remembers that only until its own restart.
+/// Asks a peer whether a replica with this key has connected to it in this epoch. The peer keeps this
+/// information only until it restarts.
 ///
 /// # Errors
-/// As [`ask_how_it_ended`].
+/// Returns the same errors as [`ask_how_it_ended`].
 pub async fn ask_whether_it_ran(
     cluster: Digest,
     epoch: Epoch,

@@ -1,6 +1,7 @@
-//! What the tasks of the links share: this process's own part, and what is known of each peer.
+//! The state shared by the link tasks: this process's identity and the state of each peer.
 //!
-//! It neither connects nor accepts. Invariant: a lock is held for a few assignments, never while anything waits.
+//! This module neither dials nor accepts connections. Invariant: locks are held only for a few assignments,
+//! and never across an `await`.
 
 use bytes::Bytes;
 use std::{
@@ -24,49 +25,49 @@ use quorate_types::{Committee, Epoch, PublicKey, ReplicaIndex, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::consensus::transport::shared";
 
-/// What a replica knows of earlier epochs.
+/// The endings and former members of earlier epochs.
 #[derive(Clone, Debug, Default)]
 pub struct Past {
-    /// How each of them ended.
+    /// The encoded ending of each earlier epoch.
     pub endings: BTreeMap<Epoch, Bytes>,
-    /// The keys of those who took part in them and do not in this one.
+    /// The keys of replicas that were members in an earlier epoch but are not in the current one.
     pub members: Vec<PublicKey>,
 }
 
-/// What all tasks of the links share.
+/// The state shared by all link tasks.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) committee: Committee,
     pub(super) hello: Hello,
-    /// This process.
+    /// This process's random ID.
     pub(super) process: Process,
     pub(super) now: fn() -> UnixMillis,
     pub(super) times: Times,
     pub(super) mailroom: Arc<Mailroom>,
     pub(super) peers: BTreeMap<ReplicaIndex, Peer>,
-    /// How many connections were refused, and why the last one.
+    /// The number of rejected connections, and the reason for the last rejection.
     pub(super) refused: Mutex<(u64, Option<String>)>,
     pub(super) past: Past,
-    /// How this replica's epoch ended, by a peer's word.
+    /// The ending of this replica's epoch, as reported by a peer. It is not verified.
     pub(super) later: watch::Sender<Option<Bytes>>,
 }
 
-/// One peer.
+/// The state of the link to one peer.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) outbox: Mutex<Outbox>,
-    /// Something waits in the outbox.
+    /// Notified when the outbox has frames to send.
     pub(super) waiting: Notify,
     pub(super) status: Mutex<LinkStatus>,
-    /// How many connections of the peer were accepted: only the newest is read.
+    /// The number of connections accepted from the peer. Only the newest one is read.
     pub(super) receiving: watch::Sender<u64>,
-    /// The failure that the log was told last, and when; `None` since a connection stands.
+    /// The last failure that was logged, and when. Reset to `None` when a connection is established.
     told: Mutex<Option<(String, Instant)>>,
-    /// The processes with its key that connected, the newest last.
+    /// The IDs of the processes that connected with the peer's key, newest last.
     met: Mutex<VecDeque<Process>>,
 }
 
-/// How many processes with one key are told apart: two suffice to see that there are two.
+/// The number of process IDs stored per peer. Two are enough to detect a duplicate key.
 const MET_PROCESSES: usize = 4;
 
 impl Shared {
@@ -74,7 +75,8 @@ impl Shared {
         self.peers.get(&place)
     }
 
-    /// What this process says first; in an answer with what was met last.
+    /// Returns this process's greeting. In a response, `met` is the previous process that connected with the
+    /// dialler's key.
     pub(super) const fn greeting(&self, met: Option<Process>) -> Greeting {
         Greeting { hello: self.hello, process: self.process, met }
     }
@@ -106,7 +108,7 @@ impl Peer {
         self.waiting.notify_one();
     }
 
-    /// Takes note of a process of the peer that connects (TRANSPORT-3); gives the one that was met last before.
+    /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3).
     pub(super) fn meet(&self, process: Process) -> Option<Process> {
         let (before, is_back) = {
             let mut met = lock(&self.met);
@@ -139,8 +141,9 @@ impl Peer {
         before
     }
 
-    /// Marks the connection to the peer as standing. It may say that it met another process with this replica's key
-    /// last, which counts when this one had connected before.
+    /// Marks the outbound connection as established. `met_another` is true if the peer last saw a different
+    /// process with this replica's key. That counts as a duplicate key only if this process has connected
+    /// before.
     pub(super) fn connected(&self, since: UnixMillis, met_another: bool) {
         let place = {
             let mut status = lock(&self.status);
@@ -152,7 +155,7 @@ impl Peer {
         tracing::info!(target: LOG_TARGET, peer = %place, "link: connected");
     }
 
-    /// Records why a connection ended. The log tells it once, not at every try.
+    /// Records why a connection ended. A repeated error is logged once, not on every retry.
     pub(super) fn record(&self, error: &LinkError) {
         let text = error.to_string();
         let place = {
@@ -172,7 +175,8 @@ impl Peer {
     }
 }
 
-/// No task panics while it holds one of these locks: each holds it for a few assignments.
+/// Locks the mutex and ignores poisoning. Tasks hold these locks only for a few assignments, which do not
+/// panic.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,72 +1,74 @@
-//! What the links tell about themselves.
+//! The status that the links report.
 //!
-//! Invariant: counters only rise while the links live; the rest is the newest known.
+//! Invariant: counters never decrease while the links are running. All other fields hold the latest value.
 
 use std::{collections::VecDeque, time::Duration};
 
 use quorate_types::{ReplicaIndex, UnixMillis};
 
-/// How many newest pings the round trip and the clocks' difference are taken from. The quickest of them was
-/// delayed least, so its estimate is the best.
+/// The number of recent pings used to estimate the round-trip time and the clock offset. The fastest one is
+/// used, because it had the least delay and gives the best estimate.
 const SAMPLES: usize = 8;
 
-/// All links of a replica.
+/// The status of all links of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinksStatus {
-    /// One per other replica, by place.
+    /// The status of the link to each peer, ordered by replica index.
     pub peers: Vec<LinkStatus>,
-    /// How many accepted connections ended before they were known to be a peer's.
+    /// The number of accepted connections that closed before they were authenticated as a peer's.
     pub refused: u64,
-    /// Why the last of them did.
+    /// The reason the last unauthenticated connection closed.
     pub last_refusal: Option<String>,
 }
 
-/// The link to one peer.
+/// The status of the link to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// The peer's place.
+    /// The peer's index in the committee.
     pub peer: ReplicaIndex,
-    /// Where it is dialled.
+    /// The address at which the peer is dialled.
     pub address: String,
-    /// Since when this replica can send to it.
+    /// When the current outbound connection was established, or `None` if there is none.
     pub sending_since: Option<UnixMillis>,
-    /// Since when it can send to this replica.
+    /// When the current inbound connection was established, or `None` if there is none.
     pub receiving_since: Option<UnixMillis>,
-    /// How often this replica has connected to it.
+    /// The number of times this replica has connected to the peer.
     pub connects: u64,
-    /// Frames that wait to be sent.
+    /// The number of frames waiting to be sent.
     pub queued_frames: usize,
-    /// Bytes that wait to be sent.
+    /// The number of bytes waiting to be sent.
     pub queued_bytes: usize,
     /// Frames dropped from full queues.
     pub dropped_frames: u64,
     /// Frames written to a connection.
     pub sent_frames: u64,
-    /// Their bytes.
+    /// The total size of the frames sent, in bytes.
     pub sent_bytes: u64,
-    /// Frames that arrived.
+    /// The number of frames received.
     pub received_frames: u64,
-    /// Their bytes.
+    /// The total size of the frames received, in bytes.
     pub received_bytes: u64,
-    /// Frames that have arrived and that nobody has taken yet.
+    /// The number of received frames still queued in the inbox.
     pub waiting_frames: usize,
-    /// Connections closed because of a frame that was refused.
+    /// The number of connections closed because of an invalid frame.
     pub bad_frames: u64,
-    /// Why the last connection in either direction ended or did not come to be.
+    /// The reason the last connection, in either direction, closed or could not be established.
     pub last_error: Option<String>,
-    /// How long a ping takes there and back.
+    /// The round-trip time of a ping.
     pub round_trip: Option<Duration>,
-    /// How often a process of the peer connected again after another one with the same key had: two hold its key.
+    /// The number of times a process reconnected after another process had connected with the same key. A
+    /// non-zero value means that two processes hold the peer's key.
     pub returned_processes: u64,
-    /// Whether the peer has said that another process with this replica's own key connected to it after this one had.
+    /// Whether the peer reported that another process connected with this replica's key after this process
+    /// did.
     pub says_key_in_use: bool,
-    /// How many milliseconds the peer's clock is ahead of this replica's; negative when it is behind. Right to
-    /// half a round trip.
+    /// The peer's clock offset from this replica's clock in milliseconds, positive if the peer is ahead. It
+    /// is accurate to within half the round-trip time.
     pub clock_ahead_ms: Option<i64>,
 }
 
 impl LinkStatus {
-    /// A link of which nothing is known yet.
+    /// Returns the initial status of a link that has not connected yet.
     #[must_use]
     pub fn new(peer: ReplicaIndex, address: &str) -> Self {
         Self {
@@ -93,7 +95,7 @@ impl LinkStatus {
     }
 }
 
-/// The newest pings of a connection.
+/// The most recent ping measurements of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Pings(VecDeque<Sample>);
 
@@ -104,7 +106,7 @@ struct Sample {
 }
 
 impl Pings {
-    /// Adds an answered ping: sent at `sent` by the own clock, answered at `answered` by the peer's.
+    /// Records an answered ping. `sent` is measured by the local clock and `answered` by the peer's clock.
     pub(super) fn add(&mut self, sent: UnixMillis, answered: UnixMillis, round_trip: Duration) {
         let half = i128::try_from(round_trip.as_millis() / 2).unwrap_or(i128::MAX);
         let ahead = i128::from(answered.as_millis()) - i128::from(sent.as_millis());
@@ -116,7 +118,7 @@ impl Pings {
         self.0.push_back(Sample { round_trip, clock_ahead_ms });
     }
 
-    /// The quickest ping's round trip and difference of clocks.
+    /// Returns the round-trip time and clock offset of the fastest ping.
     pub(super) fn best(&self) -> Option<(Duration, i64)> {
         let best = self.0.iter().min_by_key(|sample| sample.round_trip)?;
         Some((best.round_trip, best.clock_ahead_ms))

@@ -1,4 +1,4 @@
-//! The links on real sockets.
+//! Tests of the links over real sockets.
 
 use bytes::Bytes;
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
@@ -17,12 +17,12 @@ use super::{
 };
 use quorate_types::{Committee, Digest, Epoch, PublicKey, ReplicaIndex, SecretKey, UnixMillis};
 
-/// The clock of the tests stands still.
+/// Returns a fixed time, so the test clock never advances.
 fn now() -> UnixMillis {
     UnixMillis::new(1_000_000)
 }
 
-/// A clock 5 s ahead of it.
+/// Returns a fixed time 5 s ahead of `now`.
 fn ahead() -> UnixMillis {
     UnixMillis::new(1_005_000)
 }
@@ -40,13 +40,13 @@ fn committee(cluster: &str, epoch: u64, replicas: u16) -> Committee {
     Committee::new(Digest::of(cluster.as_bytes()), Epoch::new(epoch), keys).expect("the keys differ")
 }
 
-/// What a process of a committee of two says first.
+/// Returns the hello frame of a process in a two-replica committee.
 fn hello(process: u8) -> Frame {
     let (hello, process) = (Hello::of(&committee("c", 1, 2)), Process::numbered(process));
     Frame::Hello(Greeting { hello, process, met: None })
 }
 
-/// Listeners on free ports, and their addresses.
+/// Binds `count` listeners on free ports and returns them with their addresses.
 async fn listeners(count: u16) -> (Vec<Option<TcpListener>>, Vec<String>) {
     let mut listeners = Vec::new();
     let mut addresses = Vec::new();
@@ -117,7 +117,7 @@ impl Cluster {
     }
 }
 
-/// Whatever is waited for happens within this time or never.
+/// Awaits a future and panics if it takes longer than 30 s.
 async fn soon<T>(waiting: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(30), waiting).await.expect("it happens within the deadline")
 }
@@ -131,17 +131,17 @@ async fn until(condition: impl Fn() -> bool) {
     .await;
 }
 
-/// A connection made by hand, past TLS and before the hello.
+/// Opens a raw connection that has completed the TLS handshake but has not sent a hello.
 async fn connect(address: &str, as_secret: &SecretKey, to: u16) -> TlsStream<TcpStream> {
     let connector = tls::connector(as_secret, secret(to).public()).expect("TLS is set up");
     let tcp = TcpStream::connect(address).await.expect("somebody listens");
     connector.connect(tls::server_name(), tcp).await.expect("the server is who it should be")
 }
 
-/// Reads until the other side closes.
+/// Reads until the remote side closes the connection.
 async fn closed(stream: &mut TlsStream<TcpStream>) {
     let mut rest = Vec::new();
-    // Closed orderly or by an error: both are closed.
+    // A clean close and an error both count as closed.
     let _end = soon(stream.read_to_end(&mut rest)).await;
 }
 
@@ -216,7 +216,7 @@ async fn a_stranger_is_refused_in_the_handshake() {
     let mut cluster = Cluster::of(2).await;
     let stranger = SecretKey::from_seed(&[99; 32]);
     let mut stream = connect(&cluster.addresses[0], &stranger, 0).await;
-    // The stranger may have sent its hello before the refusal reaches it.
+    // The write may succeed, because the hello can be sent before the rejection arrives.
     let _sent = stream.write_all(&control(&hello(9))).await;
     closed(&mut stream).await;
     let sender = cluster.at(0).sender();
@@ -285,7 +285,7 @@ async fn whoever_is_ahead_tells_how_the_others_epoch_ended_also_those_who_left()
     assert_eq!(told, Some(ended.clone()));
     assert_eq!(*ahead.later().borrow(), None, "its own epoch goes on");
 
-    // The third has no place in the second epoch, and is told all the same.
+    // The third replica is not a member of epoch 2, but still receives the ending.
     let cluster = Digest::of(b"c");
     let ask = async |epoch, asking, replica: u16| {
         let peer = (secret(replica).public(), addresses[usize::from(replica)].as_str());
@@ -362,7 +362,7 @@ async fn a_newer_connection_of_a_peer_replaces_the_older() {
         let answer = soon(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
         let Frame::Hello(answer) = answer else { panic!("{answer:?}") };
         assert_eq!(answer.hello, Hello::of(&committee("c", 1, 2)));
-        // An answered ping says that the connection is being served.
+        // A pong shows that the connection is being served.
         stream.write_all(&control(&Frame::Ping { number: 5 })).await.expect("it is read");
         let answer = soon(FrameReader::default().next(&mut stream)).await.expect("a pong comes");
         assert_eq!(answer, Frame::Pong { number: 5, time: now() });
@@ -379,7 +379,7 @@ async fn a_process_that_comes_back_after_another_one_shows_that_two_hold_the_key
     let mut cluster = Cluster::of(2).await;
     cluster.replicas[1] = None;
     let sender = cluster.at(0).sender();
-    // Links that break and a restart are nothing; the second time that 7 comes after 8, both are alive.
+    // Reconnects and a restart (7, then 8) are normal. When 7 connects again after 8, both must be running.
     let mut before = None;
     for (process, returned) in [(7, 0), (7, 0), (8, 0), (8, 0), (7, 1), (7, 1), (8, 2)] {
         let mut stream = connect(&cluster.addresses[0], &secret(1), 0).await;
@@ -399,7 +399,7 @@ async fn a_second_process_with_the_same_key_is_told_of_to_both() {
     let mut cluster = Cluster::of(2).await;
     let (peer, first) = (cluster.at(0).sender(), cluster.at(1).sender());
     until(|| first.status().peers[0].connects > 0).await;
-    // A copy that nobody dials; it dials as the first one does.
+    // Start a second process with the same key. No peer dials it, but it dials out like the first.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let copy = Replica::start(committee("c", 1, 2), 1, listener, cluster.addresses.clone());
     let second = copy.sender();
@@ -441,11 +441,11 @@ async fn a_flood_of_one_peer_does_not_hide_another_ones_vote() {
     assert!(first.iter().any(|inbound| inbound.frame == "vote"), "{first:?}");
 }
 
-/// Times that make a silence short.
+/// Timings with a short idle timeout.
 const SHORT: Times =
     Times { ping: Duration::from_millis(20), silence: Duration::from_millis(200), ..Times::USUAL };
 
-/// Times in which a shutdown may take as long as the machine needs, with pongs on the way all the while.
+/// Timings that give a shutdown ample time on a slow machine, with pongs constantly in flight.
 const PATIENT: Times =
     Times { ping: Duration::from_millis(1), flush: Duration::from_secs(30), ..Times::USUAL };
 
@@ -635,7 +635,7 @@ async fn connections_that_never_speak_keep_no_peer_out() {
     assert_eq!(idle.len(), 300);
 }
 
-/// The shared parts are used from several threads.
+/// The handles must be `Send` and `Sync`, because several threads use them.
 #[test]
 fn handles_can_be_sent_between_threads() {
     fn check<T: Send + Sync>() {}

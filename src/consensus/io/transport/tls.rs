@@ -1,7 +1,9 @@
-//! TLS 1.3 with the replicas' own Ed25519 keys as raw public keys (RFC 7250), pinned to the committee (TRANSPORT-2).
+//! TLS 1.3 with the replicas' own Ed25519 keys as raw public keys (RFC 7250), pinned to the committee
+//! (TRANSPORT-2).
 //!
-//! No certificate, no authority, no resumption. Signatures are made and checked by [`quorate_types`], whose
-//! rule is strict. Invariant: a handshake succeeds only with a key that the committee lists.
+//! There are no certificates, certificate authorities or session resumption. Signatures are created and
+//! verified by [`quorate_types`], which uses strict verification. Invariant: a handshake succeeds only with a
+//! key that the committee lists.
 
 use std::sync::Arc;
 use tokio_rustls::{
@@ -26,10 +28,10 @@ use tokio_rustls::{
 
 use quorate_types::{PublicKey, SecretKey, Signature};
 
-/// The DER of an Ed25519 SubjectPublicKeyInfo (RFC 8410) up to the 32 bytes of the key.
+/// The DER prefix of an Ed25519 SubjectPublicKeyInfo (RFC 8410). The 32 key bytes follow it.
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// Accepts connections of these keys.
+/// Builds a TLS acceptor that admits only the keys in `peers`.
 pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsAcceptor, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
@@ -40,7 +42,7 @@ pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsA
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// Connects to this key.
+/// Builds a TLS connector that accepts only the key `peer`.
 pub(super) fn connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnector, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
@@ -52,12 +54,12 @@ pub(super) fn connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnec
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-/// The name that rustls wants and nobody looks at: keys say who a peer is.
+/// Returns a placeholder server name. rustls requires one, but peers are identified only by their keys.
 pub(super) fn server_name() -> ServerName<'static> {
     ServerName::try_from("replica").expect("it is a valid name")
 }
 
-/// The key that a finished handshake has proven.
+/// Returns the peer's public key from a completed handshake.
 pub(super) fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<PublicKey> {
     key_of(certificates?.first()?).ok()
 }
@@ -83,7 +85,7 @@ fn key_of(shown: &CertificateDer<'_>) -> Result<PublicKey, rustls::Error> {
         .ok_or_else(|| CertificateError::BadEncoding.into())
 }
 
-/// A replica's key as rustls asks for it.
+/// A replica's secret key, adapted to the signing traits of rustls.
 #[derive(Clone, Debug)]
 struct Key(SecretKey);
 
@@ -102,8 +104,8 @@ impl SigningKey for Key {
 }
 
 impl Signer for Key {
-    /// TLS 1.3 signs 64 spaces and a text of its own before the transcript's hash, so these bytes are never
-    /// those of a statement or a document.
+    /// Signs a handshake message. TLS 1.3 prefixes the transcript hash with 64 spaces and a context string,
+    /// so the signed bytes can never be mistaken for a consensus statement or a document.
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
         Ok(self.0.sign(message).as_bytes().to_vec())
     }
@@ -113,7 +115,7 @@ impl Signer for Key {
     }
 }
 
-/// The keys that are accepted.
+/// A certificate verifier that accepts only the listed keys.
 #[derive(Debug)]
 struct Pinned(Vec<PublicKey>);
 

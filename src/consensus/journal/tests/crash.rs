@@ -1,4 +1,4 @@
-//! The journal on a disk that crashes, rots and fills up.
+//! Tests of the journal on a disk that crashes, corrupts data and runs out of space.
 
 use super::{Entries, config, entry, open};
 use crate::journal::{
@@ -14,7 +14,8 @@ use quorate_types::Digest;
 const FIRST: &str = "0000000000000001.journal";
 const SECOND: &str = "0000000000000002.journal";
 
-/// A journal with these many entries; each `batch` of them is synced as one, the rest is not.
+/// Writes a journal with `entries` entries and syncs after every `batch` entries. The remainder stays
+/// unsynced.
 fn written(entries: usize, batch: usize, config: JournalConfig) -> (MemoryDisk, Entries) {
     let disk = MemoryDisk::default();
     let (mut journal, found, _) = open(disk.clone(), config).expect("an empty folder is a new journal");
@@ -248,8 +249,8 @@ fn a_missing_segment_is_refused() {
     assert_eq!(error, OpenError::Damaged { file: SECOND.to_owned(), offset: 0, damage });
 }
 
-/// Appends entries with a removal of old segments before every eighth; gives how many were durable and the lowest
-/// one that must still be there.
+/// Appends entries, and removes old segments before every eighth. Returns the number of durable entries and
+/// the lowest entry that must still exist.
 fn appended_and_removed(disk: &MemoryDisk) -> (usize, usize) {
     let (mut durable, mut kept) = (0, 1);
     let Ok((mut journal, ..)) = open(disk.clone(), config(400)) else { return (durable, kept) };
@@ -367,7 +368,7 @@ fn a_folder_that_was_used_and_holds_no_record_is_not_taken_for_a_first_start() {
         let after = disk.segments().iter().map(|name| disk.bytes(name)).collect::<Vec<_>>();
         assert_eq!(before, after, "{what}: the folder stays as it is");
     }
-    // A journal of an older program has no such mark, and gets one.
+    // A journal from an older release has no marker file. Opening creates it.
     disk.delete(BEGUN_FILE);
     let (_, found, _) = open(disk.clone(), config(SEGMENT_BYTES)).expect("the journal is sound");
     assert_eq!(found, entries);
@@ -464,8 +465,8 @@ fn an_entry_over_the_limit_is_refused_and_harms_nothing() {
 
 #[test]
 fn stored_bytes_that_look_like_records_prove_nothing() {
-    // A peer knows all but the salt. It has us store a later record of a journal like ours, with a head
-    // that says everything was durable, and then our write is torn.
+    // A peer has everything except the salt. It makes us store a later record from a similar journal, whose
+    // header claims that everything was durable. Then our write is torn.
     let forger = JournalConfig { salt: Salt::new([0; 16]), ..config(SEGMENT_BYTES) };
     let (forged, _) = written(9, 1, forger);
     let forged = forged.bytes(FIRST);

@@ -1,4 +1,4 @@
-//! The journal on real files.
+//! Tests of the journal on real files.
 
 use std::fs;
 

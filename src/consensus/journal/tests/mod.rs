@@ -1,4 +1,5 @@
-//! Tests of the journal: on a disk in memory that crashes as the rules of the trait allow, and on files.
+//! Tests of the journal on real files, and on an in-memory disk that simulates every crash that the `Disk`
+//! trait allows.
 
 mod crash;
 mod files;
@@ -14,7 +15,7 @@ pub(crate) fn config(segment_bytes: u64) -> JournalConfig {
     JournalConfig { identity, salt: Salt::new([7; 16]), segment_bytes }
 }
 
-/// Opens a journal and collects what it holds.
+/// Opens a journal and collects its entries.
 pub(super) fn open<D: Disk>(
     disk: D,
     config: JournalConfig,
@@ -25,7 +26,7 @@ pub(super) fn open<D: Disk>(
     Ok((journal, entries, recovery))
 }
 
-/// The entry number `index` of a test's log: sizes from 0 to some hundred bytes.
+/// Returns test entry number `index`, with a payload of up to 200 bytes.
 pub(super) fn entry(index: usize) -> (u8, Vec<u8>) {
     let byte = u8::try_from(index % 251).expect("the remainder is small");
     (byte, vec![byte; index * 37 % 200])

@@ -1,7 +1,7 @@
-//! A history that is being read back, entry by entry, in the order of writing.
+//! Replays a history entry by entry, in the order in which it was written.
 //!
-//! It reads nothing itself. Invariant: a base counts once its last piece was seen, and nothing before the first whole base
-//! counts where the first segments are gone.
+//! This module does no I/O. Invariants: a checkpoint record only counts once its last entry has been read. If
+//! the first segments were removed, everything before the first complete checkpoint record is ignored.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -19,55 +19,55 @@ use crate::{
 };
 use quorate_types::{Digest, ProofTree, leaf_hash};
 
-/// Why a journal is not a replica's history. The replica must not sign anything.
+/// The reason why a replica cannot be recovered from a journal. The replica must not sign anything.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The journal itself is unusable.
     #[error(transparent)]
     Journal(#[from] OpenError),
-    /// Its records contradict each other.
+    /// The journal's records contradict each other.
     #[error(transparent)]
     Records(#[from] RecoveryError),
-    /// An entry is of no known form.
+    /// An entry has an unknown kind or encoding.
     #[error("it holds an entry that this version does not know")]
     UnknownEntry,
-    /// Its first segments are gone, and nothing in it says what they held.
+    /// The first segments are missing, and no complete checkpoint record replaces them.
     #[error("it does not begin at the first block and holds no whole checkpoint to begin at")]
     NoBeginning,
-    /// A base cannot be read again.
+    /// A checkpoint record cannot be read back.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
 }
 
-/// Where a base lies.
+/// The location of a checkpoint record in the journal.
 #[derive(Debug)]
 pub(super) struct StoredBase {
     pub(super) segment: u64,
     pub(super) checkpoint: StableCheckpoint,
     pub(super) chunks: Vec<EntryLocation>,
-    /// For the chunks' proofs.
+    /// The Merkle tree from which the chunks' inclusion proofs are built.
     pub(super) proofs: ProofTree,
-    /// Whether a peer took chunks of it since the newest base was written.
+    /// Whether a peer has requested chunks of this snapshot since the newest checkpoint record was written.
     pub(super) is_sent: bool,
 }
 
-/// What was read so far.
+/// The state accumulated while a journal is replayed.
 pub(super) struct Reading {
     pub(super) recovery: Recovery,
     pub(super) archive: Archive,
     pub(super) bases: VecDeque<StoredBase>,
     pub(super) notes: Vec<EntryLocation>,
-    /// Whether the first segments are gone and no whole base was read yet.
+    /// Whether the first segments are missing and no complete checkpoint record has been read yet.
     pub(super) is_headless: bool,
-    /// Why the entries since the newest whole base are skipped.
+    /// The error that caused the entries after the newest complete checkpoint record to be skipped.
     pub(super) skipped_for: Option<RecoveryError>,
-    /// Whether the first segments are gone; `None` before the first entry.
+    /// Whether the first segments have been removed, or `None` before the first entry is read.
     is_shortened: Option<bool>,
     config: Config,
     base: Option<UnfinishedBase>,
 }
 
-/// A base whose end was not read yet.
+/// A checkpoint record whose last entry has not been read yet.
 struct UnfinishedBase {
     segment: u64,
     checkpoint: StableCheckpoint,
@@ -110,7 +110,8 @@ impl Reading {
                 let record = borsh::from_slice(entry.payload).map_err(|_| HistoryError::UnknownEntry)?;
                 self.archive.note(&record, entry.location);
                 match self.recovery.record(record) {
-                    // Earlier releases could name a block that only a removed segment held. A later base restates all that counts.
+                    // Earlier releases could refer to a block that only existed in a removed segment. A later
+                    // checkpoint record contains everything that is needed.
                     Err(missing @ RecoveryError::MissingBlock(_)) if self.is_shortened == Some(true) => {
                         let fresh = Self::new(self.config.clone());
                         *self = Self {
@@ -126,7 +127,7 @@ impl Reading {
             NOTE | RECORD => {}
             _ => return Err(HistoryError::UnknownEntry),
         }
-        // A base is written in one run: it will never be finished.
+        // A checkpoint record's entries are consecutive, so one that was interrupted will never be completed.
         self.base = None;
         Ok(())
     }
@@ -144,7 +145,7 @@ impl Reading {
             });
             return Ok(());
         }
-        // Its beginning may have been removed.
+        // The start of this checkpoint record may have been removed.
         let Some(base) = &mut self.base else { return Ok(()) };
         match piece {
             BasePiece::Begin(_) => {}

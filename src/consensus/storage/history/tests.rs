@@ -1,5 +1,4 @@
-//! A replica that is its own quorum, on a disk that crashes: what it writes, what is removed, and what it finds
-//! again.
+//! Tests of writing, pruning and recovery, using a single-replica committee on a disk that crashes.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -16,10 +15,10 @@ use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, Secr
 
 const INTERVAL: u64 = 4;
 
-/// So small that a base spans several segments.
+/// A segment size small enough that a checkpoint record spans several segments.
 const SEGMENT_BYTES: u64 = 2_000;
 
-/// How many of its newest notes the application restates at a checkpoint.
+/// How many of its newest notes the application keeps at a checkpoint.
 const RESTATED: usize = 3;
 
 fn config() -> Config {
@@ -34,13 +33,13 @@ fn config() -> Config {
     }
 }
 
-/// What anybody has seen of the replica, over all its restarts.
+/// The replica's externally visible behaviour, accumulated across restarts.
 #[derive(Debug, Default)]
 struct Seen {
     votes: BTreeMap<View, BlockId>,
     chain: BTreeMap<Height, BlockId>,
     states: BTreeMap<Height, SnapshotId>,
-    /// Disk operations during which a base was written and older ones were removed.
+    /// The ranges of disk operations that wrote a checkpoint record and removed older ones.
     bases: Vec<Range<usize>>,
 }
 
@@ -49,7 +48,7 @@ struct Replica {
     core: Core,
     history: History<MemoryDisk>,
     height: Height,
-    /// All commands so far.
+    /// The application state, which is the concatenation of all commands so far.
     state: Vec<u8>,
     notes: Vec<Vec<u8>>,
     owes_sync: bool,
@@ -171,7 +170,7 @@ fn note(height: u64) -> Vec<u8> {
     format!("note of {height}").into_bytes()
 }
 
-/// Runs a replica on the disk until it has committed so many commands more, or the disk fails.
+/// Runs a replica on the disk until it has committed the given commands or the disk fails.
 fn run(disk: &MemoryDisk, seen: &mut Seen, commands: Range<u64>) -> Result<Replica, Failed> {
     let mut replica = Replica::open(disk, seen).map_err(|_| Failed)?;
     replica.carry_out(seen)?;
@@ -187,7 +186,8 @@ fn a_crash_at_any_point_of_writing_a_base_and_removing_older_ones_loses_nothing(
     let replica = run(&MemoryDisk::default(), &mut whole, 0..24).expect("the disk works");
     assert!(replica.height >= Height::new(24) && whole.bases.len() >= 6, "{:?}", whole.bases);
     assert_eq!(replica.history.kept().bases, 2);
-    // The first base has nothing to remove, the second removes the beginning, the third an older base.
+    // The first checkpoint record removes nothing, the second removes the start of the journal, and the third
+    // removes an older checkpoint record.
     let points = whole.bases[..3].iter().flat_map(|base| base.start.saturating_sub(1)..base.end + 2);
     let mut refused_between = 0;
     for fails_after in points {
@@ -246,7 +246,7 @@ fn what_is_kept_does_not_grow_with_the_number_of_blocks() {
     let interval = usize::try_from(INTERVAL).expect("small");
     assert!(blocks <= 3 * interval && bases == 2, "{blocks} blocks, {bases} bases");
     assert!(notes <= RESTATED + 2 * interval, "{notes} notes");
-    // The state itself grows: some segments more for its chunks.
+    // The state itself grows, so its chunks need a few more segments.
     assert!(segments <= early.segments + 400 * 8 * 8 / 2_000 * 2, "{segments} after {}", early.segments);
     drop(replica);
     let mut replica = Replica::open(&disk, &mut seen).expect("the journal is sound");
@@ -314,7 +314,7 @@ fn the_state_of_a_base_is_given_again_and_what_was_named_above_it_is_forgotten()
     let mut replica = run(&disk, &mut seen, 0..20).expect("the disk works");
     let (height, state) =
         seen.states.last_key_value().map(|(height, state)| (*height, *state)).expect("some");
-    // A checkpoint above it, whose certificate is not here yet.
+    // Stage a later checkpoint that has no certificate yet.
     let above = Height::new(height.number() + INTERVAL);
     let named = Snapshot::of(b"named before").expect("small");
     replica.history.name_state(above, named, Vec::new());
@@ -415,7 +415,8 @@ fn a_replica_whose_old_segments_cannot_be_removed_goes_on_and_removes_them_later
     assert!(Replica::open(&disk, &mut seen).is_ok());
 }
 
-/// A checkpoint with its state that another replica gave, and what one that has signed nothing restates.
+/// Returns a checkpoint record from another replica, and the consensus state of a replica that has signed
+/// nothing.
 fn given() -> (Base, Restated) {
     let (disk, mut seen) = (MemoryDisk::default(), Seen::default());
     let replica = run(&disk, &mut seen, 0..30).expect("the disk works");
@@ -493,7 +494,7 @@ fn a_base_lowers_nothing_that_was_signed_and_a_later_record_stands_above_it() {
     assert_eq!(core.forgotten(), Some(later), "silence outlives a restart");
 }
 
-/// The record of it is removed with what is old: only the base still says so then.
+/// The `Forgotten` record is pruned with the old segments, so the checkpoint record must preserve it.
 #[test]
 fn a_base_keeps_that_the_journal_was_lost() {
     let disk = MemoryDisk::default();
@@ -545,7 +546,7 @@ fn a_note_that_came_after_two_states_were_named_stands_in_the_base_of_either() {
         history.note(&note(4)).expect("the disk works");
         let mut expected: Vec<_> = (0..=4).map(note).collect();
         if second_follows {
-            // As `stable` does for a certificate at that height.
+            // Do what `stable` does when a certificate for that height arrives.
             let named = history.named.pop_front().expect("it still waits");
             assert_eq!(history.write_base(given.checkpoint.clone(), &named, &restated), Ok(true));
             expected.drain(..2);
