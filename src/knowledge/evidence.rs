@@ -1,13 +1,21 @@
-//! Evidence, verified: what exact, signed bytes prove of the replica that signed them.
+//! Verifies evidence: signed bytes that prove that a replica broke the protocol.
 //!
-//! It restates what is contradictory from the signed bytes alone, without the code that made them, so that a fold,
-//! a command line and a stranger with the root judge alike. It punishes nobody. Invariant: a [`VerifiedEvidence`]
-//! cannot be made of what an honest replica with its journal signs, whatever others put together.
+//! The checks use only the signed bytes and share no code with the signer, so the fold, the CLI and any third
+//! party with the root reach the same verdict. This module applies no penalties. Invariant: no combination of
+//! statements signed by an honest replica with an intact journal yields a [`VerifiedEvidence`].
 //!
-//! An honest replica signs at most one vote, one proposal and one timeout for a view, in PBFT one vote of each kind for a height in a view, one checkpoint for a height, one
-//! report and one statement of conduct on a window, and one endorsement of a subject, and sends the stored bytes again after a restart; and it proposes only in its turn, on certificates
-//! that it verified and that enter the view. What evidence proves is that the *key* signed otherwise: a replica that lies, a key that is
-//! used twice, or a journal that was lost or rolled back.
+//! An honest replica signs at most:
+//!
+//! - one vote, one proposal and one timeout per view (in PBFT, one vote of each kind per height and view),
+//! - one checkpoint per height,
+//! - one report and one conduct statement per window,
+//! - one endorsement per subject.
+//!
+//! After a restart it resends the stored bytes. It proposes only as leader, and only with verified
+//! certificates that justify entering the view.
+//!
+//! Evidence proves that the *key* broke one of these rules. The cause may be a malicious replica, a key used
+//! by two processes, or a journal that was lost or rolled back.
 
 use base64::Engine as _;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -22,22 +30,23 @@ use quorate_types::{
     from_strict_json, statement_bytes,
 };
 
-/// The document's type, which it names itself.
+/// The value of the `type` field in an evidence document.
 pub const EVIDENCE_TYPE: &str = "application/vnd.quorate.evidence.v1+json";
 
-/// The most bytes that a statement may have: a report that names all the sources that it may has some 700.
+/// The maximum size of a signed statement, in bytes. A report header that names the maximum number of sources
+/// has about 700.
 const MAX_STATEMENT_BYTES: usize = 768;
 
-/// The most bytes that a document may have: its certificates in base64, and the rest.
+/// The maximum size of an evidence document, in bytes: its base64-encoded certificates plus the other fields.
 pub const MAX_EVIDENCE_DOCUMENT_BYTES: usize = MAX_CERTIFICATES_BYTES / 3 * 4 + 8 * 1024;
 
-/// How many proofs of one kind are kept for each replica: the first proves what the others would, and a replica that
-/// breaks a rule in every view fills neither the log nor the state.
+/// The number of proofs of each kind that are kept per replica. More would prove nothing new, and the limit
+/// stops a replica that breaks a rule in every view from filling the log or the state.
 pub const MAX_PROOFS: usize = 4;
 
 const NO_PROTOCOL: u8 = 0;
 
-/// The kinds of offences.
+/// The kind of offence that evidence proves.
 #[derive(
     Clone,
     Copy,
@@ -56,65 +65,67 @@ const NO_PROTOCOL: u8 = 0;
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum EvidenceKind {
-    /// Two votes in one view, for different blocks or heights.
+    /// Two votes in the same view for different blocks or heights.
     DoubleVote,
-    /// Two proposals for one view.
+    /// Two different proposals for the same view.
     DoubleProposal,
-    /// Two timeouts of one view, with different highest certificates.
+    /// Two timeouts for the same view with different highest certificates.
     DoubleTimeout,
-    /// Two reports on one window: of telemetry, or of conduct.
+    /// Two different telemetry reports, or two different conduct statements, for the same window.
     DoubleReport,
-    /// Two endorsements of one subject, a plan or an advice of one control cycle or a head of one number.
+    /// Two different endorsements of the same subject: a plan or advice in one control cycle, or a head with
+    /// one number.
     DoubleEndorsement,
-    /// A proposal on a certificate that does not verify, out of turn, or without a certificate that enters its view.
+    /// A proposal that has an invalid certificate, comes from a replica that is not the leader, or lacks a
+    /// certificate that justifies its view.
     InvalidCertificate,
-    /// Two checkpoints for one height.
+    /// Two different checkpoints for the same height.
     DoubleCheckpoint,
 }
 
 impl EvidenceKind {
-    /// Its name in JSON, as a label and in Postgres.
+    /// Returns the name used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// What the statements are about, of which there may be one.
+/// The subject of a statement. An honest replica signs at most one statement of each kind per subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Slot {
-    /// A view.
+    /// A consensus view.
     View(View),
-    /// A window.
+    /// A telemetry window.
     Window(WindowIndex),
     /// A target's plan in a control cycle.
     Plan {
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: u64,
-        /// The target.
+        /// The target of the plan.
         target: String,
     },
     /// A shard's head.
     Head {
-        /// Its number.
+        /// The head's sequence number.
         number: u64,
-        /// The shard.
+        /// The shard that the head belongs to.
         shard: String,
     },
-    /// A height.
+    /// A block height.
     Height(Height),
     /// A policy's advice in a control cycle.
     Advice {
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: u64,
-        /// The policy.
+        /// The policy that gave the advice.
         policy: String,
     },
-    /// A height in a view, of which each has a vote of its own in PBFT.
+    /// A height within a view. PBFT votes separately on each height.
     HeightInView {
-        /// The view.
+        /// The consensus view.
         view: View,
-        /// The height.
+        /// The block height.
         height: Height,
     },
 }
@@ -135,7 +146,7 @@ impl fmt::Display for Slot {
     }
 }
 
-/// Evidence that proves what it says, under one committee.
+/// Evidence that has been verified against one committee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedEvidence {
     evidence: Evidence,
@@ -147,52 +158,53 @@ pub struct VerifiedEvidence {
     keyid: KeyId,
 }
 
-/// Why evidence proves nothing.
+/// The reason that evidence failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvidenceError {
-    /// A part of it is larger than any may be.
+    /// A part of the evidence exceeds its size limit.
     #[error("{what} has {got} bytes; at most {most} are allowed")]
     TooLarge {
-        /// Which part.
+        /// A description of the part that is too large.
         what: &'static str,
-        /// Its size.
+        /// The actual size in bytes.
         got: usize,
-        /// The limit.
+        /// The maximum size in bytes.
         most: usize,
     },
-    /// The document is not of the form that this version writes.
+    /// The document does not have the format that this version writes.
     #[error("the document is malformed: {0}")]
     Malformed(String),
     /// The offender is not in the committee.
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
-    /// A statement's bytes are not a statement of a known kind.
+    /// A statement's bytes cannot be decoded as any known kind of statement.
     #[error("a statement's bytes are none that a replica signs")]
     NoStatement,
-    /// A statement is of another cluster, epoch or protocol.
+    /// A statement belongs to a different cluster, epoch or protocol.
     #[error("a statement is of another cluster, epoch or protocol than the root's committee")]
     Elsewhere,
     /// A signature does not verify.
     #[error("a signature of {0} does not verify")]
     BadSignature(ReplicaIndex),
-    /// The statements do not contradict each other: they are equal, about different things, or may both be signed.
+    /// The statements do not contradict each other: they are equal, have different subjects, or may both be
+    /// signed.
     #[error("the statements do not contradict each other")]
     NoContradiction,
-    /// The statements are not in the order of their bytes.
+    /// The two statements are not sorted by their bytes.
     #[error("the statements are not in the order of their bytes")]
     OutOfOrder,
-    /// The certificates are not those that the proposal's signature covers.
+    /// The certificates differ from those that the proposal's signature covers.
     #[error("the certificates are not those that were signed")]
     OtherCertificates,
-    /// The proposal's certificates verify.
+    /// The proposal's certificates are valid, so there is no offence.
     #[error("the certificates verify, so nothing is wrong with the proposal")]
     CertificatesVerify,
-    /// The document names another offence, replica or committee than its statements prove.
+    /// The offence, replica or committee named in the document differs from what its statements prove.
     #[error("the document says {claimed:?}, and its statements say {proven:?}")]
     OtherClaim {
-        /// What stands in the document.
+        /// The claim made in the document.
         claimed: String,
-        /// What the statements say.
+        /// The claim that the statements prove.
         proven: String,
     },
 }
@@ -201,16 +213,19 @@ impl VerifiedEvidence {
     /// Verifies evidence against the committee of its epoch.
     ///
     /// # Errors
-    /// [`EvidenceError`] says what is missing to a proof.
+    /// Returns an [`EvidenceError`] if the evidence does not prove an offence.
     pub fn verify(evidence: Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
         Self::verify_at(evidence, None, committee)
     }
 
-    /// Verifies evidence; of a proposal's certificates it looks only at the signature at this place, if one is given. So whoever
-    /// accuses has found the false one, and evidence that proves nothing costs no more than two signatures.
+    /// Verifies evidence. If `place` is given, it checks only the signature at that index in a proposal's
+    /// certificates.
+    ///
+    /// The accuser must then locate the invalid signature, so bogus evidence costs at most two signature
+    /// checks.
     ///
     /// # Errors
-    /// As [`Self::verify`].
+    /// The same as [`Self::verify`].
     pub fn verify_at(
         evidence: Evidence,
         place: Option<u16>,
@@ -242,55 +257,55 @@ impl VerifiedEvidence {
         })
     }
 
-    /// What it proves.
+    /// Returns the offender, the kind of offence and the subject that the evidence proves.
     #[must_use]
     pub fn claim(&self) -> EvidenceClaim {
         EvidenceClaim { offender: self.offender(), kind: self.kind, slot: self.slot.clone() }
     }
 
-    /// The evidence.
+    /// Returns the underlying evidence.
     #[must_use]
     pub const fn evidence(&self) -> &Evidence {
         &self.evidence
     }
 
-    /// What kind of offence it proves.
+    /// Returns the kind of offence.
     #[must_use]
     pub const fn kind(&self) -> EvidenceKind {
         self.kind
     }
 
-    /// What the offence is about.
+    /// Returns the subject of the offending statements.
     #[must_use]
     pub const fn slot(&self) -> &Slot {
         &self.slot
     }
 
-    /// Whose key signed.
+    /// Returns the replica whose key signed the statements.
     #[must_use]
     pub const fn offender(&self) -> ReplicaIndex {
         self.evidence.offender()
     }
 
-    /// The identifier of that key.
+    /// Returns the ID of the offender's key.
     #[must_use]
     pub const fn keyid(&self) -> KeyId {
         self.keyid
     }
 
-    /// The epoch of the committee.
+    /// Returns the epoch in which the offence occurred.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// SHA-256 of the evidence's canonical bytes: its name.
+    /// Returns the SHA-256 digest of the canonical encoding, which identifies the evidence.
     #[must_use]
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// The document, as compact JSON.
+    /// Serializes the evidence document as compact JSON.
     ///
     /// # Panics
     /// Never: strings and integers are valid JSON.
@@ -299,10 +314,11 @@ impl VerifiedEvidence {
         serde_json::to_vec(&self.document()).expect("strings and integers are valid JSON")
     }
 
-    /// Reads a document and verifies it against the committee.
+    /// Parses an evidence document and verifies it against the committee.
     ///
     /// # Errors
-    /// [`EvidenceError`]; also when it claims anything else than its statements prove.
+    /// Returns an [`EvidenceError`] if the document is invalid, or if its claim differs from what its
+    /// statements prove.
     pub fn from_json(bytes: &[u8], committee: &Committee) -> Result<Self, EvidenceError> {
         limit("the document", bytes.len(), MAX_EVIDENCE_DOCUMENT_BYTES)?;
         let malformed = |error: StrictJsonError| EvidenceError::Malformed(error.to_string());
@@ -338,7 +354,8 @@ impl VerifiedEvidence {
     }
 }
 
-/// What leaves the quorum: the exact bytes in base64, and beside them what they prove, for people.
+/// The exported form of evidence: the exact signed bytes in base64, with a readable summary of what they
+/// prove.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -353,7 +370,7 @@ pub struct EvidenceDocument {
     about: String,
     digest: Digest,
     statements: Vec<SignedText>,
-    /// Empty unless one statement is a proposal on certificates.
+    /// The proposal's certificates in base64. Empty unless the evidence is a single proposal.
     certificates: String,
 }
 
@@ -381,7 +398,7 @@ impl SignedText {
 }
 
 impl EvidenceDocument {
-    /// The evidence in it, not yet verified.
+    /// Decodes the evidence in the document without verifying it.
     fn evidence(&self) -> Result<Evidence, EvidenceError> {
         let offender = self.replica;
         let certificates = decode("certificates", &self.certificates)?;
@@ -398,7 +415,7 @@ impl EvidenceDocument {
         }
     }
 
-    /// What it says of itself, in words.
+    /// Describes what the document claims to prove.
     fn claim(&self) -> String {
         let Self { document_type, cluster, epoch, replica, keyid, kind, about, digest, .. } = self;
         let kind = kind.as_str();
@@ -408,22 +425,23 @@ impl EvidenceDocument {
     }
 }
 
-/// What evidence says that it proves, read from its form alone: no signature and no certificate was looked at.
+/// The offence that evidence claims to prove. It is read from the statements without verifying any signature
+/// or certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvidenceClaim {
-    /// Whose key is said to have signed.
+    /// The replica whose key allegedly signed the statements.
     pub offender: ReplicaIndex,
-    /// What it is said to have done.
+    /// The alleged kind of offence.
     pub kind: EvidenceKind,
-    /// What the offence is said to be about.
+    /// The subject of the statements.
     pub slot: Slot,
 }
 
 impl EvidenceClaim {
-    /// Reads the claim: cheap, and right if the evidence verifies.
+    /// Extracts the claim from evidence. This is cheap, and the result is correct if the evidence verifies.
     ///
     /// # Errors
-    /// [`EvidenceError`] when it is not of the form that any evidence has.
+    /// Returns an [`EvidenceError`] if the evidence is not well-formed.
     pub fn of(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
         let offender = evidence.offender();
         let (kind, slot) = match evidence {
@@ -437,7 +455,7 @@ impl EvidenceClaim {
                     });
                 }
                 let claimed = said(first, offender, committee)?;
-                // The bytes differ, so what is equal here is signed twice with different words.
+                // The bytes differ, so two statements of the same kind and subject contradict each other.
                 let are_of_a_kind = statement_in(first)?.kind == statement_in(second)?.kind;
                 if !are_of_a_kind || claimed != said(second, offender, committee)? {
                     return Err(EvidenceError::NoContradiction);
@@ -454,7 +472,8 @@ impl EvidenceClaim {
     }
 }
 
-/// Whether the reports in it are such as replicas sign under these rules: to the programs of earlier ones others are not reports.
+/// Returns whether every report in the evidence is valid under these rules. Programs that support only older
+/// rules cannot decode newer reports.
 #[must_use]
 pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
     let Evidence::Contradiction { statements, .. } = evidence else { return true };
@@ -467,8 +486,9 @@ pub fn is_known_to(evidence: &Evidence, rules: Rules) -> bool {
     })
 }
 
-/// Whether the signer of a proposal had the right to it if its certificates verify: it leads the view, and they enter that (HS-B2).
-/// Other evidence holds no proposal that could lack the right.
+/// Returns whether the signer was entitled to make the proposal, assuming that its certificates are valid. It
+/// must be the view's leader, and the certificates must justify entering the view (HS-B2). Returns `true` for
+/// other kinds of evidence.
 #[must_use]
 pub fn is_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     let Evidence::InvalidCertificate { offender, proposal, certificates } = evidence else { return true };
@@ -485,7 +505,7 @@ pub fn is_entitled(evidence: &Evidence, committee: &Committee) -> bool {
     committee.size().leader(view) == *offender && (precedes(justify.view) || entry.is_some_and(enters_by))
 }
 
-/// What a statement is one of, by its bytes.
+/// Decodes a statement, and returns its subject and the offence that signing two such statements would be.
 fn said(
     signed: &SignedStatement,
     offender: ReplicaIndex,
@@ -501,11 +521,12 @@ fn said(
         StatementKind::Checkpoint => (EvidenceKind::DoubleCheckpoint, consensus),
         StatementKind::Report | StatementKind::Conduct => (EvidenceKind::DoubleReport, NO_PROTOCOL),
         StatementKind::Endorsement => (EvidenceKind::DoubleEndorsement, NO_PROTOCOL),
-        // A replica says the time as often as it likes.
+        // A replica may sign any number of ticks.
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
     if is_of_pbft(statement.kind) && committee.protocol() != Protocol::Pbft {
-        // Earlier programs do not know these, and a committee of another protocol may still run some.
+        // Older programs cannot decode PBFT statements, and may still be running in a committee that uses
+        // another protocol.
         return Err(EvidenceError::NoStatement);
     }
     if statement.domain != committee.domain(protocol) {
@@ -536,7 +557,7 @@ fn said(
     Ok((kind, slot))
 }
 
-/// Whether only replicas that agree by PBFT sign such a statement.
+/// Returns whether this kind of statement is used only by PBFT.
 const fn is_of_pbft(kind: StatementKind) -> bool {
     matches!(
         kind,
@@ -544,13 +565,13 @@ const fn is_of_pbft(kind: StatementKind) -> bool {
     )
 }
 
-/// The statement, once size and form are as they must be.
+/// Checks the size of a signed statement and decodes it.
 fn statement_in(signed: &SignedStatement) -> Result<Statement<'_>, EvidenceError> {
     limit("a statement", signed.bytes.len(), MAX_STATEMENT_BYTES)?;
     Statement::read(&signed.bytes).ok_or(EvidenceError::NoStatement)
 }
 
-/// The view of a proposal whose statement covers these certificates.
+/// Checks that a proposal's signed statement covers these certificates, and returns the proposal's view.
 fn proposed_on(
     signed: &SignedStatement,
     certificates: &[u8],
@@ -567,7 +588,8 @@ fn proposed_on(
     Ok(proposal.view)
 }
 
-/// Whether one of a proposal's certificates does not verify, by the signature at this place or by all.
+/// Succeeds if one of a proposal's certificates is invalid. Checks only the signature at index `place` if it
+/// is given, and otherwise all signatures.
 fn check_invalid(
     certificates: &[u8],
     place: Option<u16>,
@@ -582,8 +604,11 @@ fn check_invalid(
     Ok(())
 }
 
-/// The place of the first signature that does not verify in a proposal's certificates, among all different ones in the order of
-/// their signers; 0 when the certificates are wrong whatever was signed. `None` when the evidence is of another kind, or proves nothing.
+/// Returns the index of the first invalid signature in a proposal's certificates, counting distinct
+/// signatures in signer order.
+///
+/// Returns 0 if the certificates are invalid regardless of their signatures. Returns `None` if the evidence
+/// is of another kind or proves nothing.
 #[must_use]
 pub fn false_signature(evidence: &Evidence, committee: &Committee) -> Option<u16> {
     let Evidence::InvalidCertificate { certificates, .. } = evidence else { return None };
@@ -592,8 +617,11 @@ pub fn false_signature(evidence: &Evidence, committee: &Committee) -> Option<u16
     u16::try_from(place).ok()
 }
 
-/// All signatures that must verify in a proposal's certificates, each once: the highest certificate that a timeout certificate
-/// proves is mostly the justification itself. `None` when the certificates are wrong whatever was signed.
+/// Returns the distinct signatures to verify in a proposal's certificates, or `None` if the certificates are
+/// invalid regardless of their signatures.
+///
+/// Duplicates are common, because the highest certificate in a timeout certificate is usually the proposal's
+/// justification too.
 fn signatures_in(
     certificates: &[u8],
     committee: &Committee,
@@ -606,7 +634,7 @@ fn signatures_in(
     }))
 }
 
-/// What a certificate says that a replica signed.
+/// An unverified signature from a certificate, with its signer and the bytes that it should cover.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Signed {
     signer: ReplicaIndex,
@@ -694,7 +722,7 @@ impl Endorsement {
     }
 }
 
-/// A quorum certificate, restated.
+/// A quorum certificate, decoded independently of the consensus crate.
 #[derive(BorshDeserialize)]
 struct Quorum {
     view: View,
@@ -704,14 +732,16 @@ struct Quorum {
 }
 
 impl Quorum {
-    /// What must verify; `None` when it is wrong whatever was signed.
+    /// Returns the signatures to verify, or `None` if the certificate is invalid regardless of its
+    /// signatures.
     fn signatures(&self, committee: &Committee) -> Option<BTreeSet<Signed>> {
         let Self { view, height, block, signatures } = self;
         if *view == View::ZERO {
             let epoch = ("quorate genesis", committee.cluster(), committee.epoch());
             let genesis = match committee.origin() {
                 Some(origin) => (origin.begins_at(), Digest::of_value(&(epoch, origin))),
-                // Whoever has only the root of a later epoch cannot tell its genesis, and accuses nobody by it.
+                // The genesis block of a later epoch cannot be derived from its root alone, so accept any
+                // block rather than accuse the proposer.
                 None if committee.epoch() > Epoch::new(1) => (*height, *block),
                 None => (Height::ZERO, Digest::of_value(&epoch)),
             };
@@ -728,7 +758,7 @@ impl Quorum {
     }
 }
 
-/// A timeout certificate, restated.
+/// A timeout certificate, decoded independently of the consensus crate.
 #[derive(BorshDeserialize)]
 struct TimeoutQuorum {
     view: View,
@@ -737,7 +767,7 @@ struct TimeoutQuorum {
 }
 
 impl TimeoutQuorum {
-    /// As [`Quorum::signatures`].
+    /// Returns the signatures to verify, like [`Quorum::signatures`].
     fn signatures(&self, committee: &Committee) -> Option<BTreeSet<Signed>> {
         let Self { view, timeouts, high_qc } = self;
         let highest = timeouts.iter().map(|(_, high_qc_view, _)| *high_qc_view).max();
@@ -753,7 +783,7 @@ impl TimeoutQuorum {
     }
 }
 
-/// Whether these are a quorum of distinct members, in ascending order.
+/// Returns whether the signers are a quorum of distinct committee members, in ascending order.
 fn is_quorum(committee: &Committee, signers: impl Iterator<Item = ReplicaIndex>) -> bool {
     let signers: Vec<ReplicaIndex> = signers.collect();
     let size = committee.size();
@@ -767,7 +797,7 @@ fn consensus_statement(committee: &Committee, kind: StatementKind, body: &impl B
     statement_bytes(kind, &committee.consensus_domain(), &body)
 }
 
-/// Reads a whole body: neither less nor more.
+/// Decodes a statement body, and rejects missing or trailing bytes.
 fn read<T: BorshDeserialize>(body: &[u8]) -> Result<T, EvidenceError> {
     borsh::from_slice(body).map_err(|_| EvidenceError::NoStatement)
 }

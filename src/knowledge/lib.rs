@@ -1,6 +1,8 @@
-//! The knowledge base: the [`fold`], which builds the replicated state from committed commands, and the types it reads and writes.
+//! The knowledge base: the [`fold`], which builds the replicated state from committed commands, and the types
+//! that it reads and writes.
 //!
-//! Equal logs give equal state. `quorate-store` copies that state to Postgres, and the fold never reads it back.
+//! The same log always produces the same state. `quorate-store` copies that state to Postgres, and the fold
+//! never reads it back.
 
 pub mod conduct;
 pub mod evidence;

@@ -1,8 +1,8 @@
-//! An operator's request: a signed command that stops or resumes targets, binds agents' keys to them, approves a plan, or
-//! asks for other policies.
+//! Operator requests: signed commands that stop or resume targets, bind agent keys to targets, approve plans
+//! or change policies.
 //!
-//! Whether the operator may ask for that is the fold's to say (rules O and G of [`fold`](crate::fold)). Invariant: a
-//! [`VerifiedOperatorRequest`] carries exactly one signature, by the operator that it names.
+//! The fold decides whether the operator is authorized (rules O and G of [`fold`](crate::fold)). Invariant: a
+//! [`VerifiedOperatorRequest`] has exactly one signature, from the operator that it names.
 
 pub mod policy_list;
 pub mod source_owners;
@@ -32,120 +32,123 @@ use quorate_types::{
     Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, TargetId, UnixMillis, from_strict_json, pae,
 };
 
-/// The DSSE type of an operator's request.
+/// The DSSE payload type of an operator request.
 pub const OPERATOR_REQUEST_TYPE: &str = "application/vnd.quorate.operator-request.v1+json";
 
-/// The largest envelope of a request that changes targets, since rules 2: some 9,000 of them with names of 30 characters. It fits
-/// into one command.
+/// The maximum envelope size, in bytes, of a request that changes targets (since rules 2). This allows about
+/// 9,000 targets with 30-character names and still fits into one command.
 pub const MAX_TARGET_CHANGE_BYTES: usize = 2_900_000;
 
-/// A request's body.
+/// The signed body of an operator request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OperatorRequest {
-    /// The format's version: 1.
+    /// The format version, always 1.
     pub v: u32,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: Digest,
-    /// The epoch whose root names the operator.
+    /// The epoch whose root lists the operator.
     pub epoch: Epoch,
-    /// Above that of every earlier request signed with the same key.
+    /// A counter that must be greater than that of every earlier request signed with the same key.
     pub counter: u64,
-    /// Refused once agreed time is later: what somebody held back does not wait for its day.
+    /// The agreed time after which the request is refused. This prevents a withheld request from being
+    /// submitted much later.
     pub expires_at: UnixMillis,
-    /// What is asked for.
+    /// The requested action.
     pub request: OperatorAction,
 }
 
-/// What an operator asks for.
+/// An action that an operator requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "OperatorRequest"))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum OperatorAction {
-    /// Agents apply nothing new to these targets.
+    /// Stop agents from applying new plans to these targets.
     Stop {
-        /// Which.
+        /// The targets to stop.
         targets: Selection,
-        /// Whether the newest plan waits or is withdrawn.
+        /// Whether the newest plan is put on hold or withdrawn.
         mode: StopMode,
     },
-    /// The operator's stops of these targets end; all stops, if the operator acts for the target's owner. Those that
-    /// it has not seen stay.
+    /// Lift this operator's stops on these targets, or all stops if the operator acts for the target's owner.
+    /// Stops that are not covered by `seen` remain.
     Resume {
-        /// Which.
+        /// The targets to resume.
         targets: Selection,
-        /// Of each operator whose stops are meant, the counter of its newest stop that the signer has seen.
+        /// For each operator whose stops are lifted, the counter of that operator's latest stop that the
+        /// signer has seen.
         seen: BTreeMap<KeyId, u64>,
     },
-    /// Receipts by this key count for the target.
+    /// Authorize an agent key to sign receipts for the target.
     BindAgent {
-        /// Which target.
+        /// The target to bind the key to.
         target: TargetId,
-        /// The agent's raw public key, 64 lower-case hexadecimal characters.
+        /// The agent's raw public key, as 64 lower-case hexadecimal characters.
         ed25519: Digest,
-        /// The bound key whose place it takes, if any.
+        /// The bound key that the new key replaces, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replaces: Option<KeyId>,
     },
-    /// Receipts by this key count no more.
+    /// Stop accepting receipts for the target from an agent key.
     UnbindAgent {
-        /// Which target.
+        /// The target to unbind the key from.
         target: TargetId,
-        /// The bound key.
+        /// The ID of the key to unbind.
         keyid: KeyId,
     },
-    /// For all these targets or for none, one key is bound and another is not; needs rules 2.
+    /// Bind one agent key and unbind another on several targets, atomically. Requires rules 2.
     ChangeAgents {
-        /// At least one, sorted by name.
+        /// The targets to change, sorted by name. Must not be empty.
         targets: BTreeSet<TargetId>,
-        /// The raw public key to bind where it is not bound.
+        /// The raw public key to bind to each target that does not have it yet.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         bind: Option<Digest>,
-        /// The key to unbind where it is bound.
+        /// The ID of the key to unbind from each target that has it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unbind: Option<KeyId>,
     },
-    /// Other policies take the place of those in force, once operators of enough owners want the same ones.
+    /// Replace the current policies, once operators of enough owners have signed the same change.
     ChangePolicies {
-        /// The digest of the policies that the signer saw in force.
+        /// The digest of the current policies, as seen by the signer.
         in_force: Digest,
-        /// The policies wanted.
+        /// The requested policies.
         policies: PolicyList,
-        /// The targets that are to be others, too; needs rules 2.
+        /// An accompanying change to the targets. Requires rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         targets: Option<TargetChange>,
-        /// The sources that are to have other owners; needs rules 2.
+        /// An accompanying change to the owners of sources. Requires rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sources: Option<Box<SourceChange>>,
-        /// The times that are to be others; needs rules 2.
+        /// An accompanying change to the timing parameters. Requires rules 2.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         times: Option<Box<TimesChange>>,
     },
-    /// The operator's signature for other policies counts no more.
+    /// Withdraw this operator's signature from a pending policy change.
     WithdrawPolicies {},
-    /// Agents may apply the target's newest plan, as far as this operator is asked.
+    /// Add this operator's approval to the target's newest plan.
     Approve {
-        /// Which target.
+        /// The plan's target.
         target: TargetId,
-        /// SHA-256 of the plan's body.
+        /// The SHA-256 digest of the plan's body.
         plan: Digest,
     },
-    /// The target's newest plan, which waits for approvals, is withdrawn.
+    /// Reject the target's newest plan, which is awaiting approval.
     Reject {
-        /// Which target.
+        /// The plan's target.
         target: TargetId,
-        /// SHA-256 of the plan's body.
+        /// The SHA-256 digest of the plan's body.
         plan: Digest,
     },
-    /// Something is to be done about replicas, once operators of enough owners want the same; needs rules 2.
+    /// Vote for an action on replicas. It takes effect once operators of enough owners have signed the same
+    /// motion. Requires rules 2.
     Conduct {
-        /// What.
+        /// The action to vote for.
         motion: Motion,
     },
 }
 
 impl OperatorAction {
-    /// The name of its kind in JSON, in the store and as a label.
+    /// Returns the name of the variant, as used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -163,39 +166,39 @@ impl OperatorAction {
     }
 }
 
-/// Which targets a stop or a resume is about.
+/// The targets that a stop or resume request applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(untagged)]
 pub enum Selection {
-    /// Every target that the request can be about, written `"all"`.
+    /// Every target that the request can apply to, written as `"all"`.
     All(All),
-    /// These, at least one, sorted by name.
+    /// A non-empty list of targets, sorted by name.
     These(BTreeSet<TargetId>),
 }
 
-/// The one word for every target.
+/// The keyword `"all"`, which selects every target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum All {
-    /// Every one.
+    /// Every target.
     All,
 }
 
-/// How far a stop goes.
+/// What a stop does with the target's newest plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum StopMode {
-    /// Agents apply nothing new and keep what is applied.
+    /// Agents apply no new plans and keep the changes already applied.
     Hold,
     /// The newest plan is withdrawn as well.
     Revoked,
 }
 
 impl StopMode {
-    /// The mode of a head's line.
+    /// Returns the corresponding mode for the target's entry in a head.
     #[must_use]
     pub const fn mode(self) -> Mode {
         match self {
@@ -206,7 +209,7 @@ impl StopMode {
 }
 
 impl OperatorRequest {
-    /// The bytes that the operator signs.
+    /// Returns the bytes that the operator signs.
     ///
     /// # Panics
     /// Never: the fields are integers and strings.
@@ -215,7 +218,7 @@ impl OperatorRequest {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
     }
 
-    /// The request in its envelope, signed.
+    /// Signs the request and returns the envelope.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = self.to_bytes();
@@ -224,7 +227,7 @@ impl OperatorRequest {
     }
 }
 
-/// A request whose operator's signature has been checked. Its only constructor verifies.
+/// An operator request with a verified signature. It can only be constructed by verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedOperatorRequest {
     request: OperatorRequest,
@@ -233,42 +236,42 @@ pub struct VerifiedOperatorRequest {
     envelope: Envelope,
 }
 
-/// Why a request is refused before anybody looks at what it asks for.
+/// The reason that an operator request failed verification, before its action was considered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorRequestError {
-    /// The envelope is refused: its size, form, type or signature.
+    /// The envelope has an invalid size, format, payload type or signature.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// More than one operator signed.
+    /// More than one operator signed the request.
     #[error("{0} operators signed; a request carries the signature of exactly one")]
     Signatures(usize),
-    /// The operator signed bytes that are not a request.
+    /// The signed body is not a valid request.
     #[error("the body is malformed: {0}")]
     Body(String),
-    /// It belongs to another cluster.
+    /// The request belongs to a different cluster.
     #[error("the request belongs to cluster {got}, not to {expected}")]
     WrongCluster {
-        /// The cluster in the body.
+        /// The cluster named in the request.
         got: Digest,
-        /// This cluster.
+        /// The ID of this cluster.
         expected: Digest,
     },
-    /// It belongs to another epoch.
+    /// The request belongs to a different epoch.
     #[error("the request belongs to epoch {got}, not to {expected}: sign it again with the newest root")]
     WrongEpoch {
-        /// The epoch in the body.
+        /// The epoch named in the request.
         got: Epoch,
-        /// This epoch.
+        /// The current epoch.
         expected: Epoch,
     },
 }
 
 impl VerifiedOperatorRequest {
-    /// Verifies an envelope's JSON: size, form, type, one operator's signature, then the body, its cluster and
-    /// its epoch.
+    /// Parses and verifies a JSON envelope. It checks the size, format, payload type and the single operator
+    /// signature, then the body with its cluster and epoch.
     ///
     /// # Errors
-    /// [`OperatorRequestError`] says which check failed.
+    /// Returns an [`OperatorRequestError`] for the first check that fails.
     pub fn verify(
         envelope_bytes: &[u8],
         operators: &Operators,
@@ -278,10 +281,11 @@ impl VerifiedOperatorRequest {
         Self::verify_envelope(Envelope::from_json(envelope_bytes)?, operators, cluster, epoch)
     }
 
-    /// As [`Self::verify`], in a cluster with these rules: since rules 2 a change of targets may be larger than other documents.
+    /// Verifies a request like [`Self::verify`], using the size limits of these rules. Since rules 2, a
+    /// request that changes targets may be larger than other documents.
     ///
     /// # Errors
-    /// [`OperatorRequestError`] says which check failed.
+    /// Returns an [`OperatorRequestError`] for the first check that fails.
     pub fn verify_under(
         rules: Rules,
         bytes: &[u8],
@@ -327,25 +331,25 @@ impl VerifiedOperatorRequest {
         Ok(Self { request, digest: Digest::of(&signed.body), operator: operator.clone(), envelope })
     }
 
-    /// What the operator signed.
+    /// Returns the signed request.
     #[must_use]
     pub const fn request(&self) -> &OperatorRequest {
         &self.request
     }
 
-    /// SHA-256 of the body: the name under which the request is asked after.
+    /// Returns the SHA-256 digest of the body, which clients use to look up the request.
     #[must_use]
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Who signed it.
+    /// Returns the operator who signed the request.
     #[must_use]
     pub const fn operator(&self) -> &Operator {
         &self.operator
     }
 
-    /// The envelope it came in.
+    /// Returns the signed envelope.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
@@ -467,7 +471,7 @@ mod tests {
         }
     }
 
-    /// It has seen the stops of ana and bea.
+    /// Builds a resume action that lists the stops by ana and bea.
     fn resume() -> OperatorAction {
         let seen =
             operator_keys().into_iter().zip([7, u64::MAX]).map(|(key, counter)| (key.public().id(), counter));

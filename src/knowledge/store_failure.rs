@@ -4,47 +4,47 @@
 
 use strum::{IntoStaticStr, VariantArray};
 
-/// What is wrong with a database.
+/// The kind of database failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum StoreTrouble {
-    /// Nobody listens, or the connection broke.
+    /// The server is not accepting connections, or the connection broke.
     Unreachable,
-    /// It is there and does not answer in time.
+    /// The server did not respond in time.
     Timeout,
-    /// Somebody else holds a lock that a block needs.
+    /// Another session holds a lock that is needed to store a block.
     Locked,
-    /// It has no room on its disk.
+    /// The server's disk is full.
     DiskFull,
-    /// It has no connection or memory left.
+    /// The server is out of connections or memory.
     Overloaded,
-    /// It is starting, stopping, or a standby.
+    /// The server is starting, shutting down or a read-only standby.
     NotWriting,
-    /// It refuses the URL, the user, the password or a permission.
+    /// The URL, user or password was rejected, or a permission is missing.
     Refused,
-    /// It belongs to another replica, another cluster or a later epoch.
+    /// The database belongs to another replica, another cluster or a later epoch.
     RefusedIdentity,
-    /// Its tables are not those of this program.
+    /// The database's schema is incompatible with this program.
     RefusedTables,
-    /// Another process writes to it.
+    /// Another process is writing to the database.
     InUse,
-    /// It followed another log.
+    /// The database holds a different log than this replica.
     Diverged,
-    /// It answered what this program does not expect.
+    /// The database returned an unexpected error or value.
     Faulty,
 }
 
 impl StoreTrouble {
-    /// All of them, in order.
+    /// All variants, in declaration order.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// Its name in JSON and as a label.
+    /// Returns the name used in JSON and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Whether it may be over without anybody's doing.
+    /// Returns whether the failure may resolve without operator action.
     #[must_use]
     pub const fn passes(self) -> bool {
         match self {

@@ -1,6 +1,7 @@
-//! What the committee holds of its members: an overview of all, and the case of one as a document that replicas sign.
+//! Reports on replica conduct: an overview of all replicas, and a signed case document about one replica.
 //!
-//! Invariant: a [`VerifiedCase`] carries the signatures of f + 1 replicas over the same bytes, so an honest one derived it from the log.
+//! Invariant: a [`VerifiedCase`] has signatures from f + 1 replicas over the same bytes, so at least one
+//! honest replica derived it from the log.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -16,62 +17,64 @@ use quorate_types::{
     SecretKey, UnixMillis, from_strict_json, on_off, pae,
 };
 
-/// The DSSE type of a case.
+/// The DSSE payload type of a case document.
 pub const CASE_TYPE: &str = "application/vnd.quorate.case.v1+json";
 
-/// The most bytes of a case's envelope: in a committee of a hundred, with the largest proof of each kind, it has less than half.
+/// The maximum size of a case's envelope, in bytes. A case for a committee of 100 with the largest proof of
+/// each kind needs less than half of this.
 pub const MAX_CASE_BYTES: usize = 2 * 1024 * 1024;
 
-/// All replicas at a glance.
+/// A summary of the conduct of all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ConductOverview"))]
 pub struct Overview {
-    /// The epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// By which protocol it agrees.
+    /// The consensus protocol of the epoch.
     pub protocol: Protocol,
-    /// Agreed time when conduct was last judged; zero before the first time.
+    /// The agreed time at which conduct was last evaluated, or zero before the first evaluation.
     pub judged_ms: UnixMillis,
-    /// The replicas, in the order of their places.
+    /// A summary of each replica, ordered by replica index.
     pub replicas: Vec<ReplicaSummary>,
-    /// Who hears whom.
+    /// The reachability between replicas.
     pub reach: Reach,
-    /// The threat level.
+    /// The threat level and its recent history.
     pub threat: Threat,
-    /// The roots that wait for a level that recommends their protocol, in order.
+    /// The queue of standby roots. Each waits for a threat level that recommends its protocol.
     pub standby: Vec<Standby>,
-    /// The settings in force.
+    /// The current conduct settings.
     pub settings: ConductSettings,
-    /// What waits for more operators' signatures.
+    /// The motions that still need signatures from more operators.
     pub motions: Vec<OpenMotion>,
-    /// The drill that runs, or ran last.
+    /// The running drill, or the most recent one.
     pub drill: Option<DrillRecord>,
 }
 
-/// One replica at a glance.
+/// A summary of one replica's conduct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ReplicaSummary {
-    /// Which.
+    /// The index of the replica.
     pub replica: ReplicaIndex,
-    /// Who runs it.
+    /// The owner that runs the replica.
     pub owner: String,
-    /// From 0 to 100.
+    /// The replica's standing, a score from 0 (worst) to 100 (best).
     pub standing: u8,
-    /// The patterns that it shows.
+    /// The patterns of misbehaviour that the replica currently shows.
     pub patterns: Vec<NotedPattern>,
-    /// What is proven of its key, within the retention.
+    /// The offences proven against the replica's key within the retention period.
     pub offences: Vec<Offence>,
-    /// What follows; `less_influence` and `quarantine` take effect only while `respond` is on.
+    /// The responses to the replica's conduct. `less_influence` and `quarantine` take effect only while
+    /// `respond` is on.
     pub responses: BTreeSet<Response>,
-    /// How many quarantines it has had.
+    /// The number of times that the replica has been quarantined.
     pub quarantines: u32,
-    /// How much is left of the newest; a window of good votes counts twice.
+    /// The time remaining in the latest quarantine. A window in which the replica votes well counts double.
     pub quarantine_left_ms: Millis,
 }
 
 impl ReplicaSummary {
-    /// Its responses, where `respond` is on or off.
+    /// Formats the responses as a list. If `respond` is off, the responses that are not enforced are marked.
     #[must_use]
     pub fn responses_in_words(&self, respond: bool) -> String {
         listed(self.responses.iter().map(|response| {
@@ -84,31 +87,32 @@ impl ReplicaSummary {
     }
 }
 
-/// One logged piece of evidence.
+/// A proven offence by a replica, recorded when its evidence is logged.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Offence {
-    /// What it proves.
+    /// The kind of offence that the evidence proves.
     pub kind: EvidenceKind,
-    /// In which epoch.
+    /// The epoch in which the offence occurred.
     pub epoch: Epoch,
-    /// What the statements are about, for people.
+    /// A description of the subject of the signed statements, such as `view 7`.
     pub about: String,
-    /// SHA-256 of the evidence.
+    /// The SHA-256 digest of the evidence.
     pub digest: Digest,
-    /// Agreed time of its logging.
+    /// The agreed time at which the evidence was logged.
     pub at_ms: UnixMillis,
 }
 
-/// A root that the owners have signed in advance.
+/// A root that the owners have signed in advance, to switch the consensus protocol when the threat level
+/// changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Standby {
-    /// The epoch that it would begin.
+    /// The epoch that the root would start.
     pub epoch: Epoch,
-    /// By which protocol that would agree.
+    /// The consensus protocol that the epoch would use.
     pub protocol: Protocol,
-    /// SHA-256 of its body.
+    /// The SHA-256 digest of the root's body.
     pub digest: Digest,
 }
 
@@ -123,37 +127,37 @@ impl fmt::Display for Standby {
     }
 }
 
-/// Everything that is observed and proven of one replica.
+/// A signable document with all observations and proofs about one replica's conduct.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Case {
-    /// The format's version: 1.
+    /// The format version, always 1.
     pub v: u32,
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: Digest,
-    /// The epoch whose replicas sign it.
+    /// The epoch of the committee that signs the case.
     pub epoch: Epoch,
-    /// Agreed time when conduct was last judged.
+    /// The agreed time at which conduct was last evaluated.
     pub judged_ms: UnixMillis,
-    /// The replica's key.
+    /// The ID of the replica's key.
     pub keyid: KeyId,
-    /// Its standing, patterns, offences and responses.
+    /// The replica's standing, patterns, offences and responses.
     pub summary: ReplicaSummary,
-    /// Whether responses take effect.
+    /// Whether responses are enforced.
     #[serde(with = "on_off")]
     pub respond: bool,
-    /// What each peer has counted of it in this epoch.
+    /// The counters that each peer has reported about the replica in this epoch.
     pub observed: BTreeMap<ReplicaIndex, BTreeMap<ConductCounter, u64>>,
-    /// Of each count the (f + 1)-th largest: an honest peer has counted as much.
+    /// The (f + 1)-th largest reported value of each counter. At least one honest peer has counted this much.
     pub merged: BTreeMap<ConductCounter, u64>,
-    /// Who hears whom.
+    /// The reachability between replicas.
     pub reach: Reach,
-    /// Of each kind of offence in this epoch one proof, as the text of its document.
+    /// One evidence document, as JSON text, for each kind of offence proven in this epoch.
     pub proofs: Vec<String>,
 }
 
 impl Case {
-    /// The case in its envelope, with one replica's signature.
+    /// Signs the case with one replica's key and returns the envelope.
     ///
     /// # Panics
     /// Never: the fields are integers and strings.
@@ -165,7 +169,8 @@ impl Case {
     }
 }
 
-/// A case that an honest replica has signed. Its constructors verify.
+/// A case signed by f + 1 replicas, and so by at least one honest replica. Every constructor verifies the
+/// signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedCase {
     case: Case,
@@ -173,41 +178,43 @@ pub struct VerifiedCase {
     envelope: Envelope,
 }
 
-/// Why a document is not a case.
+/// The reason that a case document failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaseError {
-    /// It is too large, or not an envelope.
+    /// The input is too large or is not a DSSE envelope.
     #[error("it is not the envelope of a case, of at most {MAX_CASE_BYTES} bytes")]
     NoEnvelope,
-    /// Its type or its signatures are wrong.
+    /// The envelope has the wrong payload type or invalid signatures.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// The replicas signed something else than a case.
+    /// The signed body is not a valid case.
     #[error("the body is malformed: {0}")]
     Body(String),
-    /// It is of another committee.
+    /// The case belongs to a different cluster or epoch.
     #[error("it is of epoch {epoch} of cluster {cluster}: verify it against the root of that epoch")]
     Elsewhere {
-        /// The cluster that it names.
+        /// The cluster named in the case.
         cluster: Digest,
-        /// The epoch that it names.
+        /// The epoch named in the case.
         epoch: Epoch,
     },
-    /// A proof in it proves nothing.
+    /// One of the proofs in the case is invalid.
     #[error("a proof in it: {0}")]
     Proof(#[from] EvidenceError),
 }
 
 impl VerifiedCase {
-    /// Verifies an envelope's JSON: the signatures of f + 1 replicas, the committee, and each proof.
+    /// Parses a JSON envelope and verifies the signatures of f + 1 replicas, the cluster and epoch, and each
+    /// proof.
     ///
     /// # Errors
-    /// [`CaseError`] says which check failed.
+    /// Returns a [`CaseError`] for the first check that fails.
     pub fn verify(bytes: &[u8], committee: &Committee) -> Result<Self, CaseError> {
         Self::of(read(bytes).ok_or(CaseError::NoEnvelope)?, committee)
     }
 
-    /// Joins the answers of single replicas; `None` until f + 1 have signed the same bytes.
+    /// Combines the envelopes returned by individual replicas. Returns `None` unless f + 1 replicas have
+    /// signed the same bytes.
     #[must_use]
     pub fn gather<'a>(answers: impl IntoIterator<Item = &'a [u8]>, committee: &Committee) -> Option<Self> {
         let mut by_body: BTreeMap<Vec<u8>, BTreeMap<_, _>> = BTreeMap::new();
@@ -246,19 +253,19 @@ impl VerifiedCase {
         Ok(Self { case, signers: signers.map(|(place, _)| place).collect(), envelope })
     }
 
-    /// What they signed.
+    /// Returns the signed case.
     #[must_use]
     pub const fn case(&self) -> &Case {
         &self.case
     }
 
-    /// Who signed it.
+    /// Returns the replicas that signed the case.
     #[must_use]
     pub fn signers(&self) -> &[ReplicaIndex] {
         &self.signers
     }
 
-    /// The envelope with all their signatures.
+    /// Returns the envelope with all signatures.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope

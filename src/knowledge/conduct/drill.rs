@@ -1,6 +1,7 @@
-//! Drills: trouble that operators cause on purpose, for a bounded time.
+//! Drills: faults that operators inject on purpose, for a limited time.
 //!
-//! Invariant: no trouble makes a replica sign or say anything false, and a drill has at most f replicas.
+//! Invariant: no injected fault makes a replica sign or send anything false, and a drill involves at most f
+//! replicas.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -9,58 +10,61 @@ use std::{collections::BTreeSet, fmt};
 use super::listed;
 use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, span_text};
 
-/// The longest drill: the committee bears fewer real faults meanwhile.
+/// The maximum duration of a drill. It is limited because the committee tolerates fewer real faults during a
+/// drill.
 pub const LONGEST_DRILL: Millis = Millis::from_secs(600);
 
-/// The longest delay of a link or a disk: beyond the first timer it is the same as a cut, and what waits fills memory.
+/// The maximum injected link or disk delay. A delay beyond the initial view timeout acts like a cut link, and
+/// delayed messages use memory.
 pub const LONGEST_DELAY: Millis = Millis::from_secs(2);
 
-/// What the drilled replicas do.
+/// The fault that a drill injects into its replicas.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Trouble {
-    /// They keep their proposals to themselves.
+    /// The replicas do not send their proposals.
     StopLeader {},
-    /// They hold back everything that they send.
+    /// The replicas delay every message that they send.
     DelayLinks {
-        /// For how long.
+        /// The delay added to each message.
         by_ms: Millis,
     },
-    /// They send nothing to some peers, and take nothing from them while they have another.
+    /// The replicas send nothing to the given peers. They also ignore messages from those peers, as long as
+    /// another peer remains connected.
     CutLinks {
-        /// Which; all if it is empty.
+        /// The peers to cut off. An empty set means all peers.
         peers: BTreeSet<ReplicaIndex>,
     },
-    /// Each flush of their journals takes longer.
+    /// Each journal flush on the replicas is delayed.
     SlowDisk {
-        /// How much.
+        /// The delay added to each flush.
         by_ms: Millis,
     },
-    /// They close their connections to Postgres and open none.
+    /// The replicas close their Postgres connections and do not reconnect.
     StopPostgres {},
-    /// They turn telemetry away, as if their relays had stopped.
+    /// The replicas reject telemetry, as if their relays had stopped.
     StopRelay {},
 }
 
-/// A drill as operators ask for it.
+/// A drill as requested by operators.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Drill {
-    /// Who takes part.
+    /// The replicas into which the fault is injected.
     pub replicas: BTreeSet<ReplicaIndex>,
-    /// What they do.
+    /// The fault to inject.
     pub trouble: Trouble,
-    /// For how long.
+    /// The duration of the drill.
     pub lasts_ms: Millis,
 }
 
 impl Drill {
-    /// Checks the bounds.
+    /// Checks that the replicas, duration and delay are within the allowed limits.
     ///
     /// # Errors
-    /// What is out of bounds, in words.
+    /// Returns a message that describes the violated limit.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
         let (mut named, mut delay) = (self.replicas.clone(), None);
         match &self.trouble {
@@ -105,24 +109,24 @@ impl fmt::Display for Drill {
     }
 }
 
-/// Why a drill ended.
+/// The reason that a drill ended.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "why", rename_all = "snake_case")]
 pub enum DrillEnd {
-    /// Its time was over.
+    /// The drill ran for its full duration.
     Completed,
-    /// An operator ended it.
+    /// An operator aborted the drill.
     Aborted {
-        /// Which.
+        /// The name of the operator who aborted the drill.
         operator: String,
     },
-    /// A replica failed in earnest.
+    /// A replica had a real failure during the drill.
     Failure {
-        /// Which.
+        /// The replica that failed.
         replica: ReplicaIndex,
     },
-    /// The epoch ended.
+    /// The epoch ended during the drill.
     EpochEnded,
 }
 
@@ -137,16 +141,16 @@ impl fmt::Display for DrillEnd {
     }
 }
 
-/// A drill that was ordered.
+/// The record of a running or finished drill.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DrillRecord {
-    /// SHA-256 of the request that began it.
+    /// The SHA-256 digest of the operator request that started the drill.
     pub request: Digest,
-    /// What was asked for.
+    /// The drill as requested.
     pub drill: Drill,
-    /// Agreed time at its beginning.
+    /// The agreed time at which the drill started.
     pub began_ms: UnixMillis,
-    /// Why it ended; absent while it runs.
+    /// The reason that the drill ended. Absent while it is running.
     pub end: Option<DrillEnd>,
 }

@@ -1,6 +1,7 @@
-//! Facts: each change in what the committee holds of its members, with its reasons. Operators read them as events and in Postgres.
+//! Conduct facts: changes to the agreed conduct state, with their reasons. Operators read them as events and
+//! in Postgres.
 //!
-//! Invariant: a committee without trouble has none.
+//! Invariant: a healthy committee produces no facts.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -9,94 +10,94 @@ use strum::IntoStaticStr;
 use super::{ConductSettings, Drill, DrillEnd, NotedPattern, Pattern, Response, Standby, ThreatChange};
 use quorate_types::ReplicaIndex;
 
-/// One change.
+/// One change to the agreed conduct state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Fact {
-    /// A pattern begins.
+    /// A replica started to show a pattern of misbehaviour.
     PatternBegan {
-        /// Whose.
+        /// The replica that shows the pattern.
         replica: ReplicaIndex,
-        /// Which, and who saw it.
+        /// The pattern and the replicas that observed it.
         noted: NotedPattern,
     },
-    /// A pattern is over.
+    /// A replica no longer shows a pattern of misbehaviour.
     PatternEnded {
-        /// Whose.
+        /// The replica that showed the pattern.
         replica: ReplicaIndex,
-        /// Which.
+        /// The pattern that ended.
         pattern: Pattern,
     },
-    /// A replica's standing is another one.
+    /// A replica's standing changed.
     Standing {
-        /// Whose.
+        /// The replica whose standing changed.
         replica: ReplicaIndex,
-        /// From 0 to 100.
+        /// The new standing, from 0 to 100.
         standing: u8,
     },
-    /// A response begins.
+    /// A response to a replica's conduct started.
     ResponseBegan {
-        /// To whom.
+        /// The replica to which the response applies.
         replica: ReplicaIndex,
-        /// Which.
+        /// The response that started.
         response: Response,
-        /// Whether it takes effect; otherwise it is what would happen with `respond` on.
+        /// Whether the response is enforced. If not, the fact shows what would happen with `respond` on.
         in_force: bool,
-        /// Why.
+        /// The reasons for the response.
         reasons: Vec<String>,
     },
-    /// A response is over.
+    /// A response to a replica's conduct ended.
     ResponseEnded {
-        /// To whom.
+        /// The replica to which the response applied.
         replica: ReplicaIndex,
-        /// Which.
+        /// The response that ended.
         response: Response,
     },
-    /// A replica says that it no longer hears a peer, or does again.
+    /// A replica reported that it stopped or resumed receiving messages from a peer.
     Link {
-        /// Who says so.
+        /// The reporting replica.
         replica: ReplicaIndex,
-        /// Of whom.
+        /// The peer at the other end of the link.
         peer: ReplicaIndex,
-        /// Whether it hears it.
+        /// Whether the replica now receives messages from the peer.
         heard: bool,
     },
-    /// The threat level is another one, or has begun an epoch.
+    /// The threat level changed, or triggered the start of a new epoch.
     Threat {
-        /// Which, and why.
+        /// The new level and the reasons for it.
         change: ThreatChange,
     },
-    /// Other settings are in force.
+    /// The conduct settings changed.
     Settings {
-        /// They.
+        /// The new settings.
         settings: ConductSettings,
     },
-    /// A root waits for the threat level that recommends its protocol.
+    /// A standby root was queued. It waits for a threat level that recommends its protocol.
     Standby {
-        /// Which.
+        /// The queued root.
         root: Standby,
     },
-    /// A drill begins.
+    /// A drill started.
     DrillBegan {
-        /// Which.
+        /// The drill that started.
         drill: Drill,
     },
-    /// It is over.
+    /// A drill ended.
     DrillEnded {
-        /// Why.
+        /// The reason that the drill ended.
         end: DrillEnd,
     },
 }
 
 impl Fact {
-    /// The name of its kind in JSON, in the store and as a label.
+    /// Returns the name of the variant, as used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.into()
     }
 
-    /// Whom it is about, unless that is the whole committee.
+    /// Returns the replica that the fact is about, or `None` if it is about the whole committee.
     #[must_use]
     pub const fn replica(&self) -> Option<ReplicaIndex> {
         match self {

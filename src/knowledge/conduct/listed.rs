@@ -1,6 +1,6 @@
-//! Lists in messages.
+//! Formats lists for messages.
 
-/// Things as people read them: separated by commas.
+/// Joins the items into a comma-separated string.
 pub fn listed<T: ToString>(things: impl IntoIterator<Item = T>) -> String {
     things.into_iter().map(|thing| thing.to_string()).collect::<Vec<_>>().join(", ")
 }

@@ -1,7 +1,9 @@
-//! The conduct of replicas: what they say of each other, what follows from it, and what owners decide about it.
+//! Types for tracking replica conduct: what replicas observe about each other, the resulting responses, and
+//! the owners' decisions.
 //!
-//! These are the words; the rules stand in [`fold::conduct`](crate::fold::conduct), and `docs/conduct.md` explains them to operators.
-//! Invariant: all of it is a function of the log, so it is equal at all honest replicas.
+//! The rules are implemented in [`fold::conduct`](crate::fold::conduct), and `docs/conduct.md` explains them
+//! to operators. Invariant: all conduct state is derived from the log, so it is identical on all honest
+//! replicas.
 
 mod case;
 mod drill;

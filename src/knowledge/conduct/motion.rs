@@ -1,6 +1,8 @@
-//! Motions: what operators of several owners must ask for alike before it is done about replicas.
+//! Motions: actions on replicas that take effect only after operators of several owners have signed the same
+//! request.
 //!
-//! Whose signatures each needs is the fold's to say (rule COND-M1). Invariant: operators agree only by signing equal values.
+//! The fold decides which signatures each motion needs (rule COND-M1). Invariant: signatures count together
+//! only if they are for identical values.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -9,32 +11,32 @@ use std::{collections::BTreeSet, fmt};
 use super::{ConductSettings, Drill};
 use quorate_types::ReplicaIndex;
 
-/// A motion.
+/// An action on replicas that operators vote for by signing it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Motion {
-    /// These settings are to be in force.
+    /// Replace the conduct settings.
     Settings {
-        /// All of them.
+        /// The complete new settings.
         settings: ConductSettings,
     },
-    /// All responses to a replica end, and its standing is whole again.
+    /// End all responses to a replica and restore its full standing.
     Lift {
-        /// Which.
+        /// The replica to restore.
         replica: ReplicaIndex,
     },
-    /// A quarantine that patterns have proposed begins.
+    /// Start a quarantine that was proposed because of a lasting pattern.
     Quarantine {
-        /// Whose.
+        /// The replica to quarantine.
         replica: ReplicaIndex,
     },
-    /// A drill begins.
+    /// Start a drill.
     Drill {
-        /// Which.
+        /// The drill to start.
         drill: Drill,
     },
-    /// The drill that runs ends.
+    /// End the running drill.
     EndDrill {},
 }
 
@@ -50,14 +52,14 @@ impl fmt::Display for Motion {
     }
 }
 
-/// A motion that waits for signatures.
+/// A motion that still needs signatures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OpenMotion {
-    /// The motion.
+    /// The proposed action.
     pub motion: Motion,
-    /// The owners whose operators have signed it.
+    /// The owners whose operators have signed the motion.
     pub signed_for: BTreeSet<String>,
-    /// How many more owners' operators must.
+    /// The number of additional owners whose operators must sign.
     pub missing: usize,
 }

@@ -1,6 +1,7 @@
-//! Patterns: what a replica does again and again that weakens the committee, and that no signature proves.
+//! Patterns: repeated behaviour by a replica that weakens the committee, but that no signature proves.
 //!
-//! An honest replica on a bad machine shows some of them too. Invariant: a pattern alone takes no weight from anybody.
+//! An honest replica on a bad machine can show some patterns too. Invariant: a pattern alone never reduces a
+//! replica's weight.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use strum::{Display, VariantArray};
 use super::listed;
 use quorate_types::{ReplicaIndex, UnixMillis};
 
-/// The kinds of patterns.
+/// A kind of repeated misbehaviour that signatures cannot prove.
 #[derive(
     Clone,
     Copy,
@@ -30,57 +31,60 @@ use quorate_types::{ReplicaIndex, UnixMillis};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Pattern {
-    /// Nothing comes from it.
+    /// Peers receive no messages from the replica.
     Absent,
-    /// Its reports are not there when windows close.
+    /// The replica's reports are missing when windows close.
     Lagging,
-    /// Its votes do not come.
+    /// The replica's votes do not arrive.
     WithholdsVotes,
-    /// Its votes come in the second half of the timer.
+    /// The replica's votes arrive in the second half of the view timeout.
     LateVotes,
-    /// It does not propose in its turns.
+    /// The replica does not propose when it is the leader.
     WithholdsProposals,
-    /// Its proposals come in the second half of the timer.
+    /// The replica's proposals arrive in the second half of the view timeout.
     LateProposals,
-    /// It is there for some and not for others.
+    /// Some peers receive messages from the replica and others do not.
     Selective,
-    /// It sends several times as much as the others.
+    /// The replica sends several times as many messages as its peers.
     Flooding,
-    /// It sends what no replica sends that keeps the rules.
+    /// The replica sends messages that violate the protocol.
     UnsoundMessages,
-    /// Its reports lie outside the merged intervals.
+    /// The values in the replica's reports are outside the merged intervals.
     OutlyingReports,
-    /// It endorses what the others did not derive.
+    /// The replica endorses documents that the other replicas did not derive.
     OtherEndorsements,
-    /// It signs statements of conduct that are oversized, malformed, or lower than its earlier ones.
+    /// The replica signs conduct statements that are oversized or malformed, or have lower totals than its
+    /// earlier ones.
     FalseStatements,
 }
 
 impl Pattern {
-    /// Whether it is what a machine does that is down or behind. A slow leader is not counted so: it hurts like a hostile one.
+    /// Returns whether the pattern is typical of a machine that is down or lagging. A slow leader does not
+    /// count as passive, because it does as much harm as a malicious one.
     #[must_use]
     pub const fn is_passive(self) -> bool {
         matches!(self, Self::Absent | Self::Lagging | Self::WithholdsVotes | Self::LateVotes)
     }
 
-    /// Whether quorums must do without such a replica.
+    /// Returns whether a replica with this pattern contributes no votes to quorums.
     #[must_use]
     pub const fn is_without_votes(self) -> bool {
         matches!(self, Self::Absent | Self::WithholdsVotes)
     }
 }
 
-/// A pattern that lasts.
+/// A pattern that a replica currently shows.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NotedPattern {
-    /// Which.
+    /// The kind of pattern.
     pub pattern: Pattern,
-    /// Since when, in agreed time.
+    /// The agreed time at which the pattern started.
     pub since_ms: UnixMillis,
-    /// Who observed it; nobody where the log itself shows it.
+    /// The replicas that observed the pattern. Empty if the log itself shows it.
     pub witnesses: BTreeSet<ReplicaIndex>,
-    /// In how many of a hundred recent occasions, as enough witnesses say at least.
+    /// The percentage of recent observations that showed the pattern. The required number of observers each
+    /// reported at least this value.
     pub percent: u8,
 }
 

@@ -1,19 +1,21 @@
-//! Who reaches whom: a matrix, its bad links and its partitions.
+//! The reachability matrix between replicas, and the broken links and partitions that it shows.
 //!
-//! It blames nobody. Invariant: a replica that has not said whom it hears is judged only by what the others say.
+//! It assigns no blame. Invariant: the links of a replica that has not reported are evaluated only from the
+//! reports of its peers.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 use quorate_types::ReplicaIndex;
 
-/// For each replica in order, the peers that it does not hear, if it has said so lately.
+/// The reachability matrix. For each replica, in index order, it lists the peers from which that replica
+/// receives no messages, if it has reported recently.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(into = "Vec<Row>", from = "Vec<Row>")]
 pub struct Reach(pub Vec<Option<BTreeSet<ReplicaIndex>>>);
 
-/// A row in JSON, where signed documents have no null.
+/// The JSON form of one matrix row. It uses `"unknown"` because signed documents cannot contain null.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "UnheardPeers"))]
 #[serde(rename_all = "snake_case")]
@@ -40,18 +42,20 @@ impl From<Vec<Row>> for Reach {
 }
 
 impl Reach {
-    /// All replicas, in order.
+    /// Returns the indexes of all replicas, in order.
     pub fn replicas(&self) -> impl Iterator<Item = ReplicaIndex> + Clone + use<> {
         (0..=u16::MAX).map(ReplicaIndex::new).take(self.0.len())
     }
 
-    /// Whether one hears the other; `None` where it has not said.
+    /// Returns whether `observer` receives messages from `peer`, or `None` if `observer` has not reported
+    /// recently.
     #[must_use]
     pub fn hears(&self, observer: ReplicaIndex, peer: ReplicaIndex) -> Option<bool> {
         self.0.get(observer.as_usize())?.as_ref().map(|unheard| !unheard.contains(&peer))
     }
 
-    /// Whether messages pass both ways, as far as anybody says.
+    /// Returns whether the link works in every direction that was reported, or `None` if neither replica has
+    /// reported.
     fn are_linked(&self, one: ReplicaIndex, other: ReplicaIndex) -> Option<bool> {
         [self.hears(one, other), self.hears(other, one)]
             .into_iter()
@@ -59,7 +63,8 @@ impl Reach {
             .reduce(|there, back| there && back)
     }
 
-    /// The groups that reach each other, directly or through others, the largest first. More than one are a partition.
+    /// Returns the connected components, largest first. More than one component means that the network is
+    /// partitioned.
     #[must_use]
     pub fn groups(&self) -> Vec<BTreeSet<ReplicaIndex>> {
         let mut groups: Vec<BTreeSet<ReplicaIndex>> = Vec::new();
@@ -73,7 +78,8 @@ impl Reach {
         groups
     }
 
-    /// The pairs inside a group between which messages do not pass, one way or both.
+    /// Returns the pairs of replicas within a connected component whose direct link is broken in one or both
+    /// directions.
     #[must_use]
     pub fn bad_links(&self) -> Vec<(ReplicaIndex, ReplicaIndex)> {
         let mut pairs = Vec::new();
@@ -84,7 +90,8 @@ impl Reach {
         pairs
     }
 
-    /// What is wrong, a line each. Nothing while no replica has said anything.
+    /// Returns one line for the partition, if any, and one for each broken link. The list is empty until a
+    /// replica has reported.
     #[must_use]
     pub fn troubles(&self) -> Vec<String> {
         let groups = self.groups();

@@ -1,12 +1,12 @@
-//! What follows from a replica's conduct, from the mildest to the hardest.
+//! The responses to a replica's conduct, from the mildest to the most severe.
 //!
-//! Invariant: no response takes a vote away or changes who leads.
+//! Invariant: no response removes a replica's vote or changes the leader order.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use strum::{Display, VariantArray};
 
-/// A response. Several may hold at once.
+/// A response to a replica's conduct. Several can apply at once.
 #[derive(
     Clone,
     Copy,
@@ -26,20 +26,20 @@ use strum::{Display, VariantArray};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Response {
-    /// It shows a pattern, and owners are told.
+    /// The replica shows a pattern, and the owners are notified.
     Noted,
-    /// A pattern has lasted so long that operators may order a quarantine.
+    /// A pattern has lasted long enough that operators may order a quarantine.
     QuarantineProposed,
-    /// Its standing is below 60: it gets a quarter of the timer as leader.
+    /// The replica's standing is below 60, so it gets a quarter of the normal view timeout as leader.
     LessInfluence,
-    /// The values of its reports do not count.
+    /// The values in the replica's reports are ignored.
     Quarantine,
-    /// The owners should remove it, or give its place to a new key.
+    /// The owners should remove the replica or replace its key.
     RemovalProposed,
 }
 
 impl Response {
-    /// Whether it changes what replicas do, so that owners must turn it on.
+    /// Returns whether the response changes how replicas behave, in which case the owners must enable it.
     #[must_use]
     pub const fn needs_consent(self) -> bool {
         matches!(self, Self::LessInfluence | Self::Quarantine)

@@ -1,6 +1,7 @@
-//! What the owners have decided about detection and responses.
+//! The owners' settings for detecting and responding to misbehaviour.
 //!
-//! Invariant: no setting lets f replicas make a pattern, or a pattern make a quarantine.
+//! Invariant: no setting lets f replicas establish a pattern, or lets a pattern start a quarantine
+//! automatically.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -12,28 +13,28 @@ const MINUTE: Millis = Millis::from_secs(60);
 const HOUR: Millis = MINUTE.times(60);
 const DAY: Millis = HOUR.times(24);
 
-/// The settings.
+/// The settings for detecting and responding to misbehaviour by replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConductSettings {
-    /// Whether responses take effect. Otherwise they are only shown.
+    /// Whether responses are enforced. If off, they are only reported.
     #[serde(with = "on_off")]
     #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub respond: bool,
-    /// How many witnesses a pattern needs; 0 stands for f + 1, the least.
+    /// The number of replicas that must observe a pattern. 0 means f + 1, which is the minimum.
     pub witnesses: u16,
-    /// How readily patterns are noted.
+    /// The sensitivity of pattern detection.
     pub sensitivity: Sensitivity,
-    /// How long the first quarantine lasts.
+    /// The duration of a replica's first quarantine.
     pub quarantine_ms: Millis,
-    /// How long evidence stays in the replicated state and in a replica's case.
+    /// How long evidence is kept in the replicated state and in a replica's case.
     pub retention_ms: Millis,
-    /// Whether standby roots may begin their epochs.
+    /// Whether standby roots may switch the consensus protocol automatically.
     #[serde(with = "on_off")]
     #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub switch: bool,
-    /// How long after one such switch the next must wait.
+    /// The minimum time between two automatic protocol switches.
     pub switch_pause_ms: Millis,
 }
 
@@ -52,19 +53,20 @@ impl Default for ConductSettings {
 }
 
 impl ConductSettings {
-    /// The longest quarantine, however often a replica has offended.
+    /// The maximum duration of a quarantine, regardless of the number of offences.
     pub const LONGEST_QUARANTINE: Millis = DAY.times(30);
 
-    /// How many witnesses a pattern needs in a committee of this size, which may have changed after the owners decided.
+    /// Returns the number of observers that a pattern needs. The setting is clamped to the committee size,
+    /// which may have changed since it was set.
     #[must_use]
     pub fn witnesses_in(&self, size: CommitteeSize) -> usize {
         usize::from(self.witnesses).min(size.replicas() - 1).max(size.one_honest())
     }
 
-    /// Checks the bounds.
+    /// Checks that every setting is within its allowed range.
     ///
     /// # Errors
-    /// What is out of bounds, in words.
+    /// Returns a message that describes the violated range.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
         let (least, most) = (size.one_honest(), size.replicas() - 1);
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {

@@ -1,7 +1,8 @@
-//! A statement of conduct: one replica's signed totals of what it has counted of its peers in this epoch.
+//! Conduct statements: one replica's signed totals of the counters that it keeps about its peers in this
+//! epoch.
 //!
-//! It proves nothing but that its signer said so. Invariant: the signature covers the totals by their digest, so that two statements
-//! on one window make small evidence.
+//! A statement proves only that its signer made the claim. Invariant: the signature covers the digest of the
+//! totals, so evidence made from two statements for one window is small.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use strum::VariantArray as _;
@@ -11,17 +12,17 @@ use quorate_types::{
     SignedStatement, StatementKind, WindowIndex, statement_bytes,
 };
 
-/// A peer, a counter and its count.
+/// The encoded size of one entry: a peer index, a counter kind and a count.
 const COUNT_BYTES: usize = 2 + 1 + 8;
 
-/// What is signed.
+/// The signed part of a conduct statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConductHeader {
-    /// Who has counted.
+    /// The replica that collected the counters.
     pub observer: ReplicaIndex,
-    /// Up to which window.
+    /// The last window that the totals cover.
     pub window: WindowIndex,
-    /// SHA-256 of the totals' bytes.
+    /// The SHA-256 digest of the encoded totals.
     pub totals: Digest,
 }
 
@@ -32,41 +33,41 @@ impl ConductHeader {
     }
 }
 
-/// A header with a signature that may be its observer's.
+/// A conduct header with a signature that has not necessarily been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedConduct {
-    /// The header.
+    /// The signed header.
     pub header: ConductHeader,
-    /// The signature.
+    /// The observer's signature over the header.
     pub signature: Signature,
 }
 
 impl SignedConduct {
-    /// Whether the observer that it names has signed it, in this committee.
+    /// Returns whether the signature is valid for the header's observer in this committee.
     #[must_use]
     pub fn verifies(&self, committee: &Committee) -> bool {
         let key = committee.key(self.header.observer);
         key.is_some_and(|key| key.verify(&self.header.bytes(committee), &self.signature).is_ok())
     }
 
-    /// As evidence holds it.
+    /// Returns the signed bytes and the signature, in the form used in evidence.
     #[must_use]
     pub fn as_evidence(&self, committee: &Committee) -> SignedStatement {
         SignedStatement { bytes: self.header.bytes(committee), signature: self.signature }
     }
 }
 
-/// A statement as it is ordered.
+/// A conduct statement as submitted to consensus.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConductStatement {
-    /// Who says it, and of which window.
+    /// The signed header, which names the observer and the window.
     pub signed: SignedConduct,
-    /// The bytes of its [`ConductCounts`].
+    /// The encoded [`ConductCounts`].
     pub totals: Vec<u8>,
 }
 
 impl ConductStatement {
-    /// Signs totals. An honest replica gives those of [`ConductCounts`], and no others.
+    /// Encodes and signs the totals. An honest replica always passes a [`ConductCounts`].
     ///
     /// # Panics
     /// Never: writing to memory does not fail.
@@ -83,8 +84,8 @@ impl ConductStatement {
         Self { signed: SignedConduct { header, signature: key.sign(&header.bytes(committee)) }, totals }
     }
 
-    /// The totals, unless they are such as no honest member of a committee of this size signs: too large, malformed, or about
-    /// itself or a stranger.
+    /// Decodes the totals. Returns `None` if no honest replica would sign them: they are too large or
+    /// malformed, or are about the signer itself or a replica outside the committee.
     #[must_use]
     pub fn read(&self, size: CommitteeSize) -> Option<ConductCounts> {
         let most = size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * COUNT_BYTES;

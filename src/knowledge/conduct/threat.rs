@@ -1,6 +1,7 @@
-//! The threat level, and what each level recommends. `docs/protocols.md` has the figures behind the table.
+//! The threat level, and the protocol and timeout that each level recommends. `docs/protocols.md` has the
+//! measurements behind these choices.
 //!
-//! Invariant: a level changes no quorum.
+//! Invariant: the threat level never changes the quorum size.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -8,7 +9,7 @@ use strum::{Display, VariantArray};
 
 use quorate_types::{Epoch, Protocol, UnixMillis};
 
-/// How much danger the committee is in.
+/// The level of danger that faulty replicas pose to the committee.
 #[derive(
     Clone,
     Copy,
@@ -29,56 +30,58 @@ use quorate_types::{Epoch, Protocol, UnixMillis};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ThreatLevel {
-    /// No replica shows a pattern or has offended lately.
+    /// No replica shows a pattern or has a recent offence.
     #[default]
     Low,
-    /// Up to f are down, or behind with their votes or reports.
+    /// Up to f replicas are down, or late with their votes or reports.
     Medium,
-    /// Up to f are suspect, and one has offended or shows any other pattern.
+    /// Up to f replicas are suspect, and at least one has an offence or shows a pattern other than being down
+    /// or late.
     High,
-    /// More than f are suspect.
+    /// More than f replicas are suspect.
     Critical,
 }
 
 impl ThreatLevel {
-    /// The protocol that fits it.
+    /// Returns the consensus protocol recommended for this level.
     #[must_use]
     pub const fn protocol(self) -> Protocol {
         match self {
-            // A leader that stays forgets dead replicas, and must not be a hostile one.
+            // A stable leader is not slowed by replicas that are down, but it must not be malicious.
             Self::Medium => Protocol::Pbft,
             Self::Low | Self::High | Self::Critical => Protocol::HotStuff2,
         }
     }
 
-    /// Whether timers should be half as long. With more than f suspects the network is the likelier cause, and every vote is needed.
+    /// Returns whether view timeouts should be halved. They are not at `Critical`: with more than f suspects
+    /// the network is the likelier cause, and every vote is needed.
     #[must_use]
     pub const fn halves_timer(self) -> bool {
         matches!(self, Self::High)
     }
 }
 
-/// The level, and how it came to be.
+/// The current threat level and its recent history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Threat {
-    /// The level in force.
+    /// The current threat level.
     pub level: ThreatLevel,
-    /// The newest changes of level and switches of protocol, oldest first.
+    /// The most recent level changes and protocol switches, oldest first.
     pub history: Vec<ThreatChange>,
 }
 
-/// A change of the level, or a switch that it led to.
+/// A change of the threat level, or a protocol switch caused by the level.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ThreatChange {
-    /// When, in agreed time.
+    /// The agreed time of the change.
     pub at_ms: UnixMillis,
-    /// The level from then on.
+    /// The threat level after the change.
     pub level: ThreatLevel,
-    /// What each suspect did.
+    /// A description of each suspect replica's misbehaviour.
     pub reasons: Vec<String>,
-    /// The epoch that a standby root began then, and its protocol.
+    /// The epoch that a standby root started at this point, if any, and its protocol.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switch: Option<(Epoch, Protocol)>,
 }

@@ -1,4 +1,4 @@
-//! What proves an offence, what does not, and the document.
+//! Tests of evidence verification and of the evidence document format.
 
 use borsh::BorshSerialize;
 
@@ -14,7 +14,7 @@ use quorate_types::{
 
 const OFFENDER: ReplicaIndex = ReplicaIndex::new(1);
 
-/// A statement with a body, signed by the offender.
+/// Builds a statement with this body and signs it with the offender's key.
 fn signed(kind: StatementKind, domain: &Domain, body: &impl BorshSerialize) -> SignedStatement {
     let body = borsh::to_vec(body).expect("writing to memory does not fail");
     let bytes = statement_bytes(kind, domain, &body);
@@ -153,7 +153,7 @@ fn what_others_signed_or_what_belongs_elsewhere_is_refused() {
     assert_eq!(judged(longer(b"a"), longer(b"b")), Err(EvidenceError::NoStatement));
     let huge = |byte: u8| signed(StatementKind::Vote, &home, &vec![byte; 1_000]);
     assert!(matches!(judged(huge(0), huge(1)), Err(EvidenceError::TooLarge { .. })));
-    // Another's header that the offender signed is not a report of its own.
+    // A header that names another replica is not the offender's own report, even if the offender signed it.
     let foreign = |missed| {
         let header = ReportHeader {
             replica: ReplicaIndex::new(2),
@@ -206,7 +206,8 @@ fn a_proposal_is_judged_by_the_certificates_that_it_signed() {
 #[test]
 fn a_proposal_needs_its_turn_and_certificates_that_enter_its_view() {
     let quorum = |view: u64| (view, 0_u64, Digest::ZERO, 0_u32);
-    // The view, that of the justification, and those of a timeout certificate and its highest one; r1 leads views 1 and 5.
+    // Columns: the proposal's view, the justification's view, the views of the timeout certificate and of its
+    // highest certificate, and the expected result. r1 leads views 1 and 5.
     let cases = [
         (5, 4, None, true),
         (6, 5, None, false),

@@ -1,14 +1,15 @@
-//! Agreed time: the replicated clock (rules FOLD-T1 and FOLD-T2). It reads no clock and never goes back.
+//! Agreed time: the replicated clock (rules FOLD-T1 and FOLD-T2). It is derived only from logged timestamps
+//! and never decreases.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use quorate_types::{Committee, CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
-/// Each replica's largest logged time, and what follows from all of them.
+/// The latest logged time of each replica, and the agreed time derived from these times.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct AgreedTime {
     size: CommitteeSize,
-    /// By place in the committee; as many as there are replicas.
+    /// The latest logged time of each replica, indexed by replica.
     newest: Vec<Option<UnixMillis>>,
     now: Option<UnixMillis>,
 }
@@ -18,33 +19,34 @@ impl AgreedTime {
         Self { size, newest: vec![None; size.replicas()], now: None }
     }
 
-    /// FOLD-N1: the same time, with the next epoch's committee.
+    /// Returns a copy for the next epoch's committee, with each remaining replica's time at its new index
+    /// (FOLD-N1).
     pub(super) fn succeeded(&self, before: &Committee, after: &Committee) -> Self {
         let newest = |key| before.place_of(key).and_then(|place| self.of(place));
         Self { size: after.size(), newest: after.iter().map(|(_, key)| newest(key)).collect(), now: self.now }
     }
 
-    /// Whether it can be of a committee of this size.
+    /// Returns whether the stored times match a committee of this size.
     pub(super) fn fits(&self, size: CommitteeSize) -> bool {
         self.size == size && self.newest.len() == size.replicas()
     }
 
-    /// Agreed time; `None` until a quorum of replicas has a logged time.
+    /// Returns agreed time, or `None` until a quorum of replicas has a logged time.
     pub(super) const fn now(&self) -> Option<UnixMillis> {
         self.now
     }
 
-    /// Whether agreed time has passed a point: is at or after it.
+    /// Returns whether agreed time is at or after `point`.
     pub(super) fn has_passed(&self, point: UnixMillis) -> bool {
         self.now.is_some_and(|now| now >= point)
     }
 
-    /// The largest time logged for a replica.
+    /// Returns the latest time logged for a replica.
     pub(super) fn of(&self, replica: ReplicaIndex) -> Option<UnixMillis> {
         self.newest.get(replica.as_usize()).copied().flatten()
     }
 
-    /// Takes a replica's signed time; the new agreed time, if it moved.
+    /// Records a replica's signed time. Returns the new agreed time if it advanced.
     pub(super) fn take(
         &mut self,
         replica: ReplicaIndex,
@@ -55,7 +57,8 @@ impl AgreedTime {
         *newest = (*newest).max(Some(time)); // FOLD-T1
         let mut times: Vec<UnixMillis> = self.newest.iter().flatten().copied().collect();
         times.sort_unstable_by(|earlier, later| later.cmp(earlier));
-        // FOLD-T2: the k-th largest stands at k - 1; it does not exist while fewer than a quorum have a time.
+        // FOLD-T2: the k-th largest time is at index k - 1. The lookup fails until a quorum of replicas has a
+        // time.
         let reached = *times.get(self.size.one_honest() - 1)?;
         let quorum = *times.get(self.size.quorum() - 1)?;
         let candidate = Some(reached.min(quorum.plus(window.times(2))));

@@ -1,7 +1,7 @@
-//! What operators say of a target's newest plan when its policy asks for approvals (rules FOLD-G1 to FOLD-G7). It
-//! derives no head and knows no stop but that one came.
+//! Tracks the approvals of a target's newest plan when its policy requires them (rules FOLD-G1 to FOLD-G7).
+//! Heads and stops are managed elsewhere; this module only records that a stop cancelled the wait.
 //!
-//! Invariant: of those who approved, no two act for one owner.
+//! Invariant: no two approvers of a plan act for the same owner.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeSet;
@@ -15,34 +15,35 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, KeyId, UnixMillis};
 
-/// The approvals of one plan.
+/// The approvals that one plan requires, and those that it has received.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Consent {
-    /// SHA-256 of the plan's body.
+    /// The SHA-256 digest of the plan's body.
     plan: Digest,
     asked: Approvals,
-    /// When the time for approvals ends.
+    /// The approval deadline.
     until: UnixMillis,
-    /// Who has approved, by their keys.
+    /// The keys of the operators who have approved the plan.
     by: BTreeSet<KeyId>,
     answer: ApprovalState,
 }
 
-/// What became of the question whether a plan may be applied.
+/// The status of a plan's request for approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum ApprovalState {
     Awaited,
     Given,
-    /// An operator has withdrawn the plan.
+    /// An operator has rejected the plan.
     Refused,
     /// An operator has stopped the target.
     Stopped,
-    /// Its policy is no longer in force.
+    /// The plan's policy is no longer in effect.
     Outdated,
 }
 
 impl Consent {
-    /// FOLD-G1: what a plan needs that is logged now; `None` when agents may apply it at once.
+    /// Returns the approval state for a newly logged plan, or `None` if agents may apply the plan without
+    /// approvals (FOLD-G1).
     pub(super) fn needed(plan: &Plan, digest: Digest, policy: &Policy) -> Option<Self> {
         let asked = policy.action.as_ref()?.controls.approvals;
         let is_asked = match plan.reason {
@@ -64,30 +65,31 @@ impl Consent {
         })
     }
 
-    /// SHA-256 of the body of the plan that it is about.
+    /// Returns the SHA-256 digest of the plan's body.
     #[must_use]
     pub const fn plan(&self) -> Digest {
         self.plan
     }
 
-    /// How many approvals the policy asks for, and of whom.
+    /// Returns how many approvals the policy requires, and from which owners.
     #[must_use]
     pub const fn asked(&self) -> Approvals {
         self.asked
     }
 
-    /// The keys of the operators who have approved.
+    /// Returns the keys of the operators who have approved the plan.
     pub fn given(&self) -> impl Iterator<Item = KeyId> {
         self.by.iter().copied()
     }
 
-    /// Until when approvals count, while they do at this point of agreed time.
+    /// Returns the approval deadline if the plan is still waiting for approvals at agreed time `now`.
     #[must_use]
     pub fn awaited(&self, now: UnixMillis) -> Option<UnixMillis> {
         (self.answer == ApprovalState::Awaited && now <= self.until).then_some(self.until)
     }
 
-    /// FOLD-G2: whether an operator's word about this plan still counts. Without a time, its end is not looked at.
+    /// Checks that the plan can still be approved or rejected (FOLD-G2). If `now` is `None`, the deadline is
+    /// not checked.
     pub(super) fn check(&self, plan: Digest, now: Option<UnixMillis>) -> Result<(), NotAwaited> {
         if plan != self.plan {
             return Err(NotAwaited::OtherPlan(self.plan));
@@ -104,12 +106,12 @@ impl Consent {
         }
     }
 
-    /// FOLD-G3: who has approved and acts for the same owner.
+    /// Returns the operator of `owner` who has already approved the plan, if any (FOLD-G3).
     pub(super) fn of_owner<'a>(&self, owner: &str, operators: &'a Operators) -> Option<&'a Operator> {
         self.given().filter_map(|key| operators.by_key(key)).find(|operator| operator.owner == owner)
     }
 
-    /// FOLD-G1: takes an approval that counts; whether there are enough of them now.
+    /// Records a valid approval. Returns whether the plan is now fully approved (FOLD-G1).
     pub(super) fn approve(&mut self, by: &Operator, target_owner: &str, operators: &Operators) -> bool {
         self.by.insert(by.key.id());
         let is_enough = self.by.len() >= usize::try_from(self.asked.needed).unwrap_or(usize::MAX);
@@ -123,22 +125,22 @@ impl Consent {
         self.answer == ApprovalState::Given
     }
 
-    /// FOLD-G4.
+    /// Marks the plan as rejected (FOLD-G4).
     pub(super) const fn reject(&mut self) {
         self.answer = ApprovalState::Refused;
     }
 
-    /// FOLD-G5: what was waited for is not waited for any more.
+    /// Cancels the wait for approvals because the target was stopped (FOLD-G5).
     pub(super) fn stop(&mut self) {
         self.end(ApprovalState::Stopped);
     }
 
-    /// FOLD-G7: the same, when its policy is no longer in force.
+    /// Cancels the wait for approvals because the plan's policy is no longer in effect (FOLD-G7).
     pub(super) fn outdate(&mut self) {
         self.end(ApprovalState::Outdated);
     }
 
-    /// FOLD-N5.
+    /// Keeps only the approvals whose keys satisfy `stays`, if the plan is still waiting (FOLD-N5).
     pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
         if self.answer == ApprovalState::Awaited {
             self.by.retain(|key| stays(*key));
@@ -151,7 +153,7 @@ impl Consent {
         }
     }
 
-    /// Whether the plan can be applied no more.
+    /// Returns whether the plan can no longer be applied because it was rejected, stopped or outdated.
     pub(super) const fn is_denied(&self) -> bool {
         match self.answer {
             ApprovalState::Awaited | ApprovalState::Given => false,

@@ -1,5 +1,7 @@
-//! What an agent says of its target, held against the series that tell of the same thing (rules FOLD-D1 to FOLD-D4). It
-//! plans nothing. Invariant: a claim is contradicted only by windows that closed after it was logged.
+//! Compares the state that an agent reports for its target with the series that measure that state (rules
+//! FOLD-D1 to FOLD-D4).
+//!
+//! Invariant: a claim is contradicted only by windows that closed after it was logged.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -21,22 +23,22 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, CycleNumber, Digest, Quantity, UnixMillis};
 
-/// The receipt that tells a target's state.
+/// An agent's claim about a target's state: the newest receipt that reports the state.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct Claimed {
-    /// The plan that it is about.
+    /// The sequence number of the plan that the receipt is for.
     seq: CycleNumber,
-    /// SHA-256 of its body.
+    /// The SHA-256 digest of the receipt's body.
     receipt: Digest,
     denied: Option<Denied>,
 }
 
-/// The first of the windows that deny it without one between them that does not.
+/// The first window of an unbroken run of windows in which the metrics disagree with a claim.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 struct Denied {
-    /// The window's end.
+    /// The end of the first disagreeing window.
     from: UnixMillis,
-    /// Agreed time when it closed.
+    /// The agreed time at which that window closed.
     since: UnixMillis,
 }
 
@@ -45,17 +47,19 @@ impl Claimed {
         Self { seq, receipt, denied: None }
     }
 
-    /// FOLD-D2: a newer receipt that says the same.
+    /// Returns the claim updated for a newer receipt that reports the same state. Any dispute continues
+    /// (FOLD-D2).
     pub(super) const fn repeated(self, seq: CycleNumber, receipt: Digest) -> Self {
         Self { seq, receipt, denied: self.denied }
     }
 
-    /// FOLD-E6.
+    /// Clears the dispute after an operator has resumed the target (FOLD-E6).
     pub(super) const fn forgive(&mut self) {
         self.denied = None;
     }
 
-    /// What contradicts it after this window, when something did before.
+    /// Compares the claimed `state` with the value `seen` in this window, and returns the contradiction, if
+    /// any. If the window has no value, returns the previous contradiction `before`.
     pub(super) fn compare(
         &mut self,
         state: DesiredState,
@@ -83,7 +87,7 @@ impl Claimed {
         }) // FOLD-D3
     }
 
-    /// FOLD-D4.
+    /// Builds the finding for a contradicted claim (FOLD-D4).
     pub(super) fn finding(
         &self,
         contradiction: &Contradiction,
@@ -109,7 +113,8 @@ impl Claimed {
     }
 }
 
-/// FOLD-D1: what the series add up to in the window; `None` when it does not tell.
+/// Returns the sum of the newest values of the selected series in this window, or `None` if the window is
+/// inconclusive (FOLD-D1).
 pub(super) fn seen(
     selectors: &[Selector],
     series: &SeriesLookup<'_, BTreeMap<Statistic, Interval>>,

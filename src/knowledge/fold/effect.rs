@@ -1,5 +1,5 @@
-//! The effect of a logged plan, or of an advice that nobody followed, judged from merged readings (rules FOLD-E1 to
-//! FOLD-E3 and FOLD-E8). It plans nothing.
+//! Judges the effect of a logged plan, or the outcome of advice that was not followed, from merged readings
+//! (rules FOLD-E1 to FOLD-E3 and FOLD-E8).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -19,30 +19,30 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, Quantity, UnixMillis};
 
-/// A logged plan whose effect is not settled yet.
+/// A logged plan whose effect has not been judged yet.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct Pending {
     pub(super) seq: CycleNumber,
     pub(super) plan: Digest,
-    /// By when the symptom must have ended.
+    /// The deadline by which the symptom must have ended.
     pub(super) by: UnixMillis,
-    /// The policy's place in the genesis.
+    /// The index of the plan's policy in the genesis.
     pub(super) policy: usize,
-    /// Whether a logged receipt says that the target is as the plan desires.
+    /// Whether a logged receipt reports that the target is in the plan's desired state.
     pub(super) applied: bool,
-    /// Whether any says what became of it.
+    /// Whether any logged receipt reports an outcome for the plan.
     pub(super) answered: bool,
     /// The newest values of the policy's indicator when the plan was logged, oldest first.
     pub(super) seen: Vec<Seen>,
 }
 
 impl Pending {
-    /// Whether no agent has answered and one still may, however late.
+    /// Returns whether no agent has answered the plan yet and an agent may still apply it, however late.
     pub(super) fn may_be_applied(&self, permit: Option<&Permit>) -> bool {
         !self.answered && permit.is_some_and(|permit| permit.mode() == Mode::Act)
     }
 
-    /// The judgement (FOLD-E2, FOLD-E3) after a window that ends at or after [`Self::by`].
+    /// Judges the plan's effect after a window that ends at or after [`Self::by`] (FOLD-E2, FOLD-E3).
     pub(super) fn judge(&self, closed: &ClosedWindow, genesis: &Genesis) -> Effect {
         let pauses_for_events = genesis.policies.get(self.policy).is_some_and(|policy| {
             policy.indicator.statistic == Statistic::Increase
@@ -59,7 +59,7 @@ impl Pending {
 }
 
 impl TrackRecord {
-    /// Counts one more judgement.
+    /// Adds a judged effect to the track record.
     pub(super) const fn count(&mut self, effect: Effect) {
         match effect {
             Effect::Better => {
@@ -76,7 +76,7 @@ impl TrackRecord {
 }
 
 impl AdviceRecord {
-    /// Counts one more score.
+    /// Adds the score of one piece of advice to the record.
     pub(super) const fn count(&mut self, regret: Regret) {
         let counter = match regret {
             Regret::Needless => &mut self.needless,
@@ -87,8 +87,8 @@ impl AdviceRecord {
     }
 }
 
-/// FOLD-E3: what became of a policy's symptom since its indicator's newest values were `seen`, whatever was done meanwhile. The
-/// policy stands at its place in the genesis.
+/// Judges how a policy's symptom has developed since the baseline values `seen`, regardless of what was done
+/// in the meantime (FOLD-E3). `place` is the policy's index in the genesis.
 pub(super) fn judge(closed: &ClosedWindow, genesis: &Genesis, place: usize, seen: &[Seen]) -> Effect {
     let judged = genesis.policies.get(place).filter(|policy| policy.is_judged());
     let Some(policy) = judged else { return Effect::Inconclusive };
@@ -100,7 +100,7 @@ pub(super) fn judge(closed: &ClosedWindow, genesis: &Genesis, place: usize, seen
     if let (Condition::Threshold { .. }, Some(Reading::Held { since, .. })) = (&policy.condition, reading)
         && newest.is_some_and(|newest| *since <= newest)
     {
-        // Nothing came since: what still holds tells nothing of what followed.
+        // No sample has arrived since the baseline, and a held value does not show the effect.
         return Effect::Inconclusive;
     }
     match (&policy.condition, reading) {
@@ -114,23 +114,23 @@ pub(super) fn judge(closed: &ClosedWindow, genesis: &Genesis, place: usize, seen
         (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(Reading::Fresh(_) | Reading::Held { .. })) => Effect::Better,
         (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ Reading::NoSamples { .. })) => {
             let close = closed.window.close(genesis.parameters.window);
-            // After windows that nobody saw, the next sample may not be due yet.
+            // After windows without observations, the next sample may not be due yet.
             let absent = reading.absent_after(close, *after_milli_intervals).is_some();
             if absent { Effect::Worse } else { Effect::Inconclusive }
         }
         (Condition::Threshold { .. }, Some(Reading::NoSamples { .. }))
         | (Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. }, Some(Reading::Unknown) | None)
         | (Condition::Expression { .. }, None)
-        // It has no action.
+        // A conservation check has no action.
         | (Condition::Conservation { .. }, _)
-        // What a load asked for is not a bound to come back to: the next recommendation is the judgement.
+        // A capacity model has no threshold to return to. Its next recommendation serves as the judgement.
         | (Condition::Capacity(_), _)
-        // What is usual moves with what is seen.
+        // A detector's baseline adapts to the observed values, so there is no fixed reference.
         | (Condition::Detection { .. }, _) => Effect::Inconclusive,
     }
 }
 
-/// Whether a policy's symptom is farther out now than it was before.
+/// Returns whether the symptom of a threshold condition is worse now than it was before.
 pub(super) fn has_grown(condition: &Condition, before: &[Seen], now: &[Seen]) -> bool {
     let (Condition::Threshold { side, .. }, Some(before), Some(now)) = (condition, before.last(), now.last())
     else {
@@ -142,8 +142,9 @@ pub(super) fn has_grown(condition: &Condition, before: &[Seen], now: &[Seen]) ->
     }
 }
 
-/// An expression that holds no longer has ended, whatever other policies find: that is not known here. One that may still hold
-/// knows no degrees, so nobody can say whether it is weaker than it was.
+/// Judges an expression by its own series, because the findings of other policies are not available here. The
+/// effect is better if the expression no longer holds. Otherwise it is inconclusive, because a boolean cannot
+/// show whether the symptom has weakened.
 fn ended(expression: &Expression, readings: &[Reading]) -> Effect {
     let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
     match expression.value(&inputs, |_| None) {
@@ -154,9 +155,9 @@ fn ended(expression: &Expression, readings: &[Reading]) -> Effect {
     }
 }
 
-/// The symptom ends at `leave`, as for the detector and as the plan's own `verify` says: a count of failures ends at zero.
-/// What is still there and weaker than it was is not a failure, nor is what grows more slowly than it did: nobody knows what it
-/// would be without the plan.
+/// Judges a threshold condition. The symptom ends at `leave` inclusive, as in the detector and in the plan's
+/// `verify`, so a failure count ends at zero. A symptom that has weakened, or grows more slowly than before,
+/// is not a failure, because its course without the plan is unknown.
 fn threshold(side: Side, leave: Quantity, now: Seen, before: &[Seen]) -> Effect {
     let (all_healthy, none_healthy) = match side {
         Side::Above => (now.value.high <= leave, now.value.low > leave),
@@ -175,7 +176,7 @@ fn threshold(side: Side, leave: Quantity, now: Seen, before: &[Seen]) -> Effect 
     }
 }
 
-/// Whether the symptom had grown at every step before the plan, and went on more slowly after it.
+/// Returns whether the symptom grew at every step before the plan, and grew more slowly after it.
 fn has_slowed(side: Side, now: Seen, before: &[Seen]) -> bool {
     let ([first, _, _, last], true) =
         (before, before.is_sorted_by(|one, next| growth(side, *one, *next) > 0))
@@ -187,7 +188,7 @@ fn has_slowed(side: Side, now: Seen, before: &[Seen]) -> bool {
     new.saturating_mul(windows(first, last)) < old.saturating_mul(windows(last, &now))
 }
 
-/// By how much the symptom's median grew from one window to another, in billionths.
+/// Returns how much the median worsened from one window to another, in billionths.
 const fn growth(side: Side, from: Seen, to: Seen) -> i128 {
     let risen = to.value.median.minus(from.value.median).as_nanos();
     match side {

@@ -1,350 +1,446 @@
-//! The fold: committed commands, one by one, become the replicated state. It is a pure, total function.
+//! The fold: the replicated state machine. It applies committed commands, one at a time, to the replicated
+//! state. It is a pure, total function.
 //!
-//! It never reads a clock, a file or Postgres, knows of blocks only where they end, and derives no plans and, but for FOLD-D4, no findings.
-//! Invariant: equal logs give equal states and state roots wherever blocks end, and equal changes but for heads (FOLD-H3).
+//! The fold never reads a clock, a file or Postgres, and it uses blocks only for their boundaries. It derives
+//! no plans, and no findings except those of FOLD-D4.
 //!
-//! n is the committee's size, f its fault bound, quorum its quorum. A window's close is the first moment
-//! after it. Two points in time decide about a window: it is *settled* at close + grace + settle, and *due*
-//! at close + deadline; agreed time has passed a point when it is at or after it.
+//! Invariant: equal logs produce equal states and state roots, wherever the block boundaries are. They also
+//! produce equal changes, except for heads (FOLD-H3).
+//!
+//! In the rules below, n is the size of the committee and f is the number of faulty replicas that it
+//! tolerates. A window's *close* is the first instant after the window. A window is *settled* at close +
+//! grace + settle, and *due* at close + deadline. Agreed time has *passed* a point in time when it is at or
+//! after that point.
 //!
 //! # Commands
 //!
-//! - **FOLD-C1** Bytes that are not a command change nothing ([`Change::Malformed`]); what only later rules know is none.
-//!   Any other command that is refused says why, and changes at most what the rules below name.
-//! - **FOLD-C2** A report's or a tick's signature must verify under the key of the replica that it names, in the
-//!   committee's domain with protocol 0; otherwise it changes nothing.
-//! - **FOLD-C3** For a report, first its time is taken (FOLD-T1), then its body is checked: the body's digest must be
-//!   the header's, its size and its number of series within their limits; then its window is (FOLD-W2 to FOLD-W5).
-//! - **FOLD-C4** After every report and tick, windows are closed (FOLD-W6 to FOLD-W9).
+//! - **FOLD-C1** Bytes that do not decode as a command change nothing ([`Change::Malformed`]). A command that
+//!   only a later rules version defines is also malformed. Any other refused command produces a reason, and
+//!   changes only what the rules below specify.
+//! - **FOLD-C2** The signature of a report or tick must verify with the key of the replica that it names, in
+//!   the committee's domain with protocol 0. Otherwise the command changes nothing.
+//! - **FOLD-C3** A report is processed in three steps. First its time is recorded (FOLD-T1). Then its body is
+//!   checked: the digest must match the header, and the size and the number of series must be within their
+//!   limits. Then its window is checked (FOLD-W2 to FOLD-W5).
+//! - **FOLD-C4** After every report and tick, the fold closes the windows that are ready (FOLD-W6 to
+//!   FOLD-W9).
 //!
 //! # Agreed time
 //!
-//! - **FOLD-T1** Of each replica, the largest time of a logged report or tick is kept. A report's time counts even
-//!   when its body or its window is refused.
-//! - **FOLD-T2** Agreed time is max(previous, min((f+1)-th largest, quorum-th largest + two windows)) over these
-//!   times. While fewer than a quorum of replicas have one, there is no agreed time.
-//!   The (f+1)-th largest was reached by an honest clock; the second bound keeps f+1 fast clocks from
-//!   running away from the rest.
-//! - **FOLD-T3** When agreed time moves, [`Change::TimeMoved`] is given, and heads follow from FOLD-H2.
+//! - **FOLD-T1** For each replica, the fold stores the latest time of a logged report or tick. A report's
+//!   time counts even if its body or its window is refused.
+//! - **FOLD-T2** Agreed time is max(previous, min((f+1)-th largest, quorum-th largest + two windows)) over
+//!   these times. There is no agreed time until a quorum of replicas has a stored time. At least one honest
+//!   clock has reached the (f+1)-th largest time. The second bound prevents f+1 fast clocks from moving
+//!   agreed time far ahead of the other clocks.
+//! - **FOLD-T3** When agreed time advances, the fold emits [`Change::TimeMoved`] and derives heads according
+//!   to FOLD-H2.
 //!
 //! # Windows
 //!
 //! - **FOLD-W1** The first window is the one that contains the first agreed time. Windows close in order.
-//! - **FOLD-W2** A report is refused when there is no agreed time yet, when its window is closed, or when agreed
-//!   time has passed the window's due point: nobody reports windows past their deadline.
-//! - **FOLD-W3** A report that was signed before its window's close is refused: nobody can have seen all of it.
-//! - **FOLD-W4** A replica's second report on a window is refused, whatever it says.
-//! - **FOLD-W5** Of each replica the newest 8 open windows are kept: a report on an older one is refused, and a
-//!   newer one displaces the replica's oldest. There is no other limit ahead: after a long outage the first
-//!   reports lie far ahead of agreed time, which only they can move.
-//! - **FOLD-W6** A window with reports is final when (a) all n replicas' reports are logged; or (b) a quorum's
-//!   are, and agreed time has passed its settled point; or (c) agreed time has passed its due point.
-//! - **FOLD-W7** The newest final window closes, and before it, in order, every older window with reports. A
-//!   window that closes is *confirmed* when a quorum's reports are logged, otherwise *unconfirmed*.
-//! - **FOLD-W8** A range of windows without reports closes as one gap, just before the next window with reports
-//!   closes, however long ago the range was due: it then is one finding, whatever agreed time did meanwhile.
-//! - **FOLD-W9** Every closed window takes the next cycle number; so does a gap, which is not a cycle. A report
-//!   whose replica missed samples counts for FOLD-W6 and FOLD-W7; for the merge see MERGE-1 and MERGE-9.
-//! - **FOLD-W10** A replica submits a tick when some open window has a quorum of reports but not all, is settled
-//!   by the replica's clock but not by agreed time, and the replica's own time is before it: the one in the state, and the
-//!   newest that it has submitted, which consensus keeps until it is committed.
+//! - **FOLD-W2** A report is refused if there is no agreed time yet, if its window is closed, or if agreed
+//!   time has passed the window's due point. Honest replicas do not report a window after its deadline.
+//! - **FOLD-W3** A report that was signed before its window's close is refused, because it cannot cover the
+//!   whole window.
+//! - **FOLD-W4** A replica's second report on a window is refused, regardless of its content.
+//! - **FOLD-W5** For each replica, the reports on the newest 8 open windows are kept. A report on an older
+//!   window is refused, and a report on a newer window evicts the replica's oldest. There is no other limit
+//!   on how far ahead a report may be: after a long outage the first reports are far ahead of agreed time,
+//!   and only they can advance it.
+//! - **FOLD-W6** A window with reports is final when (a) the reports of all n replicas are logged; or (b) the
+//!   reports of a quorum are logged and agreed time has passed its settled point; or (c) agreed time has
+//!   passed its due point.
+//! - **FOLD-W7** The newest final window closes. Every older window with reports closes before it, in order.
+//!   A closed window is *confirmed* if the reports of a quorum are logged, and *unconfirmed* otherwise.
+//! - **FOLD-W8** A range of windows without reports closes as one gap, just before the next window with
+//!   reports closes, however long ago the range was due. The gap therefore produces one finding, regardless
+//!   of how agreed time advanced during it.
+//! - **FOLD-W9** Every closed window gets the next cycle number. A gap also uses up a number, although it
+//!   runs no cycle. A report from a replica that missed samples still counts for FOLD-W6 and FOLD-W7. See
+//!   MERGE-1 and MERGE-9 for how it is merged.
+//! - **FOLD-W10** A replica submits a tick when an open window has reports from a quorum but not from all
+//!   replicas, the window is settled by the replica's clock but not by agreed time, and the replica's own
+//!   time is still before the settled point. Its own time means both the time in the state and the newest
+//!   time that it has submitted, which consensus keeps until it is committed.
 //!
 //! # Readings
 //!
-//! For each policy's indicator, from the merged reports of a closed window (MERGE-1 to MERGE-7):
+//! Each policy's indicator gets a reading from the merged reports of a closed window (MERGE-1 to MERGE-7):
 //!
-//! - **FOLD-R1** A merged value is the reading `Fresh`; nothing to be said is `Unknown`.
-//! - **FOLD-R2** "No samples" reads `Held` with the last value while its age, from that window's close to this
-//!   one's, is at most 1.5 learned intervals and at most the longest hold; otherwise `NoSamples`.
-//! - **FOLD-R3** The learned interval is the lower median of the newest 8 distances between successive windows
-//!   with samples. A distance longer than the longest hold teaches nothing: it is an outage, not a cadence.
-//!   Before the first distance the learned interval is 0, so that nothing is held and no absence is measured.
-//!   Under rules 3, a window that awaits some of the series (MERGE-17) teaches the longest of the newest 4 distances. It teaches
-//!   nothing while there are fewer, or one of them is an outage. Until then, and from the third value on, FOLD-R2 uses the
-//!   longest of them that is no outage.
-//! - **FOLD-R4** Only confirmed windows are remembered and teach. A gap, an unconfirmed or an `Unknown` window
-//!   between two windows with samples makes their distance teach nothing.
-//! - **FOLD-R5** Silence is counted from the last window with samples, or from the newest window since about which nothing is
-//!   sure: a sample may have come where nobody saw it.
-//! - **FOLD-R6** For a policy with `over`, the merged value is the sum of those of the windows in that span, from its series' first
-//!   sample on. A window without samples adds nothing.
-//! - **FOLD-R7** In a window about which nothing is sure, that sum is `Unknown`. Where the symptom is too few events, it stays so until
-//!   a whole span was seen without such a window: the missing events may have come there. Where it is too many, the
-//!   sum is a lower bound for as long (rules 3).
-//! - **FOLD-R8** For a policy with `inactive`, an increase of zero is "no samples", and one that may be zero is `Unknown`.
+//! - **FOLD-R1** A merged value gives the reading `Fresh`. An inconclusive merge gives `Unknown`.
+//! - **FOLD-R2** A merge result of "no samples" gives `Held` with the last value, while the age of that value
+//!   is at most 1.5 learned intervals and at most the longest hold. Otherwise it gives `NoSamples`. The age
+//!   is measured from the close of the value's window to the close of the current window.
+//! - **FOLD-R3** The learned interval is the lower median of the newest 8 distances between successive
+//!   windows with samples. A distance longer than the longest hold is ignored, because it is an outage and
+//!   not the export interval. Before the first distance the learned interval is 0, so no value is held and no
+//!   absence is measured. Under rules 3, a window that still awaits some of the series (MERGE-17) contributes
+//!   the longest of the newest 4 distances. It contributes nothing if there are fewer than 4, or if one of
+//!   them is an outage. Until an interval is learned, and from the third value on, FOLD-R2 uses the longest
+//!   of these distances that is not an outage.
+//! - **FOLD-R4** Only the values of confirmed windows are stored and used for learning. The distance between
+//!   two windows with samples is ignored if there is a gap, an unconfirmed window or an `Unknown` window
+//!   between them.
+//! - **FOLD-R5** Silence is measured from the last window with samples, or from the newest uncertain window
+//!   after it. An *uncertain* window is a gap, an unconfirmed window or an `Unknown` window, and it may
+//!   contain a sample that was not observed.
+//! - **FOLD-R6** For a policy with `over`, the merged value is the sum of the values of the windows in that
+//!   period, starting with the first sample of its series. A window without samples adds nothing.
+//! - **FOLD-R7** In an uncertain window, that sum is `Unknown`. If the symptom is too few events, the sum
+//!   stays `Unknown` until a whole period has passed without an uncertain window, because the missing events
+//!   may have occurred in it. If the symptom is too many events, the sum is a lower bound for the same time
+//!   (rules 3).
+//! - **FOLD-R8** For a policy with `inactive`, an increase of zero counts as "no samples", and an increase
+//!   that may be zero is `Unknown`.
 //!
 //! # Plans
 //!
-//! - **FOLD-P1** A `Certified` command is refused unless its certificate verifies in this epoch's committee, its
-//!   target is in the genesis, and its policy in force.
-//! - **FOLD-P2** It is refused as a duplicate when it is the target's newest logged plan, and as superseded unless
-//!   its `prev` is that plan and its sequence number is above that plan's. From rules 2 on a duplicate is refused before
-//!   anything else is looked at: busy replicas submit copies, and verifying these would make them busier.
-//! - **FOLD-P3** It is refused as late when agreed time is more than the activation limit after its issue, or when
-//!   there is no agreed time yet to compare with.
-//! - **FOLD-P4** Otherwise it is logged, once: it is the target's newest plan, and its body is the next leaf of
-//!   the log tree. A head follows (FOLD-H2). Its certificate is kept as it was ordered, because agents are served it;
-//!   which quorum signed it changes nothing else.
-//! - **FOLD-P5** Plans of the last hour of agreed time are remembered for each target, with their policies' names, and whether a
-//!   receipt has said that they are in force.
-//! - **FOLD-P6** It is refused when other targets are changing, and with its own they would be more than its policy or
-//!   the cluster allows at once, unless it takes the target's last plan back or tells people something. A target is
-//!   changing while its newest logged plan is applied and not judged (FOLD-E1), or may be applied and is not due yet:
-//!   while a plan waits for approvals nothing changes, and whoever approves it decides. Plans of one cycle, and of the next
-//!   before they are logged, are decided without each other: here they are counted.
+//! - **FOLD-P1** A `Certified` command is refused unless its certificate verifies against this epoch's
+//!   committee, its target is in the genesis, and its policy is in effect.
+//! - **FOLD-P2** A plan is refused as a duplicate if it is the target's newest logged plan. It is refused as
+//!   superseded unless its `prev` is that plan and its sequence number is higher than that plan's. Since
+//!   rules 2, duplicates are refused before any other check, because busy replicas submit copies and
+//!   verifying them would add more load.
+//! - **FOLD-P3** A plan is refused as late if agreed time is more than the activation limit after its issue
+//!   time, or if there is no agreed time yet.
+//! - **FOLD-P4** Otherwise the plan is logged, exactly once. It becomes the target's newest plan, and its
+//!   body becomes the next leaf of the log tree. A new head follows (FOLD-H2). The certificate is stored as
+//!   it was ordered, because it is served to agents. The set of signers affects nothing else.
+//! - **FOLD-P5** For each target, the fold stores the plans of the last hour of agreed time. Each entry has
+//!   the name of the policy, and whether a receipt has reported the plan as applied.
+//! - **FOLD-P6** A plan is refused if other targets are changing and its own target would bring the count
+//!   above the concurrency limit of its policy or of the cluster. Rollbacks and notifications are exempt. A
+//!   target is *changing* while its newest logged plan is applied but not yet judged (FOLD-E1), or may still
+//!   be applied and is not yet due. A plan that waits for approvals does not count, because it changes
+//!   nothing and the approvers make that decision. The fold enforces the limit because the plans of one cycle
+//!   are decided independently of each other, as are plans of the next cycle that are decided before these
+//!   are logged.
 //!
 //! # Heads
 //!
-//! - **FOLD-H1** Targets, in their places, are cut into shards of 256.
-//! - **FOLD-H2** A head is derived for every shard when agreed time enters a new slot (agreed time / slot length),
-//!   and at once for the target's shard when a plan is logged or a stop or resume is accepted. Its number is
-//!   one above the shard's last.
-//! - **FOLD-H3** From rules 2 on, the number rises at once and the head is derived when the block ends, from the state then. So of
-//!   a block's heads only each shard's newest exists, and is signed: agents ask for no other.
-//! - **FOLD-H4** Under rules 3 a head carries `stale_after` and the digest of its shard's roster. Every shard gets a head when policies,
-//!   targets, times or agents' keys change.
+//! - **FOLD-H1** Targets are divided by index into shards of 256.
+//! - **FOLD-H2** A head is derived for every shard when agreed time enters a new slot (agreed time / slot
+//!   length). A head is also derived immediately for a target's shard when a plan is logged or a stop or
+//!   resume is accepted. Its number is one higher than that of the shard's previous head.
+//! - **FOLD-H3** Since rules 2, the number is incremented immediately, but the head is derived from the state
+//!   at the end of the block. A block therefore produces at most one head per shard to sign, the newest.
+//!   Agents never request the others.
+//! - **FOLD-H4** Under rules 3, a head carries `stale_after` and the digest of its shard's roster. Every
+//!   shard gets a new head when policies, targets, timing parameters or agent keys change.
 //!
 //! # Receipts
 //!
-//! - **FOLD-A1** A receipt is refused unless its target is in the genesis, it is signed by exactly one key that is
-//!   bound to the target (FOLD-O10) for this cluster, and the state it reports is of the target's kind.
-//! - **FOLD-A2** It is refused unless it names one of the target's newest 16 logged plans.
-//! - **FOLD-A3** Each is logged once. It is refused when its key's receipt for this target with its counter was logged, when the
-//!   counter is more than 64 below the key's newest one, which is further than what is remembered, or when its very body is
-//!   that of one of the newest 64 receipts of the target: an agent whose key was changed signs again what waits, and both
-//!   keys may be bound.
-//! - **FOLD-A4** Otherwise the target's state is what the agent saw afterwards, unless a receipt for a newer plan was logged
-//!   before (an agent that was away tells late what another one has overtaken), or one of its own key with a larger counter
-//!   (whoever orders commands may put the older one last). Such a late one is logged and changes nothing else.
-//! - **FOLD-A5** When people were told of a policy's symptom, the target's track record of that policy holds since when
-//!   that symptom lasted.
+//! - **FOLD-A1** A receipt is refused unless its target is in the genesis, it is signed for this cluster by
+//!   exactly one key that is bound to the target (FOLD-O10), and the state that it reports matches the
+//!   target's kind.
+//! - **FOLD-A2** A receipt is refused unless it names one of the target's newest 16 logged plans.
+//! - **FOLD-A3** Each receipt is logged once. It is refused if a receipt with the same key, target and
+//!   counter was logged, or if its counter is more than 64 below the key's newest counter, which is outside
+//!   the replay window. It is also refused if its body equals that of one of the target's newest 64 receipts:
+//!   after a key rotation an agent signs its queued receipts again, and both keys may be bound.
+//! - **FOLD-A4** Otherwise the target's state becomes the state that the agent observed afterwards, unless
+//!   the receipt is late. A receipt is late if a receipt for a newer plan was logged earlier (an agent that
+//!   was down reports after another agent has applied a newer plan), or if a receipt with the same key and a
+//!   higher counter was (the leader may order the older one last). A late receipt is logged and changes
+//!   nothing else.
+//! - **FOLD-A5** When a notification about a policy's symptom was delivered, the target's track record for
+//!   that policy stores the time at which the symptom started.
 //!
 //! # Observed states (rules 3)
 //!
-//! - **FOLD-S1** A state report is refused unless one key that is bound to one of its targets signed it, for this cluster, at most two
-//!   minutes of agreed time ago. Observations of targets to which that key is not bound are ignored.
-//! - **FOLD-S2** An observation is ignored if a receipt for a newer plan than it names is logged, or a later receipt or observation
-//!   by the agents' clocks. Otherwise its state is the target's state. So is that of a receipt by which the agent changed nothing.
-//! - **FOLD-S3** Another state than the known one is a manual change, unless it is the first that an agent reports, or the one that an
-//!   unanswered plan asks for. It starts the target's cooldown, and the plan before it is not rolled back.
-//! - **FOLD-S4** A target is paused by hand from a manual change to paused, or if it is declared or first observed as paused although its
-//!   newest plan has not paused it, until its state changes again.
-//! - **FOLD-S5** A manual change *undoes* a plan if it moves the target from that plan's state back towards the one before, within an
-//!   hour. After three such plans, each within an hour of the one before, the target is contested and gets no plan until a resume.
-//! - **FOLD-S6** Events are *answered* for a policy with `above` and `over` if their window began before the policy's newest plan was
-//!   applied, before a manual change of its target, or before a switch that it has changed was changed again.
-//! - **FOLD-S7** A plan that no agent answers counts as changing until it is withdrawn, if `changing_at_once` limits its policy or its
-//!   target is unreadable. It is withdrawn after `verify_within` or four times `stale_after`, whichever is shorter: its mode is hold.
-//!   It still counts for `stale_after`, because an agent may have the head before. If its agent was silent, it also counts until
-//!   `verify.by`, because it may have been applied. A late receipt that says so makes it valid again, unless a stop came between.
-//! - **FOLD-S8** After a withdrawal, or a receipt that says that the target failed, the target gets no plan for twice `stale_after`,
-//!   doubled each time in a row, up to ten minutes. An observation that names a withdrawn plan and finds the state before it proves that
-//!   it was not applied. It then counts for no limit, and a target whose agent was only silent backs off no longer.
-//! - **FOLD-S9** A *setback* of a template is a target whose plan was judged worse, or undone before it was judged or within the
-//!   policy's cooldown. A template halts when, within an hour, at least three targets had one, and at least a fifth of those that it changed.
-//! - **FOLD-S10** An operator of a target's owner may resume it without a stop if it is contested, backs off, or is named by a halt. Any
-//!   resume of the target ends all three. A halt also ends when its template changes, or all targets that it names are removed.
-//! - **FOLD-S11** A plan that is applied more than two windows after it was logged counts for cooldowns and hourly budgets from then on.
+//! - **FOLD-S1** A state report is refused unless it was signed for this cluster, at most two minutes of
+//!   agreed time ago, by one key that is bound to one of its targets. Observations of targets to which that
+//!   key is not bound are ignored.
+//! - **FOLD-S2** An observation is ignored if a receipt is logged for a newer plan than the one that it
+//!   names, or if a receipt or observation with a later agent timestamp is logged. Otherwise the observed
+//!   state becomes the target's state. The state in a receipt for which the agent changed nothing is treated
+//!   in the same way.
+//! - **FOLD-S3** An observed state that differs from the stored state is a manual change, unless it is the
+//!   first state that an agent reports or the desired state of an unanswered plan. A manual change starts the
+//!   target's cooldown, and the preceding plan is not rolled back.
+//! - **FOLD-S4** A target is manually paused after a manual change to paused, or if it is declared or first
+//!   observed as paused although its newest plan did not pause it. This lasts until its state changes again.
+//! - **FOLD-S5** A manual change *undoes* a plan if, within an hour, it moves the target from that plan's
+//!   state back towards the previous state. After three undone plans, each within an hour of the previous
+//!   one, the target is contested and gets no plan until it is resumed.
+//! - **FOLD-S6** For a policy with `above` and `over`, events count as *answered* if their window started
+//!   before the policy's newest plan was applied, before a manual change of its target, or before a switch
+//!   that the policy changed was changed again.
+//! - **FOLD-S7** A plan that no agent answers counts as changing until it is withdrawn, if `changing_at_once`
+//!   limits its policy or its target is unreadable. It is withdrawn after `verify_within` or four times
+//!   `stale_after`, whichever is shorter, and its mode becomes hold. It still counts for another
+//!   `stale_after`, because an agent may hold the previous head. If its agent was silent, it also counts
+//!   until `verify.by`, because it may have been applied. A late receipt that reports it as applied makes it
+//!   valid again, unless the target was stopped in between.
+//! - **FOLD-S8** After a withdrawal, or a receipt that reports that the target failed, the target backs off:
+//!   it gets no plan for twice `stale_after`. The backoff doubles with each consecutive failure, up to ten
+//!   minutes. An observation that names a withdrawn plan and finds the previous state proves that the plan
+//!   was not applied. The plan then counts towards no limit, and the backoff ends if the agent was merely
+//!   silent.
+//! - **FOLD-S9** A template has a *setback* on a target if the target's plan was judged worse, or was undone
+//!   before it was judged or within the policy's cooldown. A template halts when, within an hour, it had
+//!   setbacks on at least three targets and on at least a fifth of the targets that it changed.
+//! - **FOLD-S10** An operator of a target's owner may resume a target that is not stopped if it is contested,
+//!   is in backoff, or is named by a halt. Any resume of the target ends all three conditions. A halt also
+//!   ends when its template changes, or when all targets that it names are removed.
+//! - **FOLD-S11** If a plan is applied more than two windows after it was logged, cooldowns and hourly
+//!   budgets count it from the time at which it was applied.
 //!
-//! # What the metrics say of an agent's claim
+//! # Checking an agent's claim against the metrics
 //!
-//! - **FOLD-D1** The newest values of the series that a pool or a number names to be seen by add up to its slots, or to
-//!   the number. In a confirmed window in which each of them has samples, the target's newest receipt that tells its
-//!   state is denied when that lies outside the sum's interval. Series that are named without their source tell it only
-//!   where enough reports missed nothing (MERGE-2, MERGE-9).
-//! - **FOLD-D2** A window that has them and does not deny the claim, and a receipt that tells another state, end what was
-//!   denied. All other windows say nothing: what was so stays. A receipt that says the same again changes nothing of it.
-//! - **FOLD-D3** A claim that was denied from one window's end to another's that is the target's cooldown later, and at least the
-//!   longest hold of a reading, is contradicted: by then the series would have followed.
-//! - **FOLD-D4** That is a finding in every window while it lasts, and the snapshot tells it of the target: nothing is planned
-//!   on what such a claim says.
+//! - **FOLD-D1** A target of kind pool or number can name series whose newest values add up to its slot count
+//!   or number. The *claim* is the newest receipt that reports the target's state. A confirmed window in
+//!   which each of these series has samples *disputes* the claim if the claimed value is outside the interval
+//!   of the sum. Series that are named without a source are used only if enough reports missed no samples
+//!   (MERGE-2, MERGE-9).
+//! - **FOLD-D2** A dispute ends with a window that has these series and agrees with the claim, or with a
+//!   receipt that reports a different state. Any other window leaves the dispute unchanged, and so does a
+//!   receipt that reports the same state again.
+//! - **FOLD-D3** A claim is *contradicted* when it has been disputed for at least the target's cooldown and
+//!   at least the longest hold of a reading, measured between window ends. By then the series would have
+//!   caught up.
+//! - **FOLD-D4** A contradicted claim produces a finding in every window while it lasts, and the snapshot
+//!   marks the target. No plan is based on such a claim.
 //!
 //! # Operators
 //!
-//! - **FOLD-O1** An operator's request is refused unless exactly one operator of the root signed it, for this cluster
-//!   and epoch, and it is well-formed.
-//! - **FOLD-O2** Its counter must be above the newest of the operator's key. It is the newest from then on, even when
-//!   a later rule refuses the request: what failed once can never be played again. The very same request in a
-//!   second place of the log is refused by a name of its own, because it is sent to several replicas; of the newest one of
-//!   each key it is known whether it took effect. It is refused,
-//!   and its counter not taken, once agreed time is after its `expires_at`: otherwise a replica that withheld a resume
-//!   could lift a later stop with it. Nor is it taken when it is more than 2^44 above the newest: otherwise
-//!   one wrong number would leave the key no counter to go on with.
-//! - **FOLD-O3** Its targets must be in the genesis. It takes effect for all the targets that it names, or for none;
-//!   "all" means every target to a stop, and to a resume every one that the operator may resume, at least one.
-//! - **FOLD-O4** Any operator may stop any target. Each operator's stop stands by itself: a target is stopped while any
-//!   stop of it stands. A stop makes the target's mode at least hold, or revoked; stopping again never lessens.
-//! - **FOLD-O5** An operator of the target's owner lifts all stops of the target, any other only its own; of these, those that
-//!   its resume has seen. The resume names, for each operator whose stops are meant, the counter of the newest stop that
-//!   its signer saw; a stop stays when its operator is not named or its own newest counter is above the named one: it
-//!   came later. Counters rise along the log, so no replica can order a resume after a stop and lift it with it.
-//! - **FOLD-O6** When the last stop is lifted the mode stays, for the newest plan was logged before: it is act again with
-//!   the next logged plan (or waiting, by FOLD-G1), or at once when the target has none.
-//! - **FOLD-O7** A certified plan is refused while its target is stopped, and after that when its sequence number is not
-//!   above the cycle in which the last stop was lifted: it was decided before.
-//! - **FOLD-O8** The snapshot names the stopped targets and who stopped them; nothing is planned for these.
-//! - **FOLD-O9** After an accepted stop or resume, a head follows for every shard with one of its targets (FOLD-H2), though no
-//!   mode may have changed; without agreed time, heads come with the first slot and show it.
-//! - **FOLD-O10** An operator of the target's owner binds an agent's key: admissible, no replica's, operator's or owner's,
-//!   and not bound to the target; at most 8 are bound to a target at a time and 256 ever. It may take the place of a
-//!   bound key in the same step.
-//! - **FOLD-O11** Such an operator unbinds a bound key, but not the target's last.
-//! - **FOLD-O12** The agent's key in the genesis is the first that is bound. The counters of keys outlive their bindings,
-//!   so that binding a key again makes no old receipt count.
-//! - **FOLD-O13** A change of policies names the digest of those that its signer saw in force, and is refused when others are. It
-//!   is refused, too, when the genesis with the policies that it asks for would not pass its check, when one asks for approvals that there are too
-//!   few operators to give, or when they are those in force. Under rules 1 it can say nothing of parameters.
-//! - **FOLD-O14** It is one operator's signature for these policies. It counts until agreed time is after its `expires_at`, until
-//!   its operator withdraws it or signs for others, or until other policies are in force: then it was for something else. So
-//!   no more signatures wait than there are operators, and a change that nobody signs any more is nowhere.
-//! - **FOLD-O15** The policies are in force once operators of enough different owners have signed for the very same ones, in the
-//!   same order: as many as the root's `owner_threshold`, because so many owners signed the root, and with it the first
-//!   policies; and as many as must approve the plans of any policy in force, or they could take that policy away instead. Two operators of one owner count as one.
-//! - **FOLD-O16** An operator withdraws its own signature, and nobody else's.
-//! - **FOLD-O17** Under rules 2, the same request may give targets other limits, add new ones and remove some, give sources
-//!   other owners, and change the times but for those that the parts of a replica are built from. It names the digest of what its signer saw in their places, too, and so does every signature: none stands for a
-//!   step that its signer did not see. A target stays of its kind and its owner's, and its first agent is the same, until it was
-//!   removed; a new one's owner has an operator, and its agent a key without another role.
-//! - **FOLD-O18** Where more may be done with a target than before, or it is new or removed, operators of its owner must be among
-//!   those who signed, beside the others that it takes; and so must those of the owners who lose or gain a source. A change by
-//!   which only less may be done with targets, and which changes nothing else, needs an operator of each of these targets' owners
-//!   and nobody else. While the policies stay, so do the signatures for others.
-//! - **FOLD-O19** Under rules 2, one request binds a key to many targets, unbinds one, or both, each by FOLD-O10 and FOLD-O11. What
-//!   is already as wanted is skipped, so the request can be repeated. If one target refuses, none changes.
+//! - **FOLD-O1** An operator's request is refused unless it is well-formed and is signed, for this cluster
+//!   and epoch, by exactly one operator in the root.
+//! - **FOLD-O2** The request's counter must be higher than the newest counter of the operator's key. It then
+//!   becomes the newest counter, even if a later rule refuses the request, so a failed request can never be
+//!   replayed. A second copy of the same request in the log has its own refusal reason, because requests are
+//!   sent to several replicas. For each key, the state records whether its newest request took effect. A
+//!   request is refused without consuming its counter if agreed time is after its `expires_at`; otherwise a
+//!   replica that withheld a resume could use it to lift a later stop. The counter is also not consumed if it
+//!   is more than 2^44 above the newest; otherwise one wrong number could exhaust the key's counters.
+//! - **FOLD-O3** The request's targets must be in the genesis. It takes effect for all targets that it names,
+//!   or for none. In a stop, "all" means every target. In a resume, it means every target that the operator
+//!   may resume, and there must be at least one.
+//! - **FOLD-O4** Any operator may stop any target. The stops of different operators are independent, and a
+//!   target is stopped while any of them is active. A stop raises the target's mode to at least hold, or to
+//!   revoked. Another stop never lowers the mode.
+//! - **FOLD-O5** An operator of the target's owner can lift all stops of the target. Any other operator can
+//!   lift only their own. A resume lifts only the stops that its signer has seen: for each operator whose
+//!   stops it lifts, it names the counter of the newest stop seen. A stop remains if its operator is not
+//!   named, or if its newest counter is higher than the named one, which means that it came later. Counters
+//!   increase along the log, so a replica cannot lift a stop by ordering an earlier resume after it.
+//! - **FOLD-O6** Lifting the last stop does not change the mode, because the newest plan was logged before
+//!   the resume. The mode returns to act with the next logged plan (or becomes waiting, by FOLD-G1). If the
+//!   target has no plan, it returns to act immediately.
+//! - **FOLD-O7** A certified plan is refused while its target is stopped. After a resume, a plan is refused
+//!   unless its sequence number is higher than the cycle in which the last stop was lifted, because it would
+//!   have been decided before the resume.
+//! - **FOLD-O8** The snapshot lists the stopped targets and the operators who stopped them. No plans are made
+//!   for these targets.
+//! - **FOLD-O9** After an accepted stop or resume, every shard that contains one of its targets gets a new
+//!   head (FOLD-H2), even if no mode changed. If there is no agreed time yet, the heads of the first slot
+//!   show the result.
+//! - **FOLD-O10** An operator of the target's owner can bind an agent key to the target. The key must be a
+//!   valid public key, must not belong to a replica, operator or owner, and must not already be bound to the
+//!   target. A target can have at most 8 bound keys at a time, and 256 in total. The new key may replace a
+//!   bound key in the same request.
+//! - **FOLD-O11** An operator of the target's owner can unbind a bound key, unless it is the target's last
+//!   one.
+//! - **FOLD-O12** The first bound key is the agent key in the genesis. A key's counter is kept after the key
+//!   is unbound, so binding it again does not allow old receipts to be replayed.
+//! - **FOLD-O13** A policy change names the digest of the policies that its signer saw in effect, and is
+//!   refused if the current policies differ. It is also refused if the genesis would be invalid with the
+//!   requested policies, if a policy requires more approvals than the operators can give, or if the requested
+//!   policies equal the current ones. Under rules 1 it cannot change parameters.
+//! - **FOLD-O14** The request is one operator's signature for the requested policies. The signature counts
+//!   until agreed time is after its `expires_at`, until the operator withdraws it or signs a different
+//!   change, or until the policies in effect change, which makes it obsolete. So there is at most one pending
+//!   signature per operator, and a change without signatures leaves nothing in the state.
+//! - **FOLD-O15** The policies take effect once operators of enough different owners have signed identical
+//!   policies in the same order. The number of owners must reach the root's `owner_threshold`, because that
+//!   many owners signed the root and with it the initial policies. It must also reach the number of approvals
+//!   that any current policy requires, because fewer owners could otherwise bypass the approvals by removing
+//!   that policy. Two operators of the same owner count as one.
+//! - **FOLD-O16** An operator can withdraw only their own signature.
+//! - **FOLD-O17** Under rules 2, the same request can also change the limits of targets, add and remove
+//!   targets, change the owners of sources, and change the timing parameters, except those from which a
+//!   replica's components are built. The request names the digest of the values that it replaces, and every
+//!   signature covers that digest, so no signature counts for a change that its signer did not see. A target
+//!   keeps its kind, owner and first agent until it is removed. A new target's owner must have an operator,
+//!   and its agent key must have no other role.
+//! - **FOLD-O18** If a change relaxes a target's limits, or adds or removes a target, the required signers
+//!   must include an operator of that target's owner. They must also include operators of the owners that
+//!   lose or gain a source. A change that only tightens the limits of targets, and changes nothing else,
+//!   needs only an operator of each affected owner. If a change leaves the policies unchanged, the signatures
+//!   for other changes remain valid.
+//! - **FOLD-O19** Under rules 2, one request can bind a key to many targets, unbind a key from them, or both.
+//!   FOLD-O10 and FOLD-O11 apply to each target. Targets that are already in the requested state are skipped,
+//!   so the request can be repeated. If the request is refused for one target, no target changes.
 //!
-//! # Policies in force
+//! # Policies in effect
 //!
-//! First they are those of the genesis, then those of the newest change that took effect (FOLD-O15). What is known by a policy or
-//! by an indicator goes on with its equal, at whatever place that stands; a policy that differs in anything is another one.
+//! The policies in effect are initially those of the genesis, and later those of the newest adopted change
+//! (FOLD-O15). State that belongs to a policy or an indicator carries over to an identical one, even if its
+//! index changes. A policy that differs in any way counts as a different policy.
 //!
-//! - **FOLD-F1** What is remembered of an indicator (FOLD-R2, FOLD-R3) stays while some policy reads it, and begins
-//!   anew for a new one. Under rules 3, conditions that read one counter differently (MERGE-17, FOLD-R8) share nothing.
-//! - **FOLD-F2** The detector of a policy goes on when name, indicator and condition are as they were (ANA-W7).
-//! - **FOLD-F3** A plan whose policy is no longer in force is judged at once, as inconclusive. It stays logged, and agents may
-//!   apply it: whoever does not want that stops the target.
-//! - **FOLD-F4** The track record of such a policy is forgotten, what became of its advice, and that its plan failed:
-//!   people have looked. Its plans still count for the limits of its target, and for those of a policy with its name
-//!   (FOLD-P5).
-//! - **FOLD-F5** A target keeps its place and its shard: new ones stand behind all others, sorted by name. Nothing is known of them
-//!   yet, and they are planned for from the next window on.
-//! - **FOLD-F6** When a target has other limits or goes into shadow, what was decided within the former ones is refused, and a plan that waits for approvals
-//!   waits no more (FOLD-G7). What is applied or may be applied stays. The plan that a policy would take back is forgotten.
-//! - **FOLD-F7** A target that was removed leaves its place empty: it has no line in heads and in snapshots, no policy may act on
-//!   it, and no request, plan or receipt may name it. Under rules 2, if it is added again, it has its place back, nothing is known of
-//!   it but its newest plan, and that is on hold, as after a stop (FOLD-O6, FOLD-O7).
-//! - **FOLD-F8** From rules 3 on, new targets, sorted by name, first take the slots that earlier changes left empty, lowest first. A
-//!   target that is added again gets its own slot if that is still empty. So slots are only appended when none is empty, however many
-//!   names come and go. Shards are never dropped, so head numbers never restart.
-//! - **FOLD-F9** From rules 3 on, an added target has no plan, even if its name had plans before. A plan is refused unless its
-//!   sequence number is above the cycle in which the target was added (FOLD-O7), so it is above that of every earlier plan. Receipts
-//!   for earlier plans are refused (FOLD-A2). A target that gets its own slot back keeps its keys' receipt counters (FOLD-O12), and
-//!   only the key in the change is bound.
+//! - **FOLD-F1** An indicator's history (FOLD-R2, FOLD-R3) is kept while any policy reads the indicator. A
+//!   new indicator starts with an empty history. Under rules 3, conditions that read the same counter in
+//!   different ways (MERGE-17, FOLD-R8) have separate histories.
+//! - **FOLD-F2** A policy's detector keeps its state if the name, indicator and condition are unchanged
+//!   (ANA-W7).
+//! - **FOLD-F3** A plan whose policy is no longer in effect is immediately judged inconclusive. It stays
+//!   logged, and agents may still apply it. To prevent that, stop the target.
+//! - **FOLD-F4** The track record, the advice scores and the failed plan of such a policy are cleared,
+//!   because operators have reviewed it. Its plans still count towards the limits of its target, and towards
+//!   those of a policy with the same name (FOLD-P5).
+//! - **FOLD-F5** A target keeps its index and its shard. New targets are appended, sorted by name. They start
+//!   with an empty record, and can get plans from the next window on.
+//! - **FOLD-F6** When a target's limits change or it enters shadow mode, plans that were decided under the
+//!   previous limits are refused, and a plan that waits for approvals stops waiting (FOLD-G7). A plan that is
+//!   applied or may be applied is not affected. A failed plan that was due to be rolled back is cleared.
+//! - **FOLD-F7** A removed target leaves its slot empty. It does not appear in heads or snapshots, no policy
+//!   may act on it, and no request, plan or receipt may name it. Under rules 2, a target that is added again
+//!   gets its previous slot. Only its newest plan is kept, and that plan is on hold, as after a stop
+//!   (FOLD-O6, FOLD-O7).
+//! - **FOLD-F8** Since rules 3, new targets, sorted by name, first fill the slots that earlier changes left
+//!   empty, starting with the lowest. A target that is added again gets its previous slot if that is still
+//!   empty. Slots are therefore appended only when none is empty, however many targets are added and removed.
+//!   Shards are never dropped, so head numbers never restart.
+//! - **FOLD-F9** Since rules 3, an added target has no plan, even if a target with the same name had plans
+//!   before. A plan is refused unless its sequence number is higher than the cycle in which the target was
+//!   added (FOLD-O7), so it is higher than that of every earlier plan. Receipts for earlier plans are refused
+//!   (FOLD-A2). A target that gets its previous slot keeps the receipt counters of its keys (FOLD-O12), but
+//!   only the key named in the change is bound.
 //!
 //! # Epochs
 //!
-//! An epoch begins with the state in which the one before it ended (CONS-E3). Everything goes on: agreed time, windows, cycles,
-//! heads, plans, orders and counters. But:
+//! An epoch starts with the final state of the previous epoch (CONS-E3). Agreed time, windows, cycles, heads,
+//! plans, operator decisions and counters all carry over, with these adjustments:
 //!
-//! - **FOLD-N1** Of the replicas' times (FOLD-T1), those of members who stay go on at their new places.
-//! - **FOLD-N2** Reports on open windows are void, because they name the epoch before: whoever reported reports again.
-//! - **FOLD-N3** A logged plan keeps its certificate, which the committee of its own epoch signed. One that was not logged in its epoch
-//!   never is (FOLD-P1).
-//! - **FOLD-N4** Proofs against replicas are dropped, because they verify only in their own epoch. Standing goes on (COND-G5).
-//! - **FOLD-N5** Of whoever is no operator any more, or acts for another owner now, neither signatures for other policies nor approvals
-//!   of a plan that still waits count. The stops stand.
-//! - **FOLD-N6** A `Root` command ends the epoch with its block ([`Change::EpochEnded`]) when the root follows the one in force and as
-//!   many owners of each as decide have signed it. It is refused when another one has ended the epoch; when those who stay are less
-//!   than the next quorum, because then the next epoch could not begin without replicas that nobody has seen yet (a committee may
-//!   always grow by one); when it brings newer rules, or ends an epoch of rules 1, and less than a quorum of replicas have signed it, too,
-//!   by which they say that their programs can go on with it; when it ends within a day; when its rules are older than those in force; when a target or a source in force has no owner in it, or a policy too few operators to
-//!   approve its plans; and when it gives a bound agent's key another role.
-//!
-//! - **FOLD-N7** The epoch goes by the root's rules. When they are others than before, detectors begin anew.
-//! - **FOLD-N8** After a lost quorum the epoch begins with the newest state that is left, as its root says; such a root is never ordered. Cycles
-//!   go on 2^32 above that state's, so that no new plan has the number of a lost one. Every target is on hold until an operator of its owner
-//!   resumes it, because a stop may be among what was lost.
-//! - **FOLD-N9** From rules 2 on, a root may bring another `window`, `series_limit` and `checkpoint_interval`. Windows of another length
-//!   come with the usual times for it. The first of the new ones is the first that begins after all that is closed. What is remembered of a
-//!   window counts for the new one in which it ended. Detectors begin anew.
+//! - **FOLD-N1** The stored times (FOLD-T1) of the replicas that remain in the committee move to their new
+//!   indexes.
+//! - **FOLD-N2** Reports on open windows are discarded, because they name the previous epoch. Their replicas
+//!   submit them again.
+//! - **FOLD-N3** A logged plan keeps the certificate that the committee of its own epoch signed. A plan that
+//!   was not logged in its epoch can never be logged (FOLD-P1).
+//! - **FOLD-N4** Proofs against replicas are dropped, because they verify only in their own epoch. Standing
+//!   carries over (COND-G5).
+//! - **FOLD-N5** If an operator was removed or now acts for a different owner, their signatures for policy
+//!   changes and their approvals of waiting plans no longer count. Their stops remain active.
+//! - **FOLD-N6** A `Root` command ends the epoch at the end of its block ([`Change::EpochEnded`]) if the root
+//!   succeeds the current root and has the owner signatures that each of the two roots requires. It is
+//!   refused in these cases:
+//!   - Another root has already ended the epoch.
+//!   - Fewer current replicas remain than the next quorum, so the next epoch could not start without replicas
+//!     that have never participated. A committee may always grow by one.
+//!   - The root introduces newer rules or ends an epoch under rules 1, and fewer than a quorum of replicas
+//!     have also signed it. A replica's signature confirms that its program version supports the root.
+//!   - The root expires within a day.
+//!   - Its rules are older than the current rules.
+//!   - It lacks the owner of a current target or source, or has too few operators to approve the plans of a
+//!     current policy.
+//!   - It assigns another role to a bound agent key.
+//! - **FOLD-N7** The epoch uses the rules version that its root names. If the version changes, detectors are
+//!   reset.
+//! - **FOLD-N8** After a lost quorum, the epoch starts from the newest surviving state, which the recovery
+//!   root identifies. Such a root is never ordered. Cycle numbers continue 2^32 above that state's, so that
+//!   no new plan reuses the number of a lost plan. Every target is on hold until an operator of its owner
+//!   resumes it, because a stop may have been lost.
+//! - **FOLD-N9** Since rules 2, a root may change `window`, `series_limit` and `checkpoint_interval`. A new
+//!   window length comes with the default timing parameters for that length. The first new window is the
+//!   first that starts after all closed windows. Data stored for an old window is assigned to the new window
+//!   in which the old one ended. Detectors are reset.
 //!
 //! # Approvals
 //!
-//! - **FOLD-G1** A logged plan whose policy asks for approvals has the mode waiting until so many operators have
-//!   approved it, each acting for another owner, one of them for the target's where the policy says so. With the last
-//!   one the mode is act. A plan that takes another back needs none: it is the way back that was approved with that
-//!   one.
-//! - **FOLD-G2** An approval names the target and the plan's digest. It is refused, and says why, unless that plan is
-//!   the target's newest and still waits; and once agreed time is past the end of the time for approvals, which is
-//!   counted from the plan's issue.
-//! - **FOLD-G3** It is refused when an operator who acts for the same owner has approved the plan before.
-//! - **FOLD-G4** Any one operator may reject a plan that waits: it is never applied. A plan that can be applied no
-//!   more, by FOLD-G4, FOLD-G5 or FOLD-G7, is judged at once, as inconclusive. Rests count from then, so that people
-//!   are not asked again at once.
-//! - **FOLD-G5** A stop ends the waiting, so that what is approved after it lifts nothing (FOLD-O6).
-//! - **FOLD-G6** An approved plan is judged (FOLD-E1) so long after its last approval as its policy says, and against
-//!   what was there then (FOLD-E3). One that was never approved was never applied, so it is inconclusive (FOLD-E2). A
-//!   head follows as after a stop (FOLD-O9).
-//! - **FOLD-G7** When its policy is no longer in force (FOLD-F3), a plan waits no more.
+//! - **FOLD-G1** If a logged plan's policy requires approvals, the plan's mode is waiting until that many
+//!   operators have approved it. They must act for different owners, and one of them must act for the
+//!   target's owner if the policy requires that. The last approval sets the mode to act. A rollback needs no
+//!   approvals, because it was approved together with the plan that it reverts.
+//! - **FOLD-G2** An approval names the target and the plan's digest. It is refused, with a reason, unless
+//!   that plan is the target's newest plan and is still waiting. It is also refused once agreed time is past
+//!   the approval deadline, which is measured from the plan's issue time.
+//! - **FOLD-G3** An approval is refused if an operator of the same owner has already approved the plan.
+//! - **FOLD-G4** Any single operator may reject a waiting plan, and it is then never applied. A plan that can
+//!   no longer be applied because of FOLD-G4, FOLD-G5 or FOLD-G7 is immediately judged inconclusive.
+//!   Cooldowns start at that time, so that operators are not immediately asked again.
+//! - **FOLD-G5** A stop cancels the wait for approvals, so that a later approval cannot override the stop
+//!   (FOLD-O6).
+//! - **FOLD-G6** For an approved plan, the policy's verification period (FOLD-E1) starts with the last
+//!   approval, and the baseline is the indicator's values at that time (FOLD-E3). A plan that was never
+//!   approved was never applied, so it is inconclusive (FOLD-E2). A new head follows, as after a stop
+//!   (FOLD-O9).
+//! - **FOLD-G7** A plan stops waiting for approvals when its policy is no longer in effect (FOLD-F3).
 //!
 //! # Effect
 //!
-//! - **FOLD-E1** A logged plan is judged once: with the first closed window that ends at or after the plan's
-//!   `verify.by`, or, as inconclusive, when a newer plan for its target is logged before. While no agent has answered, it may still
-//!   be applied, so it is not judged before it expires.
-//! - **FOLD-E2** It is inconclusive unless the window is confirmed and a logged receipt says that the plan is
-//!   applied (or that the target already was as desired), and no later one that it was taken back. A refusal takes
-//!   nothing back, nor does a part of the change: another agent, or a later look, refused what is in force.
-//! - **FOLD-E3** Then its policy's reading decides. Threshold: better when the whole interval is at `leave` or on its
-//!   healthy side; worse when none of it is, and all of it is as far or farther out than all of the indicator's newest value
-//!   was when the plan was logged; but not when the median had gone out at each of the three steps between the newest four
-//!   values before that, and went on more slowly: load that grows has been met in part. Absence: better with samples, fresh or
-//!   held, worse once the series is absent. Expression: better when its series alone show that it holds for no choice of points, and never worse,
-//!   because what still holds may be weaker than it was. All else is
-//!   inconclusive, which leaves it to people, and so is every plan by a capacity model, whose next recommendation is the
-//!   judgement, and by a policy that says that its plans are judged by nothing. So is one since whose logging the indicator has no
-//!   value: one that is held from before tells nothing of what followed.
-//! - **FOLD-E4** Each target keeps a track record of each policy's plans for it. A plan that takes another back is judged and
-//!   told like any, and stands in no record: it is not the policy's idea. If no agent applied it and the target is as it was, what
-//!   it was to take back is the target's failed plan once more, for three such plans in a row, unless people have resumed the
-//!   target since.
-//! - **FOLD-E5** A plan that was judged worse is its target's failed plan until another is logged.
-//! - **FOLD-E6** An operator's resume of a target forgets its failed plan, that policies failed in a row, and what was denied of
-//!   its claim: people have looked.
-//! - **FOLD-E7** What a policy in shadow advises is told to the fold by the control cycle that derives it, in the very
-//!   command whose window it was derived from: that is the one thing of the state that no command says. Of each policy
-//!   one advice stands; a newer one takes its place, and the older one is scored as unknown.
-//! - **FOLD-E8** An advice is scored once, with the first closed window that ends at or after the `verify.by` of the plan that it
-//!   advises, as FOLD-E3 judges plans: better is needless, worse is regretted, all else unknown. So it is when the target is no
-//!   longer as it was, a plan for it was logged meanwhile, or its state is contradicted: then it was not left alone.
-//! - **FOLD-E9** A plan that is a policy's fallback is inconclusive, and stands in no record: the policy was blind, and
-//!   is not to blame for what it could not see.
-//! - **FOLD-E10** A plan that is applied more than a window too late for the time that its policy gives it (its agent
-//!   was away) is judged so long after the receipt that says so as the policy says; and against what was there then,
-//!   where a threshold's value had gone farther out meanwhile: that was not its doing. Where it had come nearer, the
-//!   plan may have done it before its agent said so.
-//! - **FOLD-E11** Under rules 3 a pause by a policy that counts events is never worse: work that was running may still fail.
+//! - **FOLD-E1** A logged plan is judged once, with the first closed window that ends at or after the plan's
+//!   `verify.by`. If a newer plan for its target is logged first, it is judged inconclusive. A plan that no
+//!   agent has answered may still be applied, so it is not judged before it expires.
+//! - **FOLD-E2** The plan is inconclusive unless the window is confirmed, a logged receipt reports that the
+//!   plan was applied (or that the target was already in the desired state), and no later receipt reports
+//!   that it was rolled back. A refusal or a partial change does not count as a rollback: it means that
+//!   another agent, or a later attempt, refused a plan that is already applied.
+//! - **FOLD-E3** Otherwise the reading of the plan's policy decides the result:
+//!   - Threshold: the result is better if the whole interval is at `leave` or on its healthy side. It is
+//!     worse if no part of the interval is, and the whole interval is at least as unhealthy as the whole of
+//!     the indicator's newest value when the plan was logged. However, it is not worse if the median had
+//!     worsened at each of the three steps between the newest four values before the plan, and then worsened
+//!     more slowly: the plan has partly absorbed a growing load.
+//!   - Absence: the result is better if there are fresh or held samples, and worse once the series is absent.
+//!   - Expression: the result is better if its series alone show that the expression is false for every
+//!     choice of points. It is never worse, because a symptom that persists may have become weaker.
+//!   - Everything else is inconclusive and is left to operators. This includes every plan from a capacity
+//!     model, whose next recommendation serves as the judgement, and every plan from a policy that turns
+//!     judging off. It also includes a plan whose indicator has had no new value since the plan was logged,
+//!     because a held value does not show the plan's effect.
+//! - **FOLD-E4** Each target keeps a track record of each policy's plans. A rollback is judged and reported
+//!   like any other plan, but is not counted in a track record, because the policy did not choose it. If no
+//!   agent applied a rollback and the target is unchanged, the plan that it was to revert becomes the
+//!   target's failed plan again. This allows up to three consecutive rollbacks, and does not happen if an
+//!   operator has resumed the target since.
+//! - **FOLD-E5** A plan that was judged worse is its target's failed plan until another plan is logged.
+//! - **FOLD-E6** Resuming a target clears its failed plan, the consecutive-failure counts of its policies,
+//!   and any dispute of its claim, because an operator has reviewed the target.
+//! - **FOLD-E7** The control cycle passes the advice of a policy in shadow mode to the fold, during the
+//!   command that closed the window from which the advice was derived. It is the only part of the state that
+//!   does not come from a command. Each policy has at most one outstanding advice. Newer advice replaces it,
+//!   and the older advice is scored as unknown.
+//! - **FOLD-E8** Advice is scored once, with the first closed window that ends at or after the `verify.by` of
+//!   the advised plan. It is judged like a plan (FOLD-E3): better is scored as needless, worse as regretted,
+//!   and everything else as unknown. The score is also unknown if the target's state has changed, a plan for
+//!   it was logged in the meantime, or its state is contradicted, because the target was then not left
+//!   unchanged.
+//! - **FOLD-E9** A fallback plan is inconclusive and is not counted in a track record, because its policy had
+//!   no data to act on.
+//! - **FOLD-E10** If a plan is applied more than one window too late for its policy's verification period
+//!   (because its agent was down), the period restarts with the receipt that reports it as applied. If a
+//!   threshold's value has worsened in the meantime, the values at that time become the baseline, because the
+//!   plan did not cause the change. If the value has improved, the baseline is kept, because the plan may
+//!   have taken effect before its agent reported it.
+//! - **FOLD-E11** Under rules 3, a pause by a policy that counts events is never judged worse, because work
+//!   that was already running may still fail.
 //!
 //! # Evidence
 //!
-//! - **FOLD-V1** Evidence is refused unless its offender's own signatures prove it ([`crate::evidence`]). Rules 1 know none of a proposal
-//!   that its signer had no right to make.
-//! - **FOLD-V2** It is refused as a duplicate when an offence of the same kind and about the same thing is proven of the
-//!   replica.
-//! - **FOLD-V3** Of each replica and kind the first 4 are logged; more prove nothing more. Under rules 1 nothing follows from them but
-//!   that the replica is named. From rules 2 on it is 4 for each offence, of which the newest are kept, and [`conduct`] says what follows.
-//! - **FOLD-V4** It is refused when it is about the plan of a target or the advice of a policy that is not in the
-//!   genesis, or the head of no shard. FOLD-V2 to FOLD-V4 are looked at before any signature is.
-//! - **FOLD-V5** Evidence of a proposal on a false certificate names the signature that does not verify, the first one
-//!   if it names none, and only that one is looked at besides the proposal's own: what proves nothing costs two
-//!   signatures, whoever submits it and however often. Under rules 1 none is named, and all are looked at: up to three
-//!   quorums.
+//! - **FOLD-V1** Evidence is refused unless the offender's own signatures prove the offence
+//!   ([`crate::evidence`]). Rules 1 do not accept evidence of a proposal that its signer was not entitled to
+//!   make.
+//! - **FOLD-V2** Evidence is refused as a duplicate if an offence of the same kind and with the same subject
+//!   is already proven against the replica.
+//! - **FOLD-V3** For each replica and kind, the first 4 proofs are logged. More would prove nothing new.
+//!   Under rules 1 their only consequence is that the replica is named. Since rules 2 the limit is 4 per
+//!   offence, the newest proofs are kept, and [`conduct`] defines the consequences.
+//! - **FOLD-V4** Evidence is refused if it concerns a plan for a target that is not in the genesis, advice
+//!   from a policy that is not in the genesis, or a head of a shard that does not exist. FOLD-V2 to FOLD-V4
+//!   are checked before any signature is verified.
+//! - **FOLD-V5** Evidence of a proposal with an invalid certificate names the signature that fails to verify.
+//!   The default is the first signature. Only that signature and the proposal's own are verified, so each
+//!   submission of invalid evidence costs two signature checks, regardless of its sender. Under rules 1 no
+//!   signature is named and all are verified, which can be up to three quorums.
 //!
-//! # What does not depend on the order of the log
+//! # Independence from the order of the log
 //!
-//! A window's reports decide what is merged, not their order. So a closed window's readings and series are
-//! equal in every order of the commands in which the same reports are logged before it closes, after equal
-//! earlier windows. Which reports those are, and the agreed time at which it closes, may depend on the
-//! order: a report that is ordered after the window's closing is refused.
+//! The merged result depends on the set of a window's reports, not on their order. A closed window's readings
+//! and series are therefore the same for every order of commands in which the same reports are logged before
+//! it closes, given the same earlier windows. The order can affect which reports those are, and the agreed
+//! time at which the window closes, because a report that is ordered after the window has closed is refused.
 //!
 //! [`Change::EpochEnded`]: crate::log::change::Change::EpochEnded
 //! [`Change::Malformed`]: crate::log::change::Change::Malformed

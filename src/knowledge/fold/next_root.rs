@@ -1,6 +1,7 @@
-//! Whether a root may begin the next epoch (rule FOLD-N6). The API asks before it has one ordered, the fold when it was.
+//! Checks whether a root may start the next epoch (rule FOLD-N6). The API runs the checks before it submits a
+//! root, and the fold runs them after the root is ordered.
 //!
-//! It changes nothing. Invariant: with a root that passes, the cluster can go on with what is in force.
+//! Invariant: a root that passes is compatible with the current policies, targets and sources.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -14,15 +15,17 @@ use quorate_documents::{
 };
 use quorate_types::{Committee, Digest, KeyId, Millis, PublicKey, UnixMillis};
 
-/// How much longer than agreed time a root must be trusted.
+/// The minimum time for which a new root must remain valid, measured from agreed time.
 const LEAST_TRUST: Millis = Millis::from_secs(24 * 3600);
 
-/// Whether the replicas may order this root: it is not for a cluster that has lost its quorum, and enough of them have said that their
-/// programs can go on with it. Nobody has to where all programs know its rules and the command that carries it, as from rules 2 on: any
-/// other passes over it.
+/// Checks that the replicas may order this root. It must not be a recovery root or a standby root, and a
+/// quorum of replicas must have confirmed that their program version supports it. Since rules 2, no
+/// confirmation is needed if the rules are unchanged, because every replica then supports both the rules and
+/// the root command. A program that lacks this support would ignore the command.
 ///
 /// # Errors
-/// [`RootRefusal::NotClosed`] and [`RootRefusal::TooFewAccept`].
+/// Returns [`RootRefusal::NotClosed`] for a recovery root, [`RootRefusal::Standby`] for a standby root, and
+/// [`RootRefusal::TooFewAccept`] if too few replicas have confirmed.
 pub fn check_ordered(next: &VerifiedRoot, parties: Parties<'_>) -> Result<(), RootRefusal> {
     let Parties { genesis: Genesis { rules, .. }, committee, .. } = parties;
     if next.root().recovery.is_some() {
@@ -36,10 +39,11 @@ pub fn check_ordered(next: &VerifiedRoot, parties: Parties<'_>) -> Result<(), Ro
     if is_known || got >= needed { Ok(()) } else { Err(RootRefusal::TooFewAccept { got, needed }) }
 }
 
-/// Checks what needs no state: that enough replicas stay, and that the root is trusted for long enough. `next` is the root's committee.
+/// Runs the checks that need no replicated state: enough replicas must remain, and the root must stay valid
+/// for long enough. `next` is the root's committee.
 ///
 /// # Errors
-/// [`RootRefusal::TooFewStay`] and [`RootRefusal::Expires`].
+/// Returns [`RootRefusal::TooFewStay`] or [`RootRefusal::Expires`] if the corresponding check fails.
 pub fn check_succession(
     committee: &Committee,
     next: &Committee,
@@ -48,7 +52,7 @@ pub fn check_succession(
 ) -> Result<(), RootRefusal> {
     let size = next.size();
     let stay = next.iter().filter(|(_, key)| committee.place_of(key).is_some()).count();
-    // Otherwise a cluster of one could not grow.
+    // Without this exception, a single-replica cluster could not grow.
     let grows_by_one = stay == committee.size().replicas() && size.replicas() == stay + 1;
     // After a lost quorum, one remaining replica with the state must be enough.
     let is_lost = root.recovery.is_some() && stay > 0;
@@ -61,10 +65,11 @@ pub fn check_succession(
     Ok(())
 }
 
-/// Judges the envelope of a root that would follow the one in force. `founding` is the digest of the cluster's genesis.
+/// Verifies that the root in `envelope` may succeed the current root. `founding` is the digest of the
+/// cluster's initial genesis.
 ///
 /// # Errors
-/// [`RootRefusal`] names the first thing that is wrong.
+/// Returns a [`RootRefusal`] for the first check that fails.
 pub fn judge_root(
     envelope: &[u8],
     parties: Parties<'_>,

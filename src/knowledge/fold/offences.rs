@@ -1,6 +1,8 @@
-//! Evidence in the replicated state: which replicas are proven to have broken a rule (rules FOLD-V1 to FOLD-V3).
+//! The log of evidence in the replicated state. It records which replicas are proven to have broken a rule
+//! (rules FOLD-V1 to FOLD-V3).
 //!
-//! What follows from it is [`super::conduct`]'s to say. Invariant: of each replica and kind of offence at most [`MAX_PROOFS`] are kept.
+//! [`super::conduct`] decides the consequences. Invariant: at most [`MAX_PROOFS`] proofs are kept for each
+//! replica and kind of offence.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -11,7 +13,7 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis};
 
-/// What is proven, by replica and kind, and by what it is about.
+/// The logged proofs of offences, indexed by replica, kind of offence and subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct EvidenceLog {
     proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<Slot, Proof>>,
@@ -20,32 +22,32 @@ pub struct EvidenceLog {
 /// One logged piece of evidence.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Proof {
-    /// The evidence.
+    /// The signed statements that prove the offence.
     pub evidence: Evidence,
-    /// Its digest.
+    /// The digest of the evidence.
     pub digest: Digest,
-    /// Agreed time of its logging; `None` before the first agreed time.
+    /// The agreed time at which the evidence was logged, or `None` if there was no agreed time yet.
     pub at: Option<UnixMillis>,
 }
 
-/// A logged piece of evidence with what it proves.
+/// A logged piece of evidence, together with the offence that it proves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proven<'a> {
-    /// Whose key signed.
+    /// The replica whose key signed the offending statements.
     pub offender: ReplicaIndex,
-    /// What it did.
+    /// The kind of offence.
     pub kind: EvidenceKind,
-    /// What it is about.
+    /// The subject of the offending statements, such as a view or a window.
     pub slot: &'a Slot,
-    /// The proof.
+    /// The logged evidence.
     pub proof: &'a Proof,
 }
 
 impl EvidenceLog {
-    /// Whether evidence that claims this would be logged, if it verifies (rules FOLD-V2, FOLD-V3).
+    /// Checks that evidence with this claim would be logged if it verifies (rules FOLD-V2, FOLD-V3).
     ///
     /// # Errors
-    /// [`EvidenceRefusal`] when it would prove nothing new.
+    /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new.
     pub fn check(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         match self.proofs.get(&(claim.offender, claim.kind)) {
             Some(proofs) if proofs.contains_key(&claim.slot) => Err(EvidenceRefusal::Duplicate),
@@ -54,7 +56,7 @@ impl EvidenceLog {
         }
     }
 
-    /// Drops the proofs that are not wanted any more.
+    /// Keeps only the proofs for which `is_wanted` returns true.
     pub(super) fn retain(&mut self, is_wanted: impl Fn(&Proven<'_>) -> bool) {
         self.proofs.retain(|(offender, kind), proofs| {
             proofs.retain(|slot, proof| is_wanted(&Proven { offender: *offender, kind: *kind, slot, proof }));
@@ -62,7 +64,7 @@ impl EvidenceLog {
         });
     }
 
-    /// Logs evidence that is new, in the place of the oldest if there is no room.
+    /// Logs new evidence. If the limit for its replica and kind is reached, it replaces the oldest proof.
     pub(super) fn log(&mut self, evidence: &VerifiedEvidence, at: Option<UnixMillis>) {
         let proof = Proof { evidence: evidence.evidence().clone(), digest: evidence.digest(), at };
         let proofs = self.proofs.entry((evidence.offender(), evidence.kind())).or_default();
@@ -75,7 +77,7 @@ impl EvidenceLog {
         proofs.insert(evidence.slot().clone(), proof);
     }
 
-    /// Whether everything in it is proven, and no more than is kept.
+    /// Returns whether every proof verifies and the number of proofs is within the limit.
     pub(super) fn is_sound(&self, committee: &Committee) -> bool {
         let few = self.proofs.values().all(|proofs| (1..=MAX_PROOFS).contains(&proofs.len()));
         few && self.iter().all(|proven| {
@@ -87,7 +89,7 @@ impl EvidenceLog {
         })
     }
 
-    /// All that is proven, by replica, kind and slot.
+    /// Returns all proven offences, ordered by replica, kind and slot.
     pub fn iter(&self) -> impl Iterator<Item = Proven<'_>> {
         self.proofs.iter().flat_map(|((offender, kind), proofs)| {
             proofs.iter().map(|(slot, proof)| Proven { offender: *offender, kind: *kind, slot, proof })

@@ -1,8 +1,8 @@
-//! What operators have ordered: which targets are stopped, whose receipts count, who wants other policies, and which
-//! plans are approved (rules FOLD-O1 to FOLD-O18, FOLD-G1 to FOLD-G7). It verifies no signature, knows no plan's
-//! content, and derives no head.
+//! The state that operators control: stopped targets, bound agent keys, pending policy changes and plan
+//! approvals (rules FOLD-O1 to FOLD-O18, FOLD-G1 to FOLD-G7). It does not verify signatures, read the content
+//! of plans or derive heads.
 //!
-//! Invariant: a refused request changes nothing but its key's counter.
+//! Invariant: a refused request changes nothing except its key's counter.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -32,30 +32,32 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, KeyId, PublicKey, TargetId, UnixMillis};
 
-/// How far a request's counter may be above the key's newest one. Any clock's milliseconds since 1970 are a first
-/// counter until the year 2527, and a million of the widest jumps by mistake still leave a larger counter.
+/// The maximum amount by which a request's counter may exceed the key's newest counter. A Unix time in
+/// milliseconds is a valid first counter until the year 2527, and even a million accidental jumps of this
+/// size do not exhaust the counter.
 pub const MAX_COUNTER_JUMP: u64 = 1 << 44;
 
-/// What operators have ordered, of all targets.
+/// The combined effect of all operator requests: stops, agent keys, approvals and policy signatures.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Operations {
-    /// Of each operator's key the request with the newest counter.
+    /// The request with the highest counter, for each operator key.
     newest: BTreeMap<KeyId, Newest>,
-    /// In the genesis' order.
-    /// Copies share them: the API gets one after every block with a plan or a receipt.
+    /// The per-target state, in genesis order. The entries are shared between clones, because the API
+    /// receives a clone after every block that contains a plan or a receipt.
     targets: Vec<Arc<Permit>>,
     policies: PolicySignatures,
-    /// The places of the targets that wait for a resume without being stopped (FOLD-S10). It follows from the rest of the state.
+    /// The indexes of the targets that need a resume although they are not stopped (FOLD-S10). The set is
+    /// derived from the rest of the state.
     #[borsh(skip)]
     pub(super) resumable: BTreeSet<usize>,
 }
 
-/// What follows from a request that takes effect, beyond what operators have ordered.
+/// The follow-up work that the caller must do after an operator's request is accepted.
 #[derive(Debug, Default)]
 pub(super) struct Consequences {
-    /// The places of the targets that a head must tell of.
+    /// The indexes of the targets whose shards need a new head.
     pub(super) places: BTreeSet<usize>,
-    /// The policies and targets that are in force from now on, when others are, and the requests for them.
+    /// The policy change that now takes effect, if any, and the digests of the requests that signed it.
     pub(super) adopted: Option<(Wanted, BTreeMap<KeyId, Digest>)>,
 }
 
@@ -65,7 +67,8 @@ impl Consequences {
     }
 }
 
-/// FOLD-O1 and FOLD-O17: what only later rules know is malformed, and takes no counter.
+/// Checks that the request uses only features of the current rules version (FOLD-O1, FOLD-O17). Otherwise it
+/// is refused as malformed, and its counter is not consumed.
 pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Result<(), OperatorRefusal> {
     let action = &request.request().request;
     if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
@@ -91,14 +94,14 @@ pub(super) fn judge_form(request: &VerifiedOperatorRequest, rules: Rules) -> Res
     }
 }
 
-/// The newest request of an operator's key.
+/// The newest request signed with one operator key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Newest {
-    /// Its counter.
+    /// The request's counter.
     pub counter: u64,
-    /// SHA-256 of its body.
+    /// The SHA-256 digest of the request's body.
     pub digest: Digest,
-    /// Whether it was accepted.
+    /// Whether the request was accepted.
     pub took_effect: bool,
 }
 
@@ -112,21 +115,22 @@ impl Operations {
         }
     }
 
-    /// Whether it can be of this genesis and root: a line for each target, keys within their bounds, and signatures of
-    /// operators.
+    /// Returns whether this state matches the genesis and the root: there is one entry per target, the key
+    /// counts are within their limits, and all pending signatures are from operators.
     pub(super) fn fits(&self, genesis: &Genesis, operators: &Operators) -> bool {
         self.targets.len() == genesis.targets.len()
             && self.targets.iter().all(|permit| permit.is_sound())
             && self.policies.fits(operators)
     }
 
-    /// FOLD-N5: in the next epoch only these operators go on as they were.
+    /// Drops the pending approvals and policy signatures of the operators that do not carry over to the next
+    /// epoch (FOLD-N5).
     pub(super) fn succeed(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.targets.iter_mut().for_each(|permit| Arc::make_mut(permit).keep_approvals(&stays));
         self.policies.keep_waiting(&stays);
     }
 
-    /// FOLD-N8.
+    /// Puts every target on hold after recovery from a lost quorum (FOLD-N8).
     pub(super) fn hold_after_loss(&mut self, genesis: &Genesis, now: Option<UnixMillis>) {
         for (place, _) in genesis.present_targets() {
             if let Some(permit) = self.permit(place) {
@@ -135,13 +139,13 @@ impl Operations {
         }
     }
 
-    /// Whose signatures stand behind the policies in force, and behind others.
+    /// Returns the signatures for the current policies and for pending policy changes.
     #[must_use]
     pub const fn policies(&self) -> &PolicySignatures {
         &self.policies
     }
 
-    /// What is known of the target at this place of the genesis.
+    /// Returns the stops, approvals and agent keys of the target at this index in the genesis.
     #[must_use]
     pub fn target(&self, place: usize) -> Option<&Permit> {
         self.targets.get(place).map(Arc::as_ref)
@@ -151,22 +155,23 @@ impl Operations {
         self.targets.get_mut(place).map(Arc::make_mut)
     }
 
-    /// The newest counter of an operator's key; zero before its first request.
+    /// Returns the newest counter of an operator's key, or zero before its first request.
     #[must_use]
     pub fn counter(&self, key: KeyId) -> u64 {
         self.newest.get(&key).map_or(0, |newest| newest.counter)
     }
 
-    /// The newest request of each operator's key.
+    /// Returns the newest request of each operator key.
     pub fn newest(&self) -> impl Iterator<Item = (KeyId, Newest)> {
         self.newest.iter().map(|(key, newest)| (*key, *newest))
     }
 
-    /// Whether the request would be accepted now, without taking it. Its expiry is not looked at. A motion always passes: whether it can be
-    /// carried changes with every window, and some replicas would refuse what another has ordered.
+    /// Checks whether the request would be accepted now, without applying it. Its expiry time is not checked.
+    /// A motion always passes, because its validity can change with every window, and some replicas would
+    /// otherwise refuse a request that another replica has already submitted.
     ///
     /// # Errors
-    /// [`OperatorRefusal`] names the first rule that it breaks.
+    /// Returns an [`OperatorRefusal`] for the first rule that the request breaks.
     pub fn judge(
         &self,
         request: &VerifiedOperatorRequest,
@@ -204,7 +209,8 @@ impl Operations {
         }
     }
 
-    /// FOLD-O2 to FOLD-O18: takes a verified request. `check` judges a motion, which the caller carries out.
+    /// Applies a verified request and consumes its counter (FOLD-O2 to FOLD-O18). A motion is only validated,
+    /// with `check`; the caller applies it.
     pub(super) fn take(
         &mut self,
         request: &VerifiedOperatorRequest,
@@ -224,7 +230,7 @@ impl Operations {
         taken
     }
 
-    /// FOLD-O3 to FOLD-O18: a request whose counter is new.
+    /// Applies the action of a request whose counter has been checked (FOLD-O3 to FOLD-O18).
     #[expect(clippy::too_many_lines, reason = "one arm for each kind of request")]
     fn carry_out(
         &mut self,
@@ -308,53 +314,59 @@ impl Operations {
         }
     }
 
-    /// FOLD-F5: the genesis has new targets behind those that were there.
+    /// Adds entries for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
         self.targets.extend(first_permits(genesis.targets.iter().skip(self.targets.len())));
     }
 
-    /// FOLD-F7: the target at this place was removed in this control cycle.
+    /// Marks the target at this index as removed in control cycle `cycle` (FOLD-F7).
     pub(super) fn remove_target(&mut self, place: usize, cycle: CycleNumber) {
         if let Some(permit) = self.permit(place) {
             permit.remove(cycle);
         }
     }
 
-    /// FOLD-F7: the target at this place is there again, and may have had plans.
+    /// Resets the entry of a removed target that was added again under rules 2 (FOLD-F7). `has_plan` is true
+    /// if the target had plans before.
     pub(super) fn begin_again(&mut self, place: usize, target: &Target, has_plan: bool) {
         if let Some(permit) = self.permit(place) {
             permit.begin_again(target, has_plan);
         }
     }
 
-    /// FOLD-F9: the target was added in this control cycle. `is_returning` means that the slot was its own before.
+    /// Initializes the entry of a target that was added in control cycle `cycle` (FOLD-F9). `is_returning` is
+    /// true if the same target occupied this slot before.
     pub(super) fn admit(&mut self, place: usize, target: &Target, cycle: CycleNumber, is_returning: bool) {
         if let Some(permit) = self.permit(place) {
             permit.admit(target, cycle, is_returning);
         }
     }
 
-    /// FOLD-O6 and FOLD-G1: the next logged plan of the target may be applied, or waits for approvals.
+    /// Sets the target's mode for a newly logged plan, which may be applied or must wait for approvals
+    /// (FOLD-O6, FOLD-G1).
     pub(super) fn plan_logged(&mut self, place: usize, consent: Option<Consent>) {
         if let Some(permit) = self.permit(place) {
             permit.plan_logged(consent);
         }
     }
 
-    /// FOLD-G7: the policy of the target's newest plan is no longer in force.
+    /// Cancels the wait for approvals because the policy of the target's newest plan is no longer in effect
+    /// (FOLD-G7).
     pub(super) fn policy_is_gone(&mut self, place: usize) {
         if let Some(permit) = self.permit(place) {
             permit.policy_is_gone();
         }
     }
 
-    /// FOLD-A3: takes the counter of a receipt by this key; `None` when it counts no more.
+    /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
+    /// bound, or the counter is already used or too old.
     #[doc(hidden)]
     pub fn take_receipt_counter(&mut self, place: usize, key: KeyId, counter: u64) -> Option<Turn> {
         self.permit(place)?.take_receipt_counter(key, counter)
     }
 
-    /// FOLD-O2.
+    /// Checks that the request is not a duplicate, and that its counter is higher than the key's newest
+    /// counter but not too far ahead (FOLD-O2).
     fn judge_counter(&self, request: &VerifiedOperatorRequest) -> Result<(), OperatorRefusal> {
         let got = request.request().counter;
         let newest = self.newest.get(&request.operator().key.id());
@@ -371,19 +383,20 @@ impl Operations {
         }
     }
 
-    /// FOLD-S7.
+    /// Withdraws the target's newest plan, so that agents no longer apply it (FOLD-S7).
     pub(super) fn withdraw(&mut self, place: usize) {
         if let Some(permit) = self.permit(place) {
             permit.withdraw();
         }
     }
 
-    /// FOLD-S7.
+    /// Makes a withdrawn plan valid again, unless the target was stopped since. Returns whether the plan is
+    /// valid (FOLD-S7).
     pub(super) fn reinstate(&mut self, place: usize, seq: CycleNumber) -> bool {
         self.permit(place).is_some_and(|permit| permit.reinstate(seq))
     }
 
-    /// FOLD-O3 and FOLD-O5: which stops of which targets end.
+    /// Returns the stops that a resume would lift, by target index (FOLD-O3, FOLD-O5).
     fn resumable(
         &self,
         targets: &Selection,
@@ -421,7 +434,8 @@ impl Operations {
         Ok(lifted)
     }
 
-    /// FOLD-O10.
+    /// Checks that the operator may bind this key to the target, and returns the target's index and the key
+    /// (FOLD-O10).
     fn bindable(
         &self,
         target: &TargetId,
@@ -436,7 +450,7 @@ impl Operations {
         Ok((place, key))
     }
 
-    /// FOLD-O19: the targets' places, and their permits after the change.
+    /// Returns the index and the new state of each target after a bulk change of agent keys (FOLD-O19).
     fn with_other_agents(
         &self,
         targets: &BTreeSet<TargetId>,
@@ -453,7 +467,8 @@ impl Operations {
         targets.iter().map(changed).collect()
     }
 
-    /// FOLD-O11.
+    /// Checks that the operator may unbind this key from the target, and returns the target's index
+    /// (FOLD-O11).
     fn unbindable(
         &self,
         target: &TargetId,
@@ -466,7 +481,8 @@ impl Operations {
         Ok(place)
     }
 
-    /// FOLD-G2: the target's place and what is said of its newest plan, when that is this one and waits.
+    /// Checks that `plan` is the target's newest plan and is waiting for approvals. Returns the target's
+    /// index and the plan's approvals (FOLD-G2).
     fn awaited(
         &self,
         id: &TargetId,
@@ -483,7 +499,8 @@ impl Operations {
         Ok((place, consent))
     }
 
-    /// FOLD-G2 and FOLD-G3: the target's place and owner.
+    /// Checks that the operator may approve the plan, and returns the target's index and owner (FOLD-G2,
+    /// FOLD-G3).
     fn approvable<'a>(
         &self,
         id: &TargetId,
@@ -501,7 +518,7 @@ impl Operations {
         Ok((place, owner.ok_or_else(|| OperatorRefusal::UnknownTarget(id.clone()))?))
     }
 
-    /// The target's place, when the operator acts for its owner.
+    /// Checks that the operator acts for the target's owner, and returns the target's index and state.
     fn owned(
         &self,
         id: &TargetId,
@@ -519,7 +536,7 @@ impl Operations {
     }
 }
 
-/// FOLD-O10: the key, if an agent may have it.
+/// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
 fn agent_key(ed25519: Digest, parties: Parties<'_>) -> Result<PublicKey, OperatorRefusal> {
     let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
     if parties.committee.place_of(&key).is_some() || parties.operators.has_role(&key) {
@@ -528,7 +545,7 @@ fn agent_key(ed25519: Digest, parties: Parties<'_>) -> Result<PublicKey, Operato
     Ok(key)
 }
 
-/// FOLD-O3: the places of the targets.
+/// Returns the indexes of the selected targets (FOLD-O3).
 fn places(targets: &Selection, genesis: &Genesis) -> Result<BTreeSet<usize>, OperatorRefusal> {
     match targets {
         Selection::All(All::All) => Ok(genesis.present_targets().map(|(place, _)| place).collect()),
@@ -563,7 +580,8 @@ fn not_permitted(operator: &Operator, target: &Target, also: &'static str) -> Op
     }
 }
 
-/// Targets of one agent share their permit until something happens to them.
+/// Returns the initial state of each target. Consecutive targets with the same agent share one allocation
+/// until they are modified.
 fn first_permits<'a>(targets: impl Iterator<Item = &'a Target>) -> impl Iterator<Item = Arc<Permit>> {
     let mut last: Option<Arc<Permit>> = None;
     targets.map(Permit::first).map(move |permit| {

@@ -1,15 +1,15 @@
-//! What operators' requests are judged against, beside what operators have ordered. It judges nothing.
+//! The configuration against which operators' requests and new roots are validated.
 
 use quorate_documents::{genesis::Genesis, root::Operators};
 use quorate_types::Committee;
 
-/// Whose request it is, and everything it is judged against.
+/// The genesis, operators and committee of an epoch, against which requests and roots are validated.
 #[derive(Clone, Copy, Debug)]
 pub struct Parties<'a> {
-    /// Targets and their owners.
+    /// The current genesis, which defines the targets and their owners.
     pub genesis: &'a Genesis,
-    /// The operators of the root.
+    /// The operators listed in the root.
     pub operators: &'a Operators,
-    /// The replicas.
+    /// The replicas of the epoch.
     pub committee: &'a Committee,
 }

@@ -1,4 +1,4 @@
-//! [`Permit`]: what operators have ordered of one target, and whose receipts count for it.
+//! [`Permit`]: the mode, stops, approvals and bound agent keys of one target.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,32 +15,34 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, KeyId, PublicKey, UnixMillis};
 
-/// The most keys that are bound to one target: an agent and its spare on each of several machines.
+/// The maximum number of keys bound to one target at a time. It allows an agent and a spare on each of
+/// several machines.
 pub const MAX_BOUND_KEYS: usize = 8;
 
-/// The most keys that are ever bound to one target in an epoch. Counters of unbound keys are kept, so that no old
-/// receipt counts again after the key is bound once more; this bounds what is kept.
+/// The maximum number of distinct keys ever bound to one target. It bounds the stored counters: those of
+/// unbound keys are kept, so that old receipts cannot be replayed if a key is bound again.
 pub const MAX_KEYS_EVER_BOUND: usize = 256;
 
-/// What may be done to one target, and whose receipts count for it.
+/// The state that operators control for one target: its mode, stops, plan approvals and bound agent keys.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Permit {
     mode: Mode,
     stops: BTreeMap<KeyId, Stop>,
-    /// The control cycle in which the last stop was lifted; zero when none was.
+    /// The control cycle in which the last stop was lifted, or zero if no stop was ever lifted.
     lifted: CycleNumber,
-    /// What is said of the newest plan, when that needs approvals.
+    /// The approvals of the newest plan, if it needs any.
     consent: Option<Consent>,
-    /// Boxed, because a map reserves space for eleven entries and most targets have one key.
+    /// The agent keys that were ever bound. The values are boxed because a map reserves space for eleven
+    /// entries and most targets have one key.
     agents: BTreeMap<KeyId, Box<AgentKey>>,
 }
 
 /// One operator's stop of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Stop {
-    /// What it makes of the newest plan.
+    /// The mode that the stop imposes on the target's newest plan.
     pub mode: Mode,
-    /// Agreed time of the operator's first request; `None` when there was no agreed time yet.
+    /// The agreed time of the operator's first stop request, or `None` if there was no agreed time yet.
     pub since: Option<UnixMillis>,
     /// The counter of the operator's newest request to stop the target.
     pub counter: u64,
@@ -52,7 +54,8 @@ struct AgentKey {
     bound: bool,
     /// The counter of the key's newest logged receipt.
     counter: u64,
-    /// Which of the 64 counters below it were logged: the lowest bit is the one just below.
+    /// The replay window: one bit for each of the 64 counters below `counter`, set if that counter was
+    /// logged. The lowest bit is `counter - 1`.
     before: u64,
 }
 
@@ -67,20 +70,23 @@ impl Permit {
         }
     }
 
-    /// FOLD-F7: the target is no more. What was decided until this cycle is void, also if it comes back.
+    /// Marks the target as removed (FOLD-F7). Plans decided up to this cycle stay invalid even if the target
+    /// is added again.
     pub(super) fn remove(&mut self, cycle: CycleNumber) {
         self.stops.clear();
         self.lifted = cycle;
         self.mode = self.mode.max(Mode::Hold);
     }
 
-    /// FOLD-F7.
+    /// Resets the state of a removed target that was added again. If the target had a plan, that plan stays
+    /// on hold (FOLD-F7).
     pub(super) fn begin_again(&mut self, target: &Target, has_plan: bool) {
         let mode = if has_plan { self.mode } else { Mode::Act };
         *self = Self { mode, lifted: self.lifted, ..Self::first(target) };
     }
 
-    /// FOLD-F9.
+    /// Resets the state for a target that was added in this cycle (FOLD-F9). A returning target keeps the
+    /// receipt counters of its keys.
     pub(super) fn admit(&mut self, target: &Target, cycle: CycleNumber, is_returning: bool) {
         let former = std::mem::replace(self, Self { lifted: cycle, ..Self::first(target) });
         if is_returning {
@@ -92,53 +98,55 @@ impl Permit {
         }
     }
 
-    /// What agents may do with the newest plan.
+    /// Returns the mode, which determines what agents may do with the newest plan.
     #[must_use]
     pub const fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// Whose stops hold, by operators' keys; empty when the target is not stopped.
+    /// Returns the active stops, each with its operator's key. There are none if the target is not stopped.
     pub fn stops(&self) -> impl Iterator<Item = (KeyId, Stop)> {
         self.stops.iter().map(|(key, stop)| (*key, *stop))
     }
 
-    /// Whether some operator's stop holds.
+    /// Returns whether any operator's stop is active.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         !self.stops.is_empty()
     }
 
-    /// The keys whose receipts count.
+    /// Returns the bound agent keys, whose receipts are accepted.
     pub fn agents(&self) -> impl Iterator<Item = &PublicKey> {
         self.agents.values().filter(|agent| agent.bound).map(|agent| &agent.key)
     }
 
-    /// The counter of the newest logged receipt of a key; zero before its first.
+    /// Returns the counter of the newest logged receipt signed with this key, or zero if there is none.
     #[must_use]
     pub fn receipt_counter(&self, key: KeyId) -> u64 {
         self.agents.get(&key).map_or(0, |agent| agent.counter)
     }
 
-    /// Where a receipt's counter stands among those of its key; `None` when it counts no more (FOLD-A3).
+    /// Returns whether a receipt with this counter would be the key's newest or a late one. Returns `None` if
+    /// the key is not bound, or the counter is already used or too old (FOLD-A3).
     #[must_use]
     pub fn receipt_turn(&self, key: KeyId, counter: u64) -> Option<Turn> {
         self.agents.get(&key).filter(|agent| agent.bound)?.turn(counter)
     }
 
-    /// The control cycle in which the last stop was lifted: what was decided until then is not logged (FOLD-O7).
+    /// Returns the control cycle in which the last stop was lifted. Plans decided up to that cycle are
+    /// refused (FOLD-O7).
     #[must_use]
     pub const fn lifted(&self) -> CycleNumber {
         self.lifted
     }
 
-    /// The approvals of the newest plan, when that needs some.
+    /// Returns the approvals of the newest plan, if it needs any.
     #[must_use]
     pub const fn consent(&self) -> Option<&Consent> {
         self.consent.as_ref()
     }
 
-    /// Whether its keys are within their bounds and its approvals can be.
+    /// Returns whether the agent keys and the approvals are well-formed and within their limits.
     pub(super) fn is_sound(&self) -> bool {
         self.agents.iter().all(|(id, agent)| *id == agent.key.id())
             && (1..=MAX_BOUND_KEYS).contains(&self.agents().count())
@@ -146,13 +154,14 @@ impl Permit {
             && self.consent.as_ref().is_none_or(Consent::is_sound)
     }
 
-    /// FOLD-O6 and FOLD-G1: the next logged plan may be applied, or waits for approvals.
+    /// Sets the mode for a newly logged plan: waiting if it needs approvals, and act otherwise (FOLD-O6,
+    /// FOLD-G1).
     pub(super) fn plan_logged(&mut self, consent: Option<Consent>) {
         self.mode = if consent.is_some() { Mode::Waiting } else { Mode::Act };
         self.consent = consent;
     }
 
-    /// FOLD-G1.
+    /// Records an approval, and sets the mode to act once the plan is fully approved (FOLD-G1).
     pub(super) fn approve(&mut self, operator: &Operator, owner: &str, operators: &Operators) {
         if let Some(consent) = &mut self.consent
             && consent.approve(operator, owner, operators)
@@ -161,12 +170,13 @@ impl Permit {
         }
     }
 
-    /// FOLD-S7: agents may no longer apply the newest plan.
+    /// Puts the newest plan on hold, so that agents no longer apply it (FOLD-S7).
     pub(super) fn withdraw(&mut self) {
         self.mode = self.mode.max(Mode::Hold);
     }
 
-    /// FOLD-S7: the withdrawn plan with this number had been applied. Returns whether it is valid again: a stop since then prevents that.
+    /// Makes the withdrawn plan `seq` valid again after it was reported as applied, unless the target was
+    /// stopped since. Returns whether the plan is valid (FOLD-S7).
     pub(super) fn reinstate(&mut self, seq: CycleNumber) -> bool {
         let is_valid = !self.is_stopped() && self.lifted < seq;
         if is_valid {
@@ -175,33 +185,33 @@ impl Permit {
         is_valid
     }
 
-    /// FOLD-G4.
+    /// Rejects the plan that is waiting for approvals (FOLD-G4).
     pub(super) fn reject(&mut self) {
         if let Some(consent) = &mut self.consent {
             consent.reject();
         }
     }
 
-    /// FOLD-G7.
+    /// Cancels the wait for approvals because the plan's policy is no longer in effect (FOLD-G7).
     pub(super) fn policy_is_gone(&mut self) {
         if let Some(consent) = &mut self.consent {
             consent.outdate();
         }
     }
 
-    /// FOLD-N5.
+    /// Keeps only the pending approvals whose keys satisfy `stays` (FOLD-N5).
     pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
         if let Some(consent) = &mut self.consent {
             consent.keep_approvals(stays);
         }
     }
 
-    /// Whether its newest plan can be applied no more, because it did not get its approvals.
+    /// Returns whether the newest plan can no longer be applied because it did not get its approvals.
     pub(super) fn is_denied(&self) -> bool {
         self.consent.as_ref().is_some_and(Consent::is_denied)
     }
 
-    /// FOLD-O4 and FOLD-G5.
+    /// Records an operator's stop, and cancels any wait for approvals (FOLD-O4, FOLD-G5).
     pub(super) fn stop(&mut self, by: KeyId, mode: StopMode, counter: u64, now: Option<UnixMillis>) {
         if let Some(consent) = &mut self.consent {
             consent.stop();
@@ -213,12 +223,14 @@ impl Permit {
         stop.counter = counter;
     }
 
-    /// FOLD-N8: only the target's owner can lift this stop, which is nobody's.
+    /// Puts the target on hold after a lost quorum (FOLD-N8). The stop belongs to no operator, so only the
+    /// target's owner can lift it.
     pub(super) fn hold_after_loss(&mut self, now: Option<UnixMillis>) {
         self.stop(KeyId::ZERO, StopMode::Hold, 0, now);
     }
 
-    /// FOLD-O5 and FOLD-O6.
+    /// Lifts the stops of the given operators (FOLD-O5). If no stop remains and the target has no plan, the
+    /// mode returns to act (FOLD-O6).
     pub(super) fn lift(&mut self, stops: &BTreeSet<KeyId>, cycle: CycleNumber, has_plan: bool) {
         self.stops.retain(|by, _| !stops.contains(by));
         if self.is_stopped() {
@@ -230,7 +242,7 @@ impl Permit {
         }
     }
 
-    /// FOLD-O10: whether the key can be bound, in the place of another if it replaces one.
+    /// Checks that the key can be bound, optionally replacing a bound key (FOLD-O10).
     pub(super) fn may_bind(&self, key: KeyId, replaces: Option<KeyId>) -> Result<(), OperatorRefusal> {
         if self.is_bound(key) {
             return Err(OperatorRefusal::AlreadyBound(key));
@@ -247,7 +259,8 @@ impl Permit {
         Ok(())
     }
 
-    /// FOLD-O10 and FOLD-O12.
+    /// Binds the key, and unbinds the key that it replaces. A key that was bound before keeps its counter
+    /// (FOLD-O10, FOLD-O12).
     pub(super) fn bind(&mut self, key: PublicKey, replaces: Option<KeyId>) {
         if let Some(replaced) = replaces {
             self.unbind(replaced);
@@ -255,7 +268,7 @@ impl Permit {
         self.agents.entry(key.id()).or_insert_with(|| Box::new(AgentKey::of(key))).bound = true;
     }
 
-    /// FOLD-O11: whether the key is bound and not the only one.
+    /// Checks that the key is bound and is not the only bound key (FOLD-O11).
     pub(super) fn may_unbind(&self, key: KeyId) -> Result<(), OperatorRefusal> {
         if !self.is_bound(key) {
             Err(OperatorRefusal::NotBound(key))
@@ -266,19 +279,21 @@ impl Permit {
         }
     }
 
-    /// FOLD-O11.
+    /// Unbinds the key but keeps its counter (FOLD-O11).
     pub(super) fn unbind(&mut self, key: KeyId) {
         if let Some(agent) = self.agents.get_mut(&key) {
             agent.bound = false;
         }
     }
 
-    /// FOLD-A3: takes the counter of a receipt by this key; `None` when it counts no more.
+    /// Consumes the counter of a receipt signed with this key (FOLD-A3). Returns `None` if the key is not
+    /// bound, or the counter is already used or too old.
     pub(super) fn take_receipt_counter(&mut self, key: KeyId, counter: u64) -> Option<Turn> {
         self.agents.get_mut(&key).filter(|agent| agent.bound)?.take(counter)
     }
 
-    /// FOLD-O19.
+    /// Returns a copy with `bind` bound and `unbind` unbound. Steps that would change nothing are skipped
+    /// (FOLD-O19).
     pub(super) fn with_agents(
         &self,
         bind: Option<PublicKey>,
@@ -295,13 +310,13 @@ impl Permit {
         Ok(changed)
     }
 
-    /// Whether receipts by this key count.
+    /// Returns whether this agent key is bound, so that its receipts are accepted.
     #[must_use]
     pub fn is_bound(&self, key: KeyId) -> bool {
         self.agents.get(&key).is_some_and(|agent| agent.bound)
     }
 
-    /// FOLD-O5: the stops that this operator may lift.
+    /// Returns the stops that this operator may lift (FOLD-O5).
     pub(super) fn liftable(&self, operator: &Operator, owner: &str) -> impl Iterator<Item = (KeyId, Stop)> {
         let (own, may_all) = (operator.key.id(), operator.owner == owner);
         self.stops().filter(move |(by, _)| may_all || *by == own)
@@ -313,7 +328,8 @@ impl AgentKey {
         Self { key, bound: true, counter: 0, before: 0 }
     }
 
-    /// FOLD-A3: where a counter stands, when it was not logged yet.
+    /// Returns whether a counter is the newest or is late, or `None` if it is already used or too old
+    /// (FOLD-A3).
     fn turn(&self, counter: u64) -> Option<Turn> {
         if counter > self.counter {
             return Some(Turn::Newest);
@@ -337,7 +353,8 @@ impl AgentKey {
     }
 }
 
-/// The bit of the counter that lies so far below the newest; `None` for the newest itself and those too far below.
+/// Returns the replay window bit for a counter that is `distance` below the newest, or `None` unless the
+/// distance is 1 to 64.
 const fn bit_below(distance: u64) -> Option<u64> {
     match distance {
         1..=64 => Some(1 << (distance - 1)),

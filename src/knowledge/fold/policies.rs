@@ -1,8 +1,8 @@
-//! Who has signed which policies and targets: what it takes until others are in force (rules FOLD-O13 to FOLD-O18). It holds
-//! none of them; what a signature is for it knows by digest.
+//! Validates changes to policies and targets, and collects the signatures that they need (rules FOLD-O13 to
+//! FOLD-O18). A pending change is stored only as a digest.
 //!
-//! Invariant: it holds at most one signature of each operator, and none for policies that were to follow others than those
-//! in force.
+//! Invariant: there is at most one pending signature per operator, and every pending signature is based on
+//! the current policies.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,57 +24,59 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, KeyId, UnixMillis};
 
-/// Whose signatures stand behind the policies in force, and behind others that wait for more.
+/// The operators' signatures for the current policies and for pending changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicySignatures {
     adopted: Option<Adoption>,
     waiting: BTreeMap<KeyId, PolicySignature>,
 }
 
-/// How the policies in force came into force.
+/// The record of when, and by which requests, the current policies were adopted.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Adoption {
-    /// Agreed time of the last signature; `None` when there was no agreed time yet.
+    /// The agreed time of the last signature, or `None` if there was no agreed time yet.
     pub at: Option<UnixMillis>,
-    /// The digests of the requests that asked for them, by the keys that signed these.
+    /// The digests of the requests that signed the change, by operator key.
     pub requests: BTreeMap<KeyId, Digest>,
 }
 
-/// One operator's signature for other policies.
+/// One operator's signature for a pending policy change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicySignature {
-    /// The digest of the policies that are wanted.
+    /// The digest that identifies the requested change.
     pub policies: Digest,
-    /// SHA-256 of the request's body.
+    /// The SHA-256 digest of the request's body.
     pub request: Digest,
-    /// It counts no more once agreed time is later.
+    /// The agreed time after which the signature expires.
     pub until: UnixMillis,
 }
 
 impl PolicySignatures {
-    /// How the policies in force came into force; `None` while they are those of the genesis.
+    /// Returns how the current policies were adopted, or `None` if they are still those of the genesis.
     #[must_use]
     pub const fn adopted(&self) -> Option<&Adoption> {
         self.adopted.as_ref()
     }
 
-    /// The signatures for other policies, by their keys; those whose time is over among them, until the next one comes.
+    /// Returns the pending signatures, each with its operator's key. Expired signatures are included until
+    /// the next signature arrives.
     pub fn waiting(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {
         self.waiting.iter().map(|(key, signature)| (*key, *signature))
     }
 
-    /// Whether all whose signatures wait are operators. Those behind the policies in force may have been operators of an earlier epoch.
+    /// Returns whether all pending signatures are from current operators. Adopted signatures are not checked,
+    /// because they may be from operators of an earlier epoch.
     pub(super) fn fits(&self, operators: &Operators) -> bool {
         self.waiting.keys().all(|key| operators.by_key(*key).is_some())
     }
 
-    /// FOLD-N5.
+    /// Keeps only the pending signatures whose keys satisfy `stays` (FOLD-N5).
     pub(super) fn keep_waiting(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.waiting.retain(|key, _| stays(*key));
     }
 
-    /// FOLD-O14, FOLD-O15 and FOLD-O18: an operator signs for policies and targets. If they are in force now, the
-    /// requests that made them so.
+    /// Records an operator's signature for a change (FOLD-O14, FOLD-O15, FOLD-O18). If the change now has
+    /// enough signatures, returns the digests of the requests that signed it.
     pub(super) fn sign(
         &mut self,
         by: KeyId,
@@ -101,18 +103,19 @@ impl PolicySignatures {
         Some(requests)
     }
 
-    /// FOLD-O16.
+    /// Checks that the operator has a pending signature to withdraw (FOLD-O16).
     pub(super) fn may_withdraw(&self, by: KeyId) -> Result<(), OperatorRefusal> {
         if self.waiting.contains_key(&by) { Ok(()) } else { Err(OperatorRefusal::NothingSigned) }
     }
 
-    /// FOLD-O16.
+    /// Removes the operator's pending signature (FOLD-O16).
     pub(super) fn withdraw(&mut self, by: KeyId) -> Result<(), OperatorRefusal> {
         self.waiting.remove(&by).map(drop).ok_or(OperatorRefusal::NothingSigned)
     }
 }
 
-/// FOLD-O15: for how many different owners operators must sign for other policies than these.
+/// Returns the number of different owners whose operators must sign a change to the policies `in_force`
+/// (FOLD-O15).
 #[must_use]
 pub fn owners_needed(operators: &Operators, in_force: &[Policy]) -> usize {
     let actions = in_force.iter().filter_map(|policy| policy.action.as_ref());
@@ -120,7 +123,7 @@ pub fn owners_needed(operators: &Operators, in_force: &[Policy]) -> usize {
     operators.owners_needed().max(usize::try_from(approvals).unwrap_or(usize::MAX))
 }
 
-/// FOLD-O15 and FOLD-O18: whether operators of these owners decide.
+/// Returns whether signatures from these owners are enough to adopt the change (FOLD-O15, FOLD-O18).
 fn is_enough(owners: &BTreeSet<&str>, asked: &OwnersAsked, parties: Parties<'_>) -> bool {
     let has = |owner: &String| owners.contains(owner.as_str());
     if asked.of_wider.is_empty() && !asked.of_narrower.is_empty() {
@@ -130,20 +133,21 @@ fn is_enough(owners: &BTreeSet<&str>, asked: &OwnersAsked, parties: Parties<'_>)
         && asked.of_wider.iter().all(has)
 }
 
-/// What a change asks for.
+/// A validated change to the policies, targets, sources or timing parameters.
 #[derive(Debug)]
 pub(super) struct Wanted {
-    /// With the policies, targets and sources wanted.
+    /// The genesis with the requested policies, targets and sources.
     pub(super) genesis: Genesis,
-    /// By which signatures for the same are known.
+    /// The digest that identifies the change, so that signatures for it can be matched.
     pub(super) digest: Digest,
-    /// Whether the policies are others than those in force.
+    /// Whether the requested policies differ from the current ones.
     pub(super) changes_policies: bool,
     pub(super) asked: OwnersAsked,
 }
 
-/// The digest by which signatures for the same policies are known, and for the same change of targets, sources and times in force. It
-/// covers what these were, and the instances that there will be, so that nobody's signature stands for more than its signer saw.
+/// Returns the digest that identifies a change to the policies, targets, sources and timing parameters, so
+/// that signatures for it can be matched. The digest also covers the replaced values and the resulting
+/// template instances, so no signature counts for more than its signer saw.
 #[must_use]
 pub fn wanted_digest(
     wanted: &Genesis,
@@ -165,7 +169,7 @@ pub fn wanted_digest(
     Digest::of_value(&(policies, targets, sources, times))
 }
 
-/// A change as a request has it.
+/// A change as it appears in an operator's request, before validation.
 pub(super) struct Asked<'a> {
     pub(super) in_force: Digest,
     pub(super) policies: &'a PolicyList,
@@ -174,7 +178,7 @@ pub(super) struct Asked<'a> {
     pub(super) times: Option<&'a TimesChange>,
 }
 
-/// FOLD-O13 and FOLD-O17: what a change asks for.
+/// Validates a requested change against the current genesis, and returns its result (FOLD-O13, FOLD-O17).
 pub(super) fn wanted(change: &Asked<'_>, parties: Parties<'_>) -> Result<Wanted, OperatorRefusal> {
     let Asked { in_force, policies: list, targets, sources, times } = *change;
     let Parties { genesis, operators, .. } = parties;
@@ -210,14 +214,15 @@ pub(super) fn wanted(change: &Asked<'_>, parties: Parties<'_>) -> Result<Wanted,
         return Err(OperatorRefusal::NothingChanges);
     }
     if changes_policies || times.is_some() {
-        // Then it is not a target's owner alone who decides.
+        // The owners of the affected targets cannot adopt such a change alone.
         asked.of_narrower.clear();
     }
     let digest = wanted_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
     Ok(Wanted { genesis: changed, digest, changes_policies, asked })
 }
 
-/// No policy moves its target by more than that allows. A policy file is refused for it, too, and what is in force is served as one.
+/// Checks that no policy's step exceeds the maximum step of its target. Policy files must pass the same
+/// check, and the current policies are served as a policy file.
 fn check_steps(genesis: &Genesis) -> Result<(), String> {
     for policy in &genesis.policies {
         let Some(action) = &policy.action else { continue };
@@ -230,7 +235,7 @@ fn check_steps(genesis: &Genesis) -> Result<(), String> {
     Ok(())
 }
 
-/// FOLD-O17.
+/// Validates a change of targets, and returns the resulting targets (FOLD-O17).
 fn wanted_targets(change: &TargetChange, parties: Parties<'_>) -> Result<Vec<Target>, OperatorRefusal> {
     let Parties { genesis, operators, committee } = parties;
     let before = change.targets.before(&genesis.targets);
@@ -257,7 +262,7 @@ fn wanted_targets(change: &TargetChange, parties: Parties<'_>) -> Result<Vec<Tar
     Ok(changed.targets)
 }
 
-/// FOLD-O17.
+/// Validates a change of sources, and returns the resulting sources (FOLD-O17).
 fn wanted_sources(change: &SourceChange, parties: Parties<'_>) -> Result<Vec<BoundSource>, OperatorRefusal> {
     let Parties { genesis, operators, .. } = parties;
     let before = Digest::of_value(&genesis.sources);
@@ -280,7 +285,7 @@ fn wanted_sources(change: &SourceChange, parties: Parties<'_>) -> Result<Vec<Bou
     Ok(changed.sources)
 }
 
-/// FOLD-O17.
+/// Validates a change of timing parameters, and returns the resulting parameters (FOLD-O17).
 fn wanted_times(change: &TimesChange, genesis: &Genesis) -> Result<Parameters, OperatorRefusal> {
     let before = Digest::of_value(&genesis.parameters);
     if change.before != before {

@@ -1,5 +1,5 @@
-//! Readings: what each policy's indicator says after a window, remembered from one window to the next
-//! (rules FOLD-R1 to FOLD-R5). It merges nothing and judges nothing.
+//! Turns the merged value of each indicator into a reading, using the indicator's history from earlier
+//! windows (rules FOLD-R1 to FOLD-R5).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -17,14 +17,16 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, WindowIndex};
 
-/// How many distances between windows with samples are remembered: enough that single late exports do not
-/// move their median, few enough that a changed cadence is learned within five exports.
+/// The number of distances between windows with samples that are stored. It is large enough that an
+/// occasional late export does not move the median, and small enough that a new export interval is learned
+/// within five exports.
 const LEARNED_DISTANCES: usize = 8;
 
-/// How many values are remembered: three steps from one to the next tell a course from noise (FOLD-E3).
+/// The number of recent values that are stored. Three steps between four values distinguish a trend from
+/// noise (FOLD-E3).
 pub(super) const REMEMBERED_VALUES: usize = 4;
 
-/// FOLD-R8: treats a counter that did not rise as one without samples.
+/// Treats a counter that did not increase as having no samples (FOLD-R8).
 pub(super) fn progress(increase: Merged) -> Merged {
     match increase {
         Merged::Value(value) if value.high <= Quantity::ZERO => Merged::NoSamples,
@@ -33,7 +35,8 @@ pub(super) fn progress(increase: Merged) -> Merged {
     }
 }
 
-/// MERGE-17: returns how counters count for each indicator, in the order of `Genesis::indicators`.
+/// Returns how counter increases are read for each indicator, in the order of `Genesis::indicators`
+/// (MERGE-17).
 pub(super) fn rises(policies: &[Policy]) -> impl Iterator<Item = Rises> {
     let of = |policy: &Policy| match policy.condition {
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => Rises::Newest,
@@ -49,10 +52,12 @@ pub(super) fn rises(policies: &[Policy]) -> impl Iterator<Item = Rises> {
     policies.iter().map(of).chain(policies.iter().flat_map(further))
 }
 
-/// How a counter is read: which rises count, and whether only progress does. `None` where all policies read an indicator alike.
+/// How a counter is read: which increases count, and whether a zero increase counts as no samples. It is
+/// `None` if all policies read the indicator in the same way.
 pub(super) type Meaning = Option<(Rises, bool)>;
 
-/// FOLD-F1: returns what sets apart the readings of one counter for different policies (rules 3), in the order of `Genesis::indicators`.
+/// Returns how each indicator's counter is read, in the order of `Genesis::indicators`. Under rules 3,
+/// policies that read a counter differently have separate histories (FOLD-F1).
 pub(super) fn meanings(genesis: &Genesis) -> impl Iterator<Item = Meaning> {
     let is_progress = genesis.policies.iter().map(|it| matches!(it.condition, Condition::Inactivity { .. }));
     let meanings = rises(&genesis.policies).zip(is_progress.chain(std::iter::repeat(false)));
@@ -62,40 +67,42 @@ pub(super) fn meanings(genesis: &Genesis) -> impl Iterator<Item = Meaning> {
     })
 }
 
-/// What is remembered of one indicator.
+/// The recent values and sample intervals of one indicator.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct IndicatorMemory {
     /// The newest values, oldest first.
     values: VecDeque<Seen>,
     /// Distances between successive windows with samples, in milliseconds, oldest first.
     distances: VecDeque<u64>,
-    /// The newest window about which nothing is sure, if it lies after the last value.
+    /// The newest uncertain window after the last value: a gap, an unconfirmed window or one with an unknown
+    /// reading.
     unsure: Option<WindowIndex>,
 }
 
 impl IndicatorMemory {
-    /// Whether it remembers no more than it may.
+    /// Returns whether the numbers of stored distances and values are within their limits.
     pub(super) fn is_sound(&self) -> bool {
         self.distances.len() <= LEARNED_DISTANCES && self.values.len() <= REMEMBERED_VALUES
     }
 
-    /// The newest values, oldest first.
+    /// Returns the newest values, oldest first.
     pub(super) fn newest(&self) -> Vec<Seen> {
         self.values.iter().copied().collect()
     }
 
-    /// FOLD-N9.
+    /// Maps the stored window indexes to a new window length (FOLD-N9).
     pub(super) fn resize_windows(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
         self.values.iter_mut().for_each(|seen| seen.window = resized(seen.window));
         self.unsure = self.unsure.map(resized);
     }
 
-    /// FOLD-R4: nothing is sure about this window, and perhaps about some before it.
+    /// Marks this window as uncertain. Earlier windows may be uncertain too (FOLD-R4).
     pub(super) const fn interrupt(&mut self, window: WindowIndex) {
         self.unsure = Some(window);
     }
 
-    /// The reading of a closed window, which is then remembered. `is_staggered` says that some of its series export in other windows.
+    /// Returns the reading for a closed window and updates the history. `is_staggered` is true if some of the
+    /// indicator's series are exported in other windows.
     pub(super) fn read(
         &mut self,
         window: WindowIndex,
@@ -123,7 +130,8 @@ impl IndicatorMemory {
         reading
     }
 
-    /// FOLD-R2 and FOLD-R5.
+    /// Returns the reading for a window without samples: the last value while it can be held, and `NoSamples`
+    /// after that (FOLD-R2, FOLD-R5).
     fn without_samples(&self, window: WindowIndex, genesis: &Genesis) -> Reading {
         let (learned, parameters) = (self.learned(), &genesis.parameters);
         let learned_interval_ms = learned.as_millis();
@@ -132,7 +140,8 @@ impl IndicatorMemory {
         };
         let since = last.close(parameters.window);
         let age = window.close(parameters.window).since(since);
-        // Staggered exports teach an interval only after two rounds. A hold time must not start again in each gap until then.
+        // With staggered exports, the interval is learned only after two rounds. Until then, use the recent
+        // distances, so that a condition's hold time does not restart in every gap.
         let is_learning =
             self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
         let recent = self
@@ -141,13 +150,13 @@ impl IndicatorMemory {
         if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
             Reading::Held { value, since }
         } else {
-            // FOLD-R5. A sample may have come where nobody saw it.
+            // FOLD-R5: an uncertain window may contain a sample that was not observed.
             let unsure = self.unsure.map(|unsure| unsure.close(parameters.window));
             Reading::NoSamples { since: unsure.max(Some(since)), learned_interval_ms }
         }
     }
 
-    /// FOLD-R3 and FOLD-R4.
+    /// Stores the value of a confirmed window, and its distance from the previous value (FOLD-R3, FOLD-R4).
     fn remember(
         &mut self,
         window: WindowIndex,
@@ -168,7 +177,7 @@ impl IndicatorMemory {
         self.unsure = None;
     }
 
-    /// Returns the distance that a window with samples teaches, if any.
+    /// Returns the distance to learn from a window with samples, if any.
     fn distance_to(
         &self,
         window: WindowIndex,
@@ -181,11 +190,12 @@ impl IndicatorMemory {
         if !is_staggered {
             return Some(newest);
         }
-        // Workers that export 10 s apart once a minute are silent for 50 s in every round, although half of the distances are 10 s.
+        // Use the longest distance. Workers that export 10 s apart once a minute are silent for 50 s in every
+        // round, although half of the distances are 10 s.
         distances.max().filter(|longest| self.values.len() == REMEMBERED_VALUES && is_cadence(longest))
     }
 
-    /// Returns the distances between the windows of the remembered values, and from the last one to `next`.
+    /// Returns the distances between the windows of the stored values, and from the last one to `next`.
     fn recent_distances(
         &self,
         next: Option<WindowIndex>,
@@ -196,7 +206,7 @@ impl IndicatorMemory {
         closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
     }
 
-    /// FOLD-R3.
+    /// Returns the learned export interval: the lower median of the stored distances (FOLD-R3).
     fn learned(&self) -> Millis {
         let mut sorted: Vec<u64> = self.distances.iter().copied().collect();
         sorted.sort_unstable();
@@ -219,7 +229,8 @@ mod tests {
         Genesis::new(rules, Parameters::for_window(WINDOW), Vec::new(), Vec::new())
     }
 
-    /// Returns 40 readings for workers that export in these of every six windows until window 30.
+    /// Returns 40 readings for workers that export at the offsets `phases` within every six windows, and stop
+    /// at window 30.
     fn readings(phases: &[u64]) -> Vec<Reading> {
         let (genesis, mut memory) = (genesis(Rules::Three), IndicatorMemory::default());
         let read = |number: u64| {

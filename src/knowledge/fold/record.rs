@@ -1,5 +1,5 @@
-//! What the fold knows of one target, and what becomes of its newest plan (rules FOLD-E1, FOLD-E4, FOLD-E5, FOLD-P6).
-//! It hears no receipt and logs no plan: [`super::targets`] does, for all of them.
+//! The fold's record of one target, including the outcome of its newest plan (rules FOLD-E1, FOLD-E4,
+//! FOLD-E5, FOLD-P6). [`super::targets`] logs the plans and receipts for all targets.
 
 pub(super) mod observing;
 
@@ -25,44 +25,46 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, UnixMillis};
 
-/// How many of a target's newest plans a receipt may be about (FOLD-A2): an agent that was away answers for its
-/// last few plans; older ones no longer tell what the target is.
+/// The number of a target's newest plans for which receipts are accepted (FOLD-A2). An agent that was down
+/// sends receipts for its last few plans. Receipts for older plans no longer reflect the target's state.
 pub(super) const ANSWERABLE_PLANS: usize = 16;
 
-/// How many receipts of a target are known by their bodies (FOLD-A3): as many as an agent's outbox holds, which is what it may
-/// sign anew with another key.
+/// The number of receipt digests stored per target to detect duplicates (FOLD-A3). It equals the capacity of
+/// an agent's outbox, whose receipts the agent may sign again with a new key.
 pub(super) const RECEIPTS_HEARD: usize = 64;
 
-/// How many plans in a row are made to take the same back while no agent does it (FOLD-E4). Then other plans are not
-/// kept from the target any longer.
+/// The maximum number of consecutive attempts to roll back the same plan while no agent applies the rollback
+/// (FOLD-E4). After that, the target can receive other plans again.
 const MOST_ROLLBACKS: u32 = 3;
 
-/// What the fold knows of one target.
+/// The state, plans and receipts that the fold stores for one target.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct TargetRecord {
-    /// As snapshots have it, but for `judging` and `changing_until`, which follow from `pending`.
+    /// The state as it appears in snapshots, except for `judging` and `changing_until`, which are derived
+    /// from `pending`.
     pub(super) state: TargetState,
-    /// The newest logged plan with the certificate that was ordered: what agents are served.
+    /// The newest logged plan, with the certificate that was ordered. It is served to agents.
     #[borsh(skip)]
     pub(super) newest: Option<Arc<Certified<Plan>>>,
-    /// The newest logged plans, oldest first.
+    /// The sequence numbers and digests of the newest logged plans, oldest first.
     pub(super) answerable: VecDeque<(CycleNumber, Digest)>,
     pub(super) pending: Option<Pending>,
-    /// How many of the newest plans were to take the same back and were not applied.
+    /// The number of consecutive rollbacks of the same plan that were not applied.
     pub(super) in_vain: u32,
-    /// The newest plan that a receipt was logged for.
+    /// The sequence number of the newest plan that has a logged receipt.
     pub(super) reported: CycleNumber,
-    /// Digests of the newest logged receipts' bodies, oldest first.
+    /// The body digests of the newest logged receipts, oldest first.
     pub(super) heard: VecDeque<Digest>,
-    /// The receipt that tells the target's state.
+    /// The newest receipt that reports the target's state.
     pub(super) claimed: Option<Claimed>,
-    /// It is encoded after all records, and only under rules 3.
+    /// The observations, manual changes and withdrawals. They are encoded after all records, and only under
+    /// rules 3.
     #[borsh(skip)]
     pub(super) tracking: Tracking,
 }
 
 impl TargetRecord {
-    /// Before the first plan.
+    /// Returns the record of a target that has no plan yet.
     pub(super) fn first(target: &Target) -> Self {
         let state = TargetState {
             state: target.kind.first_state(),
@@ -89,14 +91,15 @@ impl TargetRecord {
         }
     }
 
-    /// FOLD-F7: as before the first plan, but for the newest one, whose number the next must exceed.
+    /// Resets the record of a target that was added again (FOLD-F7). The newest plan is kept, because the
+    /// next plan must have a higher sequence number.
     pub(super) fn begin_again(&mut self, target: &Target) {
         let Self { state, newest, .. } = std::mem::replace(self, Self::first(target));
         self.newest = newest;
         (self.state.newest_plan, self.state.newest_seq) = (state.newest_plan, state.newest_seq);
     }
 
-    /// Whether it is what plans for this target could have led to.
+    /// Returns whether the record is consistent with this target and genesis, and within its size limits.
     pub(super) fn fits(&self, target: &Target, genesis: &Genesis) -> bool {
         let is_newest = match &self.newest {
             Some(newest) => {
@@ -135,14 +138,15 @@ impl TargetRecord {
             && (self.state.failed.is_none() || self.state.failed == newest)
     }
 
-    /// Its newest plan, if that is applied and waits to be judged by its symptom.
+    /// Returns the policy and the deadline of the newest plan, if that plan is applied and waiting to be
+    /// judged by its symptom.
     pub(super) fn judging(&self, genesis: &Genesis) -> Option<Judging> {
         let pending = self.pending.as_ref().filter(|pending| pending.applied && !self.fell_back())?;
         let policy = genesis.policies.get(pending.policy).filter(|policy| policy.is_judged())?;
         Some(Judging { policy: policy.name.clone(), by: pending.by })
     }
 
-    /// FOLD-E1: when its newest plan is judged, as things stand.
+    /// Returns the time at which the newest plan is currently due to be judged (FOLD-E1).
     pub(super) fn due(&self, permit: Option<&Permit>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
@@ -150,8 +154,9 @@ impl TargetRecord {
         Some(if pending.may_be_applied(permit) { by.max(expires) } else { by })
     }
 
-    /// FOLD-P6: until when it is changing: what waits for people, or is told to them, changes nothing. An agent that is
-    /// away does not keep others waiting for as long as its plan is valid: see FOLD-S7.
+    /// Returns the time until which the target counts as changing (FOLD-P6). Notifications and plans that
+    /// wait for approvals do not count. An agent that is down does not block other targets for the whole
+    /// lifetime of its plan; see FOLD-S7.
     pub(super) fn changing_until(
         &self,
         target: &Target,
@@ -170,8 +175,8 @@ impl TargetRecord {
         (changes && !is_notice).then_some(pending.by)
     }
 
-    /// FOLD-E4: if its newest plan was to take back what is still there, because no agent did it, that is tried again,
-    /// so often, and not once people have looked.
+    /// Schedules another rollback if the newest plan is a rollback that no agent applied and the target is
+    /// unchanged (FOLD-E4). Retries end at the attempt limit, or when an operator resumes the target.
     pub(super) fn try_again(&mut self, permit: Option<&Permit>) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
@@ -185,12 +190,13 @@ impl TargetRecord {
         }
     }
 
-    /// FOLD-E9: whether its newest plan is a policy's fallback.
+    /// Returns whether the newest plan is a policy's fallback (FOLD-E9).
     pub(super) fn fell_back(&self) -> bool {
         self.newest.as_ref().is_some_and(|newest| newest.document().reason == Reason::Fallback)
     }
 
-    /// FOLD-E4 and FOLD-E5: what the judgement of its newest plan changes.
+    /// Updates the track record and the failed plan with the judged effect of the newest plan (FOLD-E4,
+    /// FOLD-E5).
     pub(super) fn remember(&mut self, pending: &Pending, effect: Effect, genesis: &Genesis) {
         let (Some(newest), Some(policy)) = (&self.newest, genesis.policies.get(pending.policy)) else {
             return;
@@ -212,7 +218,8 @@ impl TargetRecord {
     }
 }
 
-/// FOLD-E5 and FOLD-E4: what is to be taken back after this plan, if anything is.
+/// Returns the change to roll back if this plan fails. For a rollback plan, that is the change that it was
+/// meant to revert (FOLD-E5, FOLD-E4).
 const fn failed(plan: &Plan) -> FailedPlan {
     let policy = plan.policy;
     match plan.reason {

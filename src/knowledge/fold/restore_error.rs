@@ -1,20 +1,21 @@
-//! Why a state cannot be read back. The state and its parts say so. It holds words alone, and nothing of the bytes is trusted.
+//! The error for restoring the state, or one of its parts, from a snapshot. The snapshot's bytes are
+//! untrusted, and the error holds only a description.
 
 use quorate_documents::genesis::GenesisError;
 
-/// Why bytes are not a state of this cluster.
+/// The reason that a snapshot cannot be restored as a state of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// They cannot be read.
+    /// The snapshot cannot be decoded.
     #[error("the snapshot is malformed: {0}")]
     Malformed(String),
-    /// They are of another cluster, genesis or committee, or of another program's form.
+    /// The snapshot belongs to a different cluster, genesis or committee, or has a different format version.
     #[error("the snapshot is of another cluster, epoch, genesis or form")]
     Foreign,
-    /// Their parts do not fit together.
+    /// The parts of the snapshot are inconsistent with each other.
     #[error("the snapshot contradicts itself: {0}")]
     Unsound(&'static str),
-    /// Its policies are refused.
+    /// The snapshot's policies are invalid.
     #[error(transparent)]
     Genesis(#[from] GenesisError),
 }

@@ -9,7 +9,7 @@ use quorate_documents::{
 };
 use quorate_types::PublicKey;
 
-/// Returns the roster of a shard. That of a shard which does not exist is empty.
+/// Returns the roster of a shard. The roster is empty if the shard does not exist.
 #[must_use]
 pub fn roster(shard: usize, genesis: &Genesis, operations: &Operations) -> Roster {
     let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);

@@ -1,7 +1,8 @@
-//! The selection in force, and what the seven before it have of it (rule MERGE-12).
+//! The current series selection, and which of its selectors the seven previous selections contained (rule
+//! MERGE-12).
 //!
-//! Earlier selectors are not kept: only those in force are ever asked for. Invariant: each selector in force has an age, which is at most
-//! the number of earlier selections.
+//! The selectors of earlier selections are not stored, because only current selectors are ever looked up.
+//! Invariant: each current selector has an age, which is at most the number of earlier selections.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::sync::Arc;
@@ -10,19 +11,20 @@ use crate::windows::selection::{EarlierSelection, SeriesSelection};
 use quorate_documents::genesis::Genesis;
 use quorate_types::Digest;
 
-/// With the one in force, as many as a replica has open windows, each of which may have begun under another.
+/// The number of earlier selections that are tracked. With the current one, this equals the number of a
+/// replica's open windows, each of which may have started under a different selection.
 const MAX_EARLIER: u8 = 7;
 
 #[derive(Clone, Debug)]
 pub(super) struct Selections {
     in_force: Arc<SeriesSelection>,
-    /// The newest first.
+    /// The digests of the earlier selections, newest first.
     earlier: Vec<Digest>,
-    /// For each selector in force, how many of these in a row had it.
+    /// For each current selector, the number of consecutive earlier selections that contained it.
     ages: Vec<u8>,
 }
 
-/// A report names none of the last selections.
+/// The error for a report that names neither the current selection nor a recent one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UnknownSelection;
 
@@ -36,7 +38,7 @@ impl Selections {
         &self.in_force
     }
 
-    /// Other policies or targets are in force.
+    /// Recomputes the current selection after the policies or targets have changed.
     pub(super) fn follow(&mut self, genesis: &Genesis) {
         let next = SeriesSelection::of(genesis);
         if next.digest() == self.in_force.digest() {
@@ -50,7 +52,8 @@ impl Selections {
         self.in_force = Arc::new(next);
     }
 
-    /// The selection that a report names; `None` when the report has all series of the one in force.
+    /// Looks up the earlier selection that a report names. Returns `None` if the report has all series of the
+    /// current selection.
     pub(super) fn named(
         &self,
         named: Option<Digest>,
@@ -61,7 +64,8 @@ impl Selections {
         Ok(Some(EarlierSelection { in_force: &self.in_force, ages: &self.ages, age }))
     }
 
-    /// Reads back what was written beside the genesis that this one was made of.
+    /// Restores the earlier selections from a snapshot. `self` must have been built from the genesis of the
+    /// same snapshot.
     pub(super) fn restore(&mut self, bytes: &mut &[u8]) -> io::Result<()> {
         let (earlier, ages) = <(Vec<Digest>, Vec<u8>)>::deserialize(bytes)?;
         if earlier.len() > MAX_EARLIER.into()
@@ -78,7 +82,7 @@ impl Selections {
     }
 }
 
-/// The one in force follows from the genesis.
+/// Omits the current selection, which is derived from the genesis.
 impl BorshSerialize for Selections {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (&self.earlier, &self.ages).serialize(writer)

@@ -1,4 +1,5 @@
-//! Stops a template whose plans fail or are undone on several targets (rules FOLD-S9 and FOLD-S10).
+//! Halts a template whose plans fail or are undone on several targets (rules FOLD-S9 and FOLD-S10). Each such
+//! failure is called a setback.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -10,16 +11,18 @@ use quorate_documents::{
 };
 use quorate_types::{TargetId, UnixMillis};
 
-/// On how many targets a template must have a setback. One or two say more about those targets than about the template.
+/// The minimum number of targets with a setback for a template to halt. One or two setbacks point to a
+/// problem with those targets rather than with the template.
 const SEVERAL: usize = 3;
 
-/// A template also halts only if at least one in so many of the targets that it changed had a setback.
+/// A template halts only if at least one in this many of the targets that it changed had a setback.
 const ONE_IN: usize = 5;
 
-/// How many targets a halt names.
+/// The maximum number of targets that a halt lists.
 const MAX_NAMED: usize = 16;
 
-/// The recent setbacks and the halts, by template.
+/// The targets on which each template's plans recently failed or were undone, and the templates that are
+/// halted as a result.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Setbacks {
     recent: BTreeMap<String, BTreeMap<TargetId, UnixMillis>>,
@@ -27,7 +30,8 @@ pub(super) struct Setbacks {
 }
 
 impl Setbacks {
-    /// Records a setback of a policy. It counts only for an instance that acts on its own target.
+    /// Records that a policy's plan failed or was undone. It counts only if the policy is a template instance
+    /// that acts on its own target.
     pub(super) fn record(&mut self, policy: &str, target: &TargetId, now: UnixMillis, genesis: &Genesis) {
         let template = genesis.policy(policy).and_then(|policy| genesis.set_of(policy));
         if let Some(Template { policy, .. }) = template.filter(|template| template.policy.acts_on_each()) {
@@ -35,7 +39,8 @@ impl Setbacks {
         }
     }
 
-    /// Halts the templates with enough setbacks, and returns each with its first target. `changed` counts a template's recent changes.
+    /// Halts the templates that have enough setbacks, and returns each with its first affected target.
+    /// `changed` returns the number of targets that a template changed recently.
     pub(super) fn halt(
         &mut self,
         now: UnixMillis,
@@ -58,14 +63,15 @@ impl Setbacks {
         halted
     }
 
-    /// Ends the halts that name this target, and forgets the setbacks that led to them.
+    /// Ends the halts that list this target, and clears the setbacks that caused them.
     pub(super) fn resume(&mut self, target: &TargetId) {
         for (template, _) in self.halts.extract_if(.., |_, halt| halt.targets.contains(target)) {
             self.recent.remove(&template);
         }
     }
 
-    /// Forgets the templates that have changed and the targets that were removed. `before` are the policies as they were declared.
+    /// Drops the entries for changed templates and removed targets. `before` holds the declared policies
+    /// before the change.
     pub(super) fn follow(&mut self, before: &[Policy], genesis: &Genesis) {
         let stays = |name: &String| {
             genesis

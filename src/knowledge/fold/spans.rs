@@ -1,6 +1,7 @@
-//! Counts over a span of time, for policies with `over` (rules FOLD-R6 and FOLD-R7). It adds merged values up and judges none.
+//! Sums merged values over a sliding period, for policies with `over` (rules FOLD-R6 and FOLD-R7).
 //!
-//! Invariant: a count errs only away from its policy's symptom, by what came within a thirtieth of the span.
+//! Invariant: the error of a count never makes the policy's symptom more likely, and is at most the events of
+//! one thirtieth of the period.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -13,24 +14,24 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// Into how many buckets a span is cut, so that a count takes at most 2 KiB of the state however long its span is.
+/// The number of buckets per period. It limits a count to 2 KiB of state, however long the period is.
 const BUCKETS: u64 = 30;
 
 const NOTHING: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
-/// The counts whose series have had samples, by their policies' places.
+/// The sliding event counts, by policy index. A policy has an entry once its series has had samples.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Spans(BTreeMap<usize, Count>);
 
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Count {
-    /// Those with events, oldest first.
+    /// The buckets that contain events, oldest first.
     buckets: VecDeque<Bucket>,
-    /// The newest stretch of event time in which no window was missed.
+    /// The start and end of the most recent range of event time in which no window was missed.
     seen: (UnixMillis, UnixMillis),
 }
 
-/// The events of the windows that closed from one time to another.
+/// The sum of the events in the windows that closed from `first` to `last`.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 struct Bucket {
     first: UnixMillis,
@@ -39,7 +40,8 @@ struct Bucket {
 }
 
 impl Spans {
-    /// What the indicator at this place says after a window: the window's own value, unless its policy has `over`.
+    /// Adds a window's value for the indicator at this index, and returns the sum over the policy's `over`
+    /// period. For a policy without `over`, returns the value unchanged.
     pub(super) fn count(
         &mut self,
         genesis: &Genesis,
@@ -57,7 +59,7 @@ impl Spans {
         let length = genesis.parameters.window;
         let (start, close) = (window.start(length), window.close(length));
         let is_bound = side == Side::Above && genesis.rules.partial_values_are_bounds();
-        // A series had no events before its first sample, so the windows before it are no gap.
+        // A series had no events before its first sample, so the earlier windows do not count as a gap.
         let first = Count {
             seen: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
             ..Count::default()
@@ -85,7 +87,8 @@ impl Spans {
         }
     }
 
-    /// FOLD-S6: returns the policies with too few events since the time that `until` gives for each.
+    /// Returns the policies whose events were already acted on: some events precede the time that `until`
+    /// returns for the policy, and too few have occurred since then to reach the threshold (FOLD-S6).
     pub(super) fn answered(
         &self,
         genesis: &Genesis,
@@ -102,7 +105,8 @@ impl Spans {
         })
     }
 
-    /// FOLD-F1: a count goes on while its policy counts the same over the same span.
+    /// Keeps each count whose policy still has the same indicator, period and side, and drops the others
+    /// (FOLD-F1).
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
         let moved = std::mem::take(&mut self.0).into_iter().filter_map(|(place, count)| {
             let old = before.get(place)?;
@@ -113,7 +117,7 @@ impl Spans {
         self.0 = moved.collect();
     }
 
-    /// Whether these policies could have led to it.
+    /// Returns whether every count belongs to a policy with `over` and is within the bucket limit.
     pub(super) fn fits(&self, genesis: &Genesis) -> bool {
         self.0.iter().all(|(place, count)| {
             genesis.policies.get(*place).and_then(span_of).is_some()
@@ -141,7 +145,7 @@ mod tests {
         Merged::Value(Interval { low: point, median: point, high: point })
     }
 
-    /// The count over so many windows after each of these.
+    /// Returns the count after each value in `merged`, for a period of `windows` windows.
     fn counts(side: Side, windows: u64, merged: impl IntoIterator<Item = Merged>) -> Vec<Merged> {
         let length = Millis::from_secs(10);
         let condition =

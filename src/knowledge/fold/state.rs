@@ -1,7 +1,7 @@
-//! The replicated state and the one function that changes it: [`State::apply`] (rules FOLD-C1 to FOLD-C4).
+//! The replicated state, and [`State::apply`], the function that changes it (rules FOLD-C1 to FOLD-C4).
 //!
-//! It routes commands to the parts that hold the rules, and puts their changes in order. Invariant: a
-//! refused command changes nothing but what the rules name, and no input makes it panic.
+//! It dispatches each command to the component that implements its rules, and collects the resulting changes
+//! in order. Invariant: a refused command changes only what the rules specify, and no input causes a panic.
 
 mod changes;
 mod conduct;
@@ -55,43 +55,44 @@ use quorate_documents::{
 };
 use quorate_types::{Committee, CycleNumber, Digest, ReplicaIndex, Shard, TargetId, UnixMillis, WindowIndex};
 
-/// The most bytes that a report's body may have: the default limit of 10,000 series at 300 bytes each, which
-/// is what consensus carries in one command. With 8 open windows a replica, it bounds the kept reports.
+/// The maximum size of a report's body, in bytes. It allows the default limit of 10,000 series at 300 bytes
+/// each, which is what consensus carries in one command. With the limit of 8 open windows per replica, it
+/// bounds the memory for stored reports.
 pub const MAX_REPORT_BODY_BYTES: usize = 3 * 1024 * 1024;
 
-/// The replicated state: equal at all replicas that have applied the same commands.
+/// The replicated state. It is identical on all replicas that have applied the same commands.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// The genesis that the root commits to, by its digest.
+    /// The digest of the initial genesis, to which the root commits.
     founding: Digest,
-    /// Its parameters and targets, and the policies in force.
+    /// The genesis with the current parameters, targets and policies.
     genesis: Genesis,
-    /// Those of earlier epochs, the newest last.
+    /// The committees of earlier epochs, oldest first.
     former: Vec<Committee>,
     committee: Committee,
     operators: Operators,
-    /// The root that has ended the epoch.
+    /// The root that has ended the epoch, if any.
     next: Option<Box<VerifiedRoot>>,
-    /// Places of the policies in force, by the digest that plans name.
+    /// The indexes of the current policies, keyed by the policy digest that plans use.
     policies: BTreeMap<Digest, usize>,
     agreed: AgreedTime,
     selections: Selections,
     windows: OpenWindows,
-    /// One for each indicator, in their order.
+    /// The history of each indicator, in indicator order.
     memories: Vec<IndicatorMemory>,
     spans: Spans,
-    /// The newest cycle's number.
+    /// The number of the newest control cycle.
     cycle: CycleNumber,
     targets: Targets,
     operations: Operations,
     evidence: EvidenceLog,
-    /// As at the beginning under rules 1.
+    /// The conduct state. Under rules 1 it keeps its initial value.
     conduct: Conduct,
-    /// The shards whose heads are derived when the block ends.
+    /// The shards that need a new head at the end of the current block.
     owed_heads: BTreeSet<usize>,
 }
 
-/// What one command changed, in order.
+/// The changes that one command made to the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The changes, in the order in which they happened.
@@ -99,12 +100,12 @@ pub struct Applied {
 }
 
 impl Applied {
-    /// The windows that closed, oldest first. Detectors see every one of them.
+    /// Returns the windows that closed, oldest first. Detectors process all of them.
     pub fn closed(&self) -> impl Iterator<Item = &ClosedWindow> {
         self.changes.iter().filter_map(as_closed)
     }
 
-    /// The newest window that closed: the only one that may plan.
+    /// Returns the newest window that closed. Only this window may produce plans.
     #[must_use]
     pub fn newest_closed(&self) -> Option<&ClosedWindow> {
         self.changes.iter().rev().find_map(as_closed)
@@ -143,10 +144,10 @@ fn places_of(policies: &[Policy]) -> BTreeMap<Digest, usize> {
 }
 
 impl State {
-    /// The state before the first command.
+    /// Creates the initial state, before any command is applied.
     ///
     /// # Errors
-    /// [`GenesisError`] when the genesis does not pass its check.
+    /// Returns a [`GenesisError`] if the genesis is invalid.
     pub fn new(genesis: Genesis, committee: Committee, operators: Operators) -> Result<Self, GenesisError> {
         genesis.check()?;
         Ok(Self {
@@ -171,17 +172,18 @@ impl State {
         })
     }
 
-    /// Applies a block of one command, given as the head and the body that consensus carried.
+    /// Applies a block that contains a single command, given as the head and the body that consensus carried.
     pub fn apply(&mut self, head: &[u8], body: &SharedBody<'_>) -> Applied {
         let mut applied = self.apply_in_block(head, body);
         applied.changes.extend(self.end_block());
         applied
     }
 
-    /// Applies one of a block's commands; [`Self::end_block`] follows the last.
+    /// Applies one command of a block. Call [`Self::end_block`] after the block's last command.
     pub fn apply_in_block(&mut self, head: &[u8], body: &SharedBody<'_>) -> Applied {
         let mut changes = Vec::new();
-        // Equal reports come in blocks of their own, one after the other, and each is large.
+        // Reuse the decoded summary of an identical report. Such reports are large and arrive in consecutive
+        // blocks.
         if body.size_bytes() > 0
             && let Some(known) = self.windows.summary(body.digest())
         {
@@ -233,8 +235,8 @@ impl State {
         Applied { changes }
     }
 
-    /// FOLD-E7: in the control cycle that just ran, a policy in shadow advised this. Gives the score of the advice that
-    /// it takes the place of.
+    /// Records the advice that a policy in shadow mode gave in the control cycle that just ran (FOLD-E7).
+    /// Returns the score of the advice that it replaces, if any.
     pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<Change> {
         let place = self.genesis.place(&advice.plan().target)?;
         let indicator = self.genesis.policy_place(policy)?;
@@ -242,20 +244,20 @@ impl State {
         self.targets.advise(place, policy, advice, seen)
     }
 
-    /// What is known of the target at this place of the genesis.
+    /// Returns the state of the target at this index in the genesis.
     #[must_use]
     pub fn target(&self, place: usize) -> Option<&TargetState> {
         self.targets.state(place)
     }
 
-    /// The newest plan of the target at this place, if no receipt for it was logged.
+    /// Returns the newest plan of the target at this index, if that plan has no logged receipt.
     #[must_use]
     pub fn unreported(&self, place: usize) -> Option<&Certified<Plan>> {
         self.targets.unreported(place)
     }
 
-    /// What a control cycle may read after this window: of the windows that one command closed, the newest
-    /// plans; detectors see a snapshot of each.
+    /// Returns the view of the state that a control cycle reads after this window. If one command closes
+    /// several windows, detectors get a snapshot for each, but only the newest is used for planning.
     #[must_use]
     pub fn snapshot(&self, closed: &ClosedWindow) -> Snapshot<'_> {
         let states = self.targets.states(closed.closed_at, &self.genesis, &self.operations);
@@ -278,7 +280,8 @@ impl State {
         }
     }
 
-    /// FOLD-O8: the stopped targets, and the names of the operators whose stops hold, in the order of their keys.
+    /// Returns the stopped targets, each with the names of the operators who stopped it, ordered by key
+    /// (FOLD-O8).
     fn stopped(&self) -> BTreeMap<TargetId, Vec<String>> {
         let permits = self.genesis.targets.iter().zip(0..);
         let stopped = permits.filter_map(|(target, place)| {
@@ -289,7 +292,8 @@ impl State {
         stopped.collect()
     }
 
-    /// The targets whose newest plans wait for approvals at this point of agreed time, and until when.
+    /// Returns the targets whose newest plan is waiting for approvals at agreed time `now`, each with its
+    /// deadline.
     fn awaiting(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
         let permits = self.genesis.targets.iter().zip(0..);
         let awaiting = permits.filter_map(|(target, place)| {
@@ -299,21 +303,21 @@ impl State {
         awaiting.collect()
     }
 
-    /// Whether this replica should submit a tick now, by its own clock, `told` being the newest time that it has submitted
-    /// (rule FOLD-W10).
+    /// Returns whether the replica should submit a tick now (rule FOLD-W10). `clock` is its local time, and
+    /// `told` is the newest time that it has submitted.
     #[must_use]
     pub fn wants_tick(&self, replica: ReplicaIndex, told: UnixMillis, clock: UnixMillis) -> bool {
         let (size, parameters) = (self.committee.size(), &self.genesis.parameters);
         self.windows.wants_tick(replica, told, clock, size, &self.agreed, parameters)
     }
 
-    /// The digest of the whole state's canonical bytes.
+    /// Returns the state root: the digest of the canonical encoding of the whole state.
     #[must_use]
     pub fn root(&self) -> Digest {
         Digest::of_value(self)
     }
 
-    /// Of each target that has one, the newest logged plan with the certificate that was ordered.
+    /// Returns the newest logged plan of each target that has one, with the certificate that was ordered.
     pub fn newest_plans(&self) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         self.targets.newest_plans()
     }
@@ -324,68 +328,68 @@ impl State {
         self.targets.newest_plan(self.genesis.place(target)?)
     }
 
-    /// The newest window that is closed, or passed over; `None` before the first agreed time.
+    /// Returns the newest window that was closed or skipped, or `None` if there is no agreed time yet.
     #[must_use]
     pub fn newest_closed(&self) -> Option<WindowIndex> {
         self.windows.newest_closed()
     }
 
-    /// Agreed time; `None` until a quorum of replicas has said what time it is.
+    /// Returns agreed time, or `None` until a quorum of replicas has a logged time.
     #[must_use]
     pub const fn now(&self) -> Option<UnixMillis> {
         self.agreed.now()
     }
 
-    /// The sequence number of a target's newest logged plan, zero before the first; `None` for a target that is
-    /// not in the genesis.
+    /// Returns the sequence number of a target's newest logged plan, or zero if it has none. Returns `None`
+    /// if the target is not in the genesis.
     #[must_use]
     pub fn newest_seq(&self, target: &TargetId) -> Option<CycleNumber> {
         self.targets.newest_seq(self.genesis.place(target)?)
     }
 
-    /// Whether the target's plan of this number, or a newer one, is logged.
+    /// Returns whether the target has a logged plan with this sequence number or a higher one.
     #[must_use]
     pub fn is_logged(&self, target: &TargetId, seq: CycleNumber) -> bool {
         self.newest_seq(target).is_some_and(|newest| newest >= seq)
     }
 
-    /// The newest cycle's number; zero before the first.
+    /// Returns the number of the newest control cycle, or zero before the first.
     #[must_use]
     pub const fn cycle(&self) -> CycleNumber {
         self.cycle
     }
 
-    /// Parameters, targets and the policies in force.
+    /// Returns the genesis with the current parameters, targets and policies.
     #[must_use]
     pub const fn genesis(&self) -> &Genesis {
         &self.genesis
     }
 
-    /// The series that the policies and targets in force name.
+    /// Returns the selection of series that the current policies and targets refer to.
     #[must_use]
     pub const fn selection(&self) -> &Arc<SeriesSelection> {
         self.selections.in_force()
     }
 
-    /// What operators have ordered.
+    /// Returns the state that operators control: stops, agent keys, approvals and policy signatures.
     #[must_use]
     pub const fn operations(&self) -> &Operations {
         &self.operations
     }
 
-    /// Which replicas are proven to have broken a rule.
+    /// Returns the log of evidence against replicas.
     #[must_use]
     pub const fn evidence(&self) -> &EvidenceLog {
         &self.evidence
     }
 
-    /// The operators of the epoch.
+    /// Returns the operators of the current epoch.
     #[must_use]
     pub const fn operators(&self) -> &Operators {
         &self.operators
     }
 
-    /// The committee of the epoch.
+    /// Returns the committee of the current epoch.
     #[must_use]
     pub const fn committee(&self) -> &Committee {
         &self.committee
@@ -462,7 +466,8 @@ impl State {
         }
     }
 
-    /// FOLD-G6: if the target's newest plan has all its approvals now, its time to work begins.
+    /// Starts the verification period of the target's newest plan if the plan is now fully approved
+    /// (FOLD-G6).
     fn begin(&mut self, place: usize) {
         let may_act = self.operations.target(place).is_some_and(|permit| permit.mode() == Mode::Act);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {
@@ -470,19 +475,19 @@ impl State {
         }
     }
 
-    /// Whether the genesis has a target of this name.
+    /// Returns whether the genesis has a target with this name.
     #[must_use]
     pub fn has_target(&self, name: &str) -> bool {
         TargetId::new(name).is_ok_and(|target| self.genesis.place(&target).is_some())
     }
 
-    /// Whether the genesis has a policy of this name.
+    /// Returns whether the genesis has a policy with this name.
     #[must_use]
     pub fn has_policy(&self, name: &str) -> bool {
         self.genesis.policy_place(name).is_some()
     }
 
-    /// Whether this is the name of one of its targets' shards (FOLD-H1).
+    /// Returns whether a shard with this name exists (FOLD-H1).
     #[must_use]
     pub fn has_shard(&self, name: &str) -> bool {
         let shards = self.genesis.targets.len().div_ceil(SHARD_TARGETS);
@@ -491,7 +496,7 @@ impl State {
     }
 }
 
-/// The newest values of the indicator at a place, oldest first.
+/// Returns a function that maps an indicator's index to its newest values, oldest first.
 fn newest_values(memories: &[IndicatorMemory]) -> impl Fn(usize) -> Vec<Seen> {
     |place| memories.get(place).map_or_else(Vec::new, IndicatorMemory::newest)
 }

@@ -1,6 +1,7 @@
-//! Targets: their newest logged plans, their observed states and the heads that tell agents of them (rules FOLD-P2 to
-//! FOLD-P6, FOLD-H1, FOLD-H2, FOLD-A1, FOLD-A2, FOLD-A4, FOLD-D2, FOLD-D4, FOLD-E1, FOLD-E4 to FOLD-E10, FOLD-F3,
-//! FOLD-F4). It verifies no signature: what reaches it is verified by its type.
+//! Per-target state: the newest logged plans, the observed states, and the heads that publish the plans to
+//! agents (rules FOLD-P2 to FOLD-P6, FOLD-H1, FOLD-H2, FOLD-A1, FOLD-A2, FOLD-A4, FOLD-D2, FOLD-D4, FOLD-E1,
+//! FOLD-E4 to FOLD-E10, FOLD-F3, FOLD-F4). This module verifies no signatures: its input types guarantee that
+//! they are already verified.
 
 mod observed;
 
@@ -47,29 +48,32 @@ use quorate_types::{
     UnixMillis, WindowIndex,
 };
 
-/// All targets, in the genesis' order, with the log of plans and the heads' numbers.
+/// The records of all targets in genesis order, together with the plan log and the head numbers.
 #[derive(Clone, Debug)]
 pub(super) struct Targets {
     records: Vec<TargetRecord>,
     log: MerkleTree,
-    /// The newest head's number, by shard.
+    /// The number of each shard's newest head.
     numbers: Vec<HeadNumber>,
-    /// The slot that agreed time was in when it last moved.
+    /// The head slot (time interval) that contained agreed time when it last advanced.
     slot: Option<u64>,
-    /// FOLD-P6, kept from one plan to the next. It follows from the rest and is not encoded.
+    /// A cache of which targets have a change in progress (FOLD-P6), reused between plans. It is derived from
+    /// the rest of the state and is not encoded.
     changing: Option<Changing>,
-    /// The digest of each shard's roster, once a head has needed it. It follows from the rest and is not encoded.
+    /// A cache of each shard's roster digest, filled when a head first needs it. It is derived from the rest
+    /// of the state and is not encoded.
     rosters: Vec<OnceLock<Digest>>,
     setbacks: Setbacks,
 }
 
-/// What a snapshot says of the targets; the newest plans' envelopes stand beside the records.
+/// The encoding of the targets in a snapshot. The envelopes of the newest plans are stored separately from
+/// the records.
 type Encoded = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNumber>, Option<u64>);
 
 impl BorshSerialize for Targets {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         self.records.serialize(writer)?;
-        // As a `Vec`, but without holding every envelope's JSON at once.
+        // Same encoding as a `Vec`, but without holding every envelope's JSON in memory at once.
         u32::try_from(self.records.len()).map_err(io::Error::other)?.serialize(writer)?;
         for record in &self.records {
             record.newest.as_ref().map(|newest| newest.envelope().to_json()).serialize(writer)?;
@@ -93,27 +97,29 @@ impl Targets {
         }
     }
 
-    /// FOLD-F5: the genesis has new targets behind those that were there.
+    /// Adds records for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
         self.records.extend(genesis.targets.iter().skip(self.records.len()).map(TargetRecord::first));
         self.numbers.resize(self.records.len().div_ceil(SHARD_TARGETS), HeadNumber::ZERO);
     }
 
-    /// FOLD-F7: the target at this place is there again. Whether it had plans before.
+    /// Reinitializes the record at index `place` for a removed target that was added again (FOLD-F7). Returns
+    /// whether the target had plans before.
     pub(super) fn begin_again(&mut self, place: usize, target: &Target) -> bool {
         let Some(record) = self.records.get_mut(place) else { return false };
         record.begin_again(target);
         record.newest.is_some()
     }
 
-    /// FOLD-F9: forgets everything about the slot's former target.
+    /// Clears all state of the target that previously used this slot (FOLD-F9).
     pub(super) fn reset(&mut self, place: usize, target: &Target) {
         if let Some(record) = self.records.get_mut(place) {
             *record = TargetRecord::first(target);
         }
     }
 
-    /// Reads back what was written; checks it against the genesis and the committees of all epochs, the newest first.
+    /// Decodes the targets and validates them against the genesis and the committees of all epochs, newest
+    /// first.
     pub(super) fn restore<'a, R: io::Read, C: Iterator<Item = &'a Committee>>(
         reader: &mut R,
         genesis: &Genesis,
@@ -146,12 +152,12 @@ impl Targets {
         Ok(Self { records, log, numbers, slot, changing: None, rosters, setbacks: Setbacks::default() })
     }
 
-    /// Of each target that has one, the newest logged plan.
+    /// Returns the newest logged plan of each target that has one.
     pub(super) fn newest_plans(&self) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         self.records.iter().filter_map(|record| record.newest.as_ref())
     }
 
-    /// Each target with its limits and what is known of it at a point of agreed time (FOLD-P5).
+    /// Returns the state of each target at agreed time `now` (FOLD-P5).
     pub(super) fn states(
         &self,
         now: UnixMillis,
@@ -167,12 +173,12 @@ impl Targets {
         })
     }
 
-    /// What is known of a target.
+    /// Returns the state of the target at index `place`.
     pub(super) fn state(&self, place: usize) -> Option<&TargetState> {
         self.records.get(place).map(|record| &record.state)
     }
 
-    /// The newest plan of the target at this place, if no receipt for it was logged.
+    /// Returns the newest plan of the target at index `place`, if no receipt for that plan has been logged.
     pub(super) fn unreported(&self, place: usize) -> Option<&Certified<Plan>> {
         let record = self.records.get(place)?;
         record.newest.as_deref().filter(|newest| record.reported < newest.document().seq)
@@ -186,7 +192,7 @@ impl Targets {
         self.records.get(place).map(|record| record.state.newest_seq)
     }
 
-    /// FOLD-N9.
+    /// Converts the stored window indexes to a new window length (FOLD-N9).
     pub(super) fn resize_windows(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
         for record in &mut self.records {
             let pending = record.pending.iter_mut().flat_map(|pending| &mut pending.seen);
@@ -196,20 +202,21 @@ impl Targets {
         }
     }
 
-    /// FOLD-H2: agreed time has moved. Gives the shards that get a new head by that.
+    /// Updates the head slot after agreed time has advanced, and returns the shards that need a new head
+    /// (FOLD-H2).
     pub(super) fn enter_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {
         let slot = slot_of(now, genesis.parameters.head_slot);
         if self.slot.replace(slot) == Some(slot) { 0..0 } else { 0..self.numbers.len() }
     }
 
-    /// FOLD-H2: the shard's next head has this number.
+    /// Increments the shard's head number and returns the shard with its new number (FOLD-H2).
     pub(super) fn next_head(&mut self, shard: usize) -> Option<(Shard, HeadNumber)> {
         let number = self.numbers.get_mut(shard)?;
         *number = number.next();
         Some((Shard::new(u16::try_from(shard).ok()?), *number))
     }
 
-    /// FOLD-H1: the newest head of a shard.
+    /// Builds the newest head of a shard (FOLD-H1).
     pub(super) fn head(
         &self,
         shard: usize,
@@ -226,7 +233,7 @@ impl Targets {
             target: target.id.clone(),
             seq: record.state.newest_seq,
             plan: record.state.newest_plan,
-            // A target that nothing is known of is one that nothing may be done to.
+            // Fail safe: a target without a permit is on hold.
             mode: operations.target(place).map_or(Mode::Hold, Permit::mode),
         });
         let digest = || roster(shard, genesis, operations).digest();
@@ -247,7 +254,7 @@ impl Targets {
         })
     }
 
-    /// FOLD-H4: rosters may have changed. Returns all shards.
+    /// Clears the cached roster digests, because the rosters may have changed (FOLD-H4). Returns all shards.
     pub(super) fn forget_rosters(&mut self) -> Range<usize> {
         self.rosters = vec![OnceLock::new(); self.numbers.len()];
         0..self.numbers.len()
@@ -260,7 +267,8 @@ impl Targets {
         })
     }
 
-    /// FOLD-P6. Only the first of many plans looks at all targets.
+    /// Returns the targets that have a change in progress (FOLD-P6). The result is cached, so only the first
+    /// plan of a batch scans all targets.
     fn changing(&mut self, genesis: &Genesis, operations: &Operations, now: UnixMillis) -> &Changing {
         let changing = self.changing.take().unwrap_or_else(|| {
             Changing::new(
@@ -271,7 +279,7 @@ impl Targets {
         self.changing.insert(changing)
     }
 
-    /// FOLD-P6: this target has a new plan or receipt.
+    /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
     pub(super) fn recount(
         &mut self,
         place: usize,
@@ -285,13 +293,17 @@ impl Targets {
         }
     }
 
-    /// FOLD-P6: any target may have begun or ceased to be changing.
+    /// Clears the cache of changing targets, because any target may have started or stopped changing
+    /// (FOLD-P6).
     pub(super) fn recount_all(&mut self) {
         self.changing = None;
     }
 
-    /// FOLD-P2 to FOLD-P6. The plan's target stands at `place`, its policy at `policy` in the genesis, whose indicator's newest
-    /// values were `seen`. Gives the effect of the plan that this one supersedes, when it was not settled (FOLD-E1).
+    /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
+    ///
+    /// `place` and `policy` are the genesis indexes of the plan's target and policy. `seen` holds the newest
+    /// values of the policy's indicator. Returns the effect of the superseded plan, if that plan had not been
+    /// evaluated yet (FOLD-E1).
     pub(super) fn log_plan(
         &mut self,
         place: usize,
@@ -359,7 +371,7 @@ impl Targets {
         Ok(superseded)
     }
 
-    /// FOLD-A1 and FOLD-A2. The receipt's target stands at `place` in the genesis and is this one.
+    /// Validates a receipt for `target`, whose index in the genesis is `place` (FOLD-A1 and FOLD-A2).
     pub(super) fn check_receipt(
         &self,
         place: usize,
@@ -377,19 +389,19 @@ impl Targets {
         Ok(())
     }
 
-    /// FOLD-A3: whether a receipt with this body was logged a short while ago, under whichever key.
+    /// Returns whether a receipt with this body digest was logged recently, under any key (FOLD-A3).
     pub(super) fn has_heard(&self, place: usize, body: Digest) -> bool {
         self.records.get(place).is_some_and(|record| record.heard.contains(&body))
     }
 
-    /// FOLD-A4. The receipt has passed FOLD-A1 to FOLD-A3; its body has this digest. Says whether by it the newest plan
-    /// is applied, and was not before.
+    /// Records a receipt that has passed FOLD-A1 to FOLD-A3 (FOLD-A4). `body` is the digest of its body.
+    /// Returns `true` if this receipt changes the newest plan from not applied to applied.
     pub(super) fn log_receipt(&mut self, place: usize, receipt: &Receipt, body: Digest, turn: Turn) -> bool {
         let Some(record) = self.records.get_mut(place) else { return false };
         push_bounded(&mut record.heard, body, RECEIPTS_HEARD);
         match turn {
             Turn::Newest => {}
-            // The newer one told what the target is and what became of the plan.
+            // A newer receipt has already reported the target's state and the plan's outcome.
             Turn::Late => return false,
         }
         if receipt.seq >= record.reported {
@@ -424,15 +436,17 @@ impl Targets {
         match receipt.outcome {
             Outcome::Applied {} | Outcome::Noop {} => (pending.applied, pending.answered) = (true, true),
             Outcome::Reverted {} => (pending.applied, pending.answered) = (false, true),
-            // Another agent, or a later look, refused what one has applied: it is in force.
+            // An applied plan stays in force, even if another agent or a later attempt refuses it.
             Outcome::Refused { .. } => pending.answered = true,
-            // The rest may still follow.
+            // The rest of the plan may still be applied.
             Outcome::Partial {} => {}
         }
         pending.applied && !was_applied
     }
 
-    /// FOLD-E10: the target's newest plan is applied only now, in the face of what its policy has `seen` last.
+    /// Postpones the evaluation of the target's newest plan if it was applied late (FOLD-E10). `seen` returns
+    /// a policy's newest indicator values, which become the baseline if the symptom has grown in the
+    /// meantime.
     pub(super) fn begin_late(
         &mut self,
         place: usize,
@@ -444,7 +458,7 @@ impl Targets {
         let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
         let Some(policy) = genesis.policies.get(pending.policy) else { return };
         let Some(action) = &policy.action else { return };
-        // No agent applies an expired plan, whenever it says so.
+        // An agent never applies an expired plan, however late its receipt arrives.
         let by = now.min(newest.document().expires_at).plus(action.verify_within);
         if by > pending.by.plus(genesis.parameters.window) {
             pending.by = by;
@@ -455,7 +469,7 @@ impl Targets {
         }
     }
 
-    /// FOLD-E1: the plans whose effect this window settles.
+    /// Evaluates the effect of each plan that is due in this closed window (FOLD-E1).
     pub(super) fn settle_effects(
         &mut self,
         closed: &ClosedWindow,
@@ -483,7 +497,8 @@ impl Targets {
         changes
     }
 
-    /// FOLD-F3 and FOLD-F4: other policies are in force. Gives the effects that nobody can judge any more.
+    /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect
+    /// for each pending plan whose policy was changed or removed.
     pub(super) fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) -> Vec<Change> {
         let place_now = |place: usize| {
             let policy = before.get(place)?;
@@ -510,7 +525,8 @@ impl Targets {
         changes
     }
 
-    /// FOLD-E7. The policy's indicator's newest values were `seen`.
+    /// Records the advice of a policy in shadow mode (FOLD-E7). `seen` holds the newest values of the
+    /// policy's indicator. Returns the score of the advice that it replaces, if any.
     pub(super) fn advise(
         &mut self,
         place: usize,
@@ -534,7 +550,7 @@ impl Targets {
         Some(scored(policy, &plan.target, superseded, Regret::Unknown))
     }
 
-    /// FOLD-E8: the advice that this window scores.
+    /// Scores the shadow-mode advice that is due in this closed window (FOLD-E8).
     pub(super) fn score_advice(&mut self, closed: &ClosedWindow, genesis: &Genesis) -> Vec<Change> {
         let end = closed.window.close(genesis.parameters.window);
         let mut changes = Vec::new();
@@ -554,7 +570,8 @@ impl Targets {
         changes
     }
 
-    /// FOLD-D1 to FOLD-D4: what this window's series say of the agents' claims.
+    /// Compares the states that agents reported with this window's series, and returns a finding for each
+    /// contradiction (FOLD-D1 to FOLD-D4).
     pub(super) fn compare_claims(
         &mut self,
         closed: &ClosedWindow,
@@ -579,7 +596,8 @@ impl Targets {
         changes
     }
 
-    /// FOLD-G6: the target's newest plan may be applied only now, in the face of what its policy has `seen` last.
+    /// Starts the evaluation period of the target's newest plan once it is approved (FOLD-G6). `seen` returns
+    /// a policy's newest indicator values, which become the baseline.
     pub(super) fn begin(
         &mut self,
         place: usize,
@@ -597,7 +615,8 @@ impl Targets {
         }
     }
 
-    /// FOLD-G4: the target's newest plan can be applied no more.
+    /// Marks the effect of the target's newest plan as inconclusive, because the plan can no longer be
+    /// applied (FOLD-G4).
     pub(super) fn give_up(
         &mut self,
         place: usize,
@@ -613,14 +632,14 @@ impl Targets {
         Some(settled(&target.id, &pending, Effect::Inconclusive))
     }
 
-    /// FOLD-F6: the way back may lie outside the target's new limits.
+    /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
     pub(super) fn forget_failure(&mut self, place: usize) {
         if let Some(record) = self.records.get_mut(place) {
             record.state.failed = None;
         }
     }
 
-    /// FOLD-E6: operators have looked at the target.
+    /// Clears the target's failures and contradictions after an operator resumes it (FOLD-E6).
     pub(super) fn forgive(&mut self, place: usize) {
         let Some(record) = self.records.get_mut(place) else { return };
         record.state.failed = None;
@@ -644,7 +663,8 @@ fn settled(target: &TargetId, pending: &Pending, effect: Effect) -> Change {
     Change::EffectSettled { target: target.clone(), seq: pending.seq, plan: pending.plan, effect }
 }
 
-/// The slot of agreed time; slots are counted from 1970 so that all replicas enter them together.
+/// Returns the number of the slot that contains `now`. Slots are counted from the Unix epoch, so that all
+/// replicas enter them together.
 const fn slot_of(now: UnixMillis, slot: Millis) -> u64 {
     match now.as_millis().checked_div(slot.as_millis()) {
         Some(number) => number,
@@ -652,7 +672,7 @@ const fn slot_of(now: UnixMillis, slot: Millis) -> u64 {
     }
 }
 
-/// FOLD-P5: what was logged an hour ago or longer is not remembered.
+/// Drops the plans that were logged at least an hour ago (FOLD-P5).
 fn forget(plans: &mut Vec<RecentPlan>, now: UnixMillis) {
     plans.retain(|plan| now.since(plan.at) < REMEMBERED);
 }

@@ -1,4 +1,4 @@
-//! Tables of steps for the fold's numbered rules, and properties over generated logs.
+//! Table-driven tests for the fold's numbered rules, and property tests over generated logs.
 
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,10 +56,10 @@ mod targets;
 mod windows;
 
 const WINDOW: Millis = Millis::from_secs(10);
-/// Where most tests begin: the first agreed time, which opens window 100.
+/// The first agreed time in most tests, in seconds. It opens window 100.
 const BEGIN: u64 = 1000;
 
-/// A committee with its keys, one state, and shorthands for commands.
+/// A test harness: a committee's keys, one fold state, and helpers that apply commands to it.
 #[derive(Clone)]
 struct Replicas {
     keys: Vec<SecretKey>,
@@ -78,7 +78,7 @@ impl Replicas {
         Self { keys, state: State::new(genesis, committee, operators()).expect("the genesis is checked") }
     }
 
-    /// All replicas tick at [`BEGIN`].
+    /// Creates a committee of `n` replicas that have all ticked at [`BEGIN`].
     fn begun(n: u8) -> Self {
         let mut replicas = Self::new(n);
         replicas.all_tick(BEGIN);
@@ -123,7 +123,7 @@ impl Replicas {
         self.apply(self.report_command(replica, window, seconds, summary))
     }
 
-    /// Every replica reports the window two seconds after its close; the closed window.
+    /// Submits a report from every replica two seconds after the window ends, and returns the closed window.
     fn full_window(&mut self, window: u64, summary: &WindowSummary) -> ClosedWindow {
         let seconds = (window + 1) * 10 + 2;
         let applied = (0..self.keys.len()).map(|replica| self.report(replica, window, seconds, summary));
@@ -436,18 +436,18 @@ fn a_report_with_too_many_series_is_refused() {
 /// FOLD-T2.
 #[test]
 fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
-    /// (replica, its time, agreed time after it; 0 for none), in seconds.
+    /// Rows of (replica, the time it submits, the resulting agreed time or 0 for none), in seconds.
     type Steps<'a> = &'a [(usize, u64, u64)];
     let tables: [(u8, Steps<'_>); 8] = [
         (1, &[(0, 50, 50), (0, 40, 50), (0, 70, 70)]),
         (2, &[(0, 50, 0), (1, 90, 70), (0, 80, 90)]),
         (4, &[(0, 100, 0), (0, 200, 0), (1, 100, 0), (2, 100, 100), (3, 150, 120), (1, 160, 160)]),
         (4, &[(0, 100, 0), (1, 200, 0), (2, 300, 120), (3, 400, 220), (0, 300, 300)]),
-        // FOLD-T1: an older time that is logged later does not hold its replica back.
+        // FOLD-T1: logging an older time later does not move that replica's time backwards.
         (4, &[(0, 200, 0), (1, 200, 0), (2, 200, 200), (0, 100, 200), (1, 300, 200), (2, 250, 220)]),
-        // One clock that is far ahead or far behind moves nothing.
+        // A single clock that is far ahead or far behind does not affect agreed time.
         (4, &[(0, 9_999_999, 0), (1, 100, 0), (2, 101, 101), (3, 102, 102), (1, 103, 103)]),
-        // n = 5: f = 1, quorum 4. n = 7: f = 2 and the third largest counts.
+        // n = 5: f = 1 and the quorum is 4. n = 7: f = 2, so the third largest time counts.
         (
             5,
             &[

@@ -1,4 +1,5 @@
-//! What the fold stores about one target apart from its plans: observations, manual changes and plans that nobody applies.
+//! The state that the fold tracks for each target besides its plans: observations, manual changes and plans
+//! that were never applied.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -12,54 +13,56 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis};
 
-/// The longest backoff, and so the longest that a repaired target waits for its next plan.
+/// The maximum backoff. A repaired target waits at most this long for its next plan.
 const LONGEST_BACKOFF: Millis = Millis::from_secs(600);
 
 /// The part of a target's record that exists only under rules 3.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(super) struct Tracking {
-    /// The time of the newest observation or receipt that counted, by its agent's clock.
+    /// The time of the newest accepted observation or receipt, by the agent's clock.
     pub(super) as_of: UnixMillis,
     /// Whether an agent has ever reported the target's state.
     pub(super) is_observed: bool,
     pub(super) unreadable_since: Option<UnixMillis>,
     pub(super) restraints: TargetRestraints,
-    /// For each policy that has changed the target: until when its events are answered.
+    /// For each policy that has changed the target, the time up to which its events count as handled.
     pub(super) answered: BTreeMap<String, UnixMillis>,
-    /// When the unanswered plan is withdrawn. A newer plan does not postpone that.
+    /// The time at which a plan without a receipt is withdrawn. A newer plan does not postpone it.
     pub(super) withdraw_at: Option<UnixMillis>,
     pub(super) withdrawal: Option<Withdrawal>,
-    /// The time of the newest plan that was undone. Several steps back undo one plan only once.
+    /// The time of the newest plan that was undone. It ensures that a plan reverted in several steps counts
+    /// as undone only once.
     pub(super) undone: Option<UnixMillis>,
 }
 
-/// The newest plan was withdrawn, and it may have been applied.
+/// The record of a withdrawn newest plan, which may have been applied nevertheless.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
 pub(super) struct Withdrawal {
-    /// Until when it counts as changing.
+    /// The time until which the target still counts as changing.
     pub(super) until: UnixMillis,
     pub(super) was_unreadable: bool,
-    /// Whether an agent has since found the target in the plan's state.
+    /// Whether an agent has observed the target in the plan's desired state since the withdrawal.
     pub(super) is_confirmed: bool,
 }
 
-/// What the cluster believes about a target, as far as it decides whether an observation is news.
+/// The cluster's current view of a target, used to decide whether an observation adds new information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Belief {
-    /// The target's state, unless it is only the declared one.
+    /// The target's state, or `None` if it has only been declared and never reported.
     pub state: Option<DesiredState>,
-    /// Since when its agent cannot read it, in agreed time.
+    /// The agreed time since which the agent has been unable to read the target.
     pub unreadable_since: Option<UnixMillis>,
-    /// The number of its newest plan, if that was withdrawn and no agent has looked since.
+    /// The sequence number of the target's newest plan, if that plan was withdrawn and no agent has observed
+    /// the target since.
     pub withdrawn: Option<CycleNumber>,
-    /// What holds planning back.
+    /// The conditions that restrict planning for the target.
     pub restraints: TargetRestraints,
     pub(super) as_of: UnixMillis,
     pub(super) reported: CycleNumber,
 }
 
 impl Belief {
-    /// FOLD-S2: returns whether an observation would change anything.
+    /// Returns whether an observation would change the stored state (FOLD-S2).
     #[must_use]
     pub fn is_news(&self, kind: &TargetKind, observation: &Observation) -> bool {
         let is_unreadable = self.unreadable_since.is_some();
@@ -76,11 +79,12 @@ impl Belief {
     }
 }
 
-/// The time of an agent's statement.
+/// The time of an agent's observation or receipt, in agreed time and by the agent's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct When {
     pub(super) agreed: UnixMillis,
-    /// By the agent's clock, but not far ahead of agreed time: one wrong time must not block all later observations.
+    /// The time by the agent's clock, capped shortly after agreed time so that one wrong timestamp cannot
+    /// block all later observations.
     pub(super) stated: UnixMillis,
 }
 
@@ -100,22 +104,22 @@ impl When {
 }
 
 impl Tracking {
-    /// Returns until when a withdrawn plan counts as changing.
+    /// Returns the time until which a target with a withdrawn plan counts as changing.
     pub(super) fn withdrawn_until(&self) -> Option<UnixMillis> {
         self.withdrawal.map(|withdrawal| withdrawal.until)
     }
 
-    /// FOLD-S10.
+    /// Returns whether the target is in backoff or contested by repeated manual changes (FOLD-S10).
     pub(super) const fn needs_resume(&self) -> bool {
         self.restraints.is_contested() || self.restraints.backoff_until.is_some()
     }
 
-    /// FOLD-S10.
+    /// Clears the backoff and the counts of manual resets and unapplied plans (FOLD-S10).
     pub(super) const fn resume(&mut self) {
         (self.restraints.resets, self.restraints.unapplied, self.restraints.backoff_until) = (0, 0, None);
     }
 
-    /// FOLD-S8.
+    /// Counts an unapplied plan and starts an exponential backoff (FOLD-S8).
     pub(super) fn back_off(&mut self, now: UnixMillis, genesis: &Genesis) {
         let restraints = &mut self.restraints;
         restraints.unapplied = restraints.unapplied.saturating_add(1);

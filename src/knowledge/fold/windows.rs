@@ -1,7 +1,7 @@
-//! Open windows: which reports are kept until a window closes, and when it does (rules FOLD-W1 to FOLD-W10).
+//! Stores the reports for open windows and decides when each window closes (rules FOLD-W1 to FOLD-W10).
 //!
-//! It merges nothing. Invariant: no replica has more than [`MAX_OPEN_WINDOWS`] reports here, and every kept
-//! report's window is open.
+//! This module does not merge reports. Invariant: it stores at most [`MAX_OPEN_WINDOWS`] reports per replica,
+//! and only for open windows.
 
 use std::{cell::LazyCell, collections::BTreeMap, io, sync::Arc};
 
@@ -23,25 +23,26 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
-/// How many open windows of one replica are kept (FOLD-W5): two more than the default deadline spans, so that
-/// a short disorder loses nothing, and few enough that a replica cannot fill the memory of the others.
+/// The maximum number of open windows for which one replica's reports are stored (FOLD-W5). It is two more
+/// than the default deadline covers, so a brief disruption loses no reports, and small enough that a replica
+/// cannot exhaust its peers' memory.
 pub(super) const MAX_OPEN_WINDOWS: usize = 8;
 
-/// A logged report, until its window closes.
+/// A logged report, stored until its window closes.
 #[derive(Clone, Debug)]
 pub(super) struct HeldReport {
     pub(super) header: ReportHeader,
-    /// Shared by the reports with equal bodies.
+    /// The report's body, shared between reports whose bodies are equal.
     pub(super) summary: Arc<WindowSummary>,
 }
 
-/// The reports on one window, by replica.
+/// The reports for one window, by replica.
 pub(super) type Reports = BTreeMap<ReplicaIndex, HeldReport>;
 
-/// A window that has closed, with the gap before it.
+/// A window that has just closed, with its reports and any gap that precedes it.
 #[derive(Debug)]
 pub(super) struct Closing {
-    /// The first and the last of the windows without reports just before it.
+    /// The first and last index of the windows without reports that directly precede this window.
     pub(super) gap: Option<(WindowIndex, WindowIndex)>,
     pub(super) window: WindowIndex,
     pub(super) reports: Reports,
@@ -52,23 +53,23 @@ pub(super) struct Closing {
 pub(super) struct OpenWindows {
     /// The oldest open window; `None` before the first agreed time.
     next: Option<WindowIndex>,
-    /// Windows with reports; never an empty map for a window.
+    /// The reports of each window that has any. The inner maps are never empty.
     reported: BTreeMap<WindowIndex, Reports>,
 }
 
 impl OpenWindows {
-    /// FOLD-W1: opens the first window.
+    /// Opens the first window, unless one has already been opened (FOLD-W1).
     pub(super) fn begin(&mut self, first: WindowIndex) {
         self.next.get_or_insert(first);
     }
 
-    /// The summary that a kept report has as its body, by the body's digest.
+    /// Returns the summary of a stored report whose body has this digest.
     pub(super) fn summary(&self, body: Digest) -> Option<&Arc<WindowSummary>> {
         let mut held = self.reported.values().flat_map(Reports::values);
         held.find(|held| held.header.body == body).map(|held| &held.summary)
     }
 
-    /// Keeps a report whose signature and body have been checked.
+    /// Stores a report whose signature and body have been checked.
     pub(super) fn keep(
         &mut self,
         mut report: HeldReport,
@@ -104,12 +105,13 @@ impl OpenWindows {
         Ok(())
     }
 
-    /// FOLD-N2.
+    /// Drops all stored reports when the epoch changes (FOLD-N2).
     pub(super) fn forget_reports(&mut self) {
         self.reported.clear();
     }
 
-    /// FOLD-N9: the first window of the new length is the first one that begins after all that is closed.
+    /// Switches to a new window length (FOLD-N9). The first new window is the first one that starts after all
+    /// closed windows.
     pub(super) fn resize(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
         self.next = self.newest_closed().map(|closed| resized(closed).next()).or(self.next);
     }
@@ -123,7 +125,7 @@ impl OpenWindows {
         }
     }
 
-    /// FOLD-W6 to FOLD-W8: takes out what closes now, in order.
+    /// Removes and returns the windows that close now, oldest first (FOLD-W6 to FOLD-W8).
     pub(super) fn close(
         &mut self,
         size: CommitteeSize,
@@ -153,7 +155,9 @@ impl OpenWindows {
         closings
     }
 
-    /// FOLD-W10.
+    /// Returns whether `replica` should submit a tick, because a window with a quorum of reports is only
+    /// waiting for agreed time to advance (FOLD-W10). `told` is the newest time that the replica has already
+    /// submitted.
     pub(super) fn wants_tick(
         &self,
         replica: ReplicaIndex,
@@ -171,7 +175,7 @@ impl OpenWindows {
         })
     }
 
-    /// Whether it can be of a committee of this size.
+    /// Returns whether the stored reports satisfy the module's invariants for a committee of this size.
     pub(super) fn fits(&self, size: CommitteeSize) -> bool {
         let mut held: BTreeMap<ReplicaIndex, usize> = BTreeMap::new();
         let opens = |window: &WindowIndex| self.next.is_some_and(|next| next <= *window);
@@ -187,13 +191,14 @@ impl OpenWindows {
         held.iter().all(|(replica, count)| replica.as_usize() < size.replicas() && *count <= MAX_OPEN_WINDOWS)
     }
 
-    /// The window before the oldest open one; `None` before the first agreed time.
+    /// Returns the window before the oldest open one, or `None` before the first agreed time.
     pub(super) fn newest_closed(&self) -> Option<WindowIndex> {
         self.next?.index().checked_sub(1).map(WindowIndex::new)
     }
 }
 
-/// The oldest open window, each body once by its digest, then the headers that name them.
+/// Encodes the oldest open window, then each distinct report body keyed by its digest, then the report
+/// headers.
 impl BorshSerialize for OpenWindows {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let held = self.reported.values().flat_map(Reports::values);
@@ -224,18 +229,18 @@ impl BorshDeserialize for OpenWindows {
     }
 }
 
-/// When a quorum of reports is enough.
+/// Returns the time from which a quorum of reports is enough to close the window.
 fn settled(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
     window.close(parameters.window).plus(parameters.grace).plus(parameters.settle)
 }
 
-/// When the window closes with whatever reports there are.
+/// Returns the deadline at which the window closes, however few reports it has.
 fn due(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
     window.close(parameters.window).plus(parameters.deadline)
 }
 
-/// The distinct summaries of the reports that count for some source (MERGE-1, MERGE-9, MERGE-12), with how many carry each and
-/// missed the same.
+/// Returns the distinct summaries of the reports that count for at least one source (MERGE-1, MERGE-9,
+/// MERGE-12). Each is weighted by the number of reports with the same body, missed sources and selection.
 pub(super) fn counted<'a>(
     reports: &'a Reports,
     genesis: &Genesis,
@@ -257,7 +262,8 @@ pub(super) fn counted<'a>(
     distinct.into_values().collect()
 }
 
-/// MERGE-12: whether a selector is so new that a window may have only some of its series, those that older selectors name.
+/// Returns whether a selector is so new that the window may contain only the part of its series that older
+/// selectors also match (MERGE-12).
 pub(super) fn is_too_new(
     selector: &Selector,
     reports: &Reports,
@@ -272,12 +278,13 @@ pub(super) fn is_too_new(
     with_it < reports.len() && !says_something(size, with_it)
 }
 
-/// Returns the series that each report awaits.
+/// Returns, for each report, the series that the reporting replica was still waiting for.
 pub(super) fn awaited(reports: &Reports, rules: Rules) -> Vec<AwaitedSeries<'_>> {
     reports.values().map(|held| AwaitedSeries::new(rules, &held.summary)).collect()
 }
 
-/// MERGE-14 and MERGE-17: returns whether too few reports have all of a selector's series to add them up (rules 3).
+/// Returns whether too few reports contain all of a selector's series to compute their sum (MERGE-14 and
+/// MERGE-17). Applies only under rules 3.
 pub(super) fn is_incomplete(
     selector: &Selector,
     reports: &Reports,

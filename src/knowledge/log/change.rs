@@ -1,4 +1,5 @@
-//! What a committed command changed: the fold's account, in order, for the store, the feed and the logs.
+//! The state changes caused by committed commands. The fold emits them in order, for the store, the plan feed
+//! and the logs.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -32,32 +33,36 @@ use quorate_types::{
     CycleNumber, Digest, HeadNumber, ReplicaIndex, Shard, TargetId, UnixMillis, WindowIndex,
 };
 
-/// One window after its reports were merged.
+/// A closed window with the merged values of its reports.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ClosedWindow {
-    /// Which window.
+    /// The index of the window.
     pub window: WindowIndex,
-    /// The control cycle that its closing began.
+    /// The control cycle that started when the window closed.
     pub cycle: CycleNumber,
-    /// Agreed time of its closing.
+    /// The agreed time at which the window closed.
     pub closed_at: UnixMillis,
-    /// How it closed.
+    /// Whether the window closed with a quorum of reports.
     pub finality: Finality,
-    /// Whose reports were logged, and what each of them may have missed.
+    /// The replicas whose reports were logged, and the sources from which each may have missed samples.
     pub reporters: Vec<(ReplicaIndex, Missed)>,
-    /// One reading for each indicator of the policies in force, in their order: the policies' own come first.
+    /// One reading for each indicator of the current policies, in order. The policies' main indicators come
+    /// first.
     pub readings: Vec<Reading>,
-    /// Every series of the counted reports, each statistic merged by itself.
+    /// Every series in the counted reports, with each statistic merged separately.
     pub series: BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>,
-    /// Of each policy that compares several series, by its place: what each report says of them, where reports differ.
+    /// The per-report values for each policy that compares several series, keyed by policy index. Present
+    /// only if the reports differ.
     pub by_report: BTreeMap<usize, ByReport>,
-    /// The replicas that received less or more telemetry than the others. It is only shown, so it is not part of any encoding.
+    /// The replicas that received less or more telemetry than the others. This is for display only, so it is
+    /// never encoded.
     #[borsh(skip)]
     pub uneven: Vec<Uneven>,
 }
 
 impl ClosedWindow {
-    /// What a control cycle plans from: all of it but the values of each series, which are megabytes.
+    /// Returns a copy with only the data that planning needs. It omits the per-series values, which can take
+    /// megabytes.
     #[must_use]
     pub fn without_series(&self) -> Self {
         let (reporters, readings) = (self.reporters.clone(), self.readings.clone());
@@ -72,16 +77,16 @@ impl ClosedWindow {
     }
 }
 
-/// Where a receipt's counter stands among those of its key that were logged before.
+/// How a receipt's counter compares with those already logged for the same agent key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Above all of them: it tells what the target is.
+    /// The counter is the highest so far, so the receipt gives the target's current state.
     Newest,
-    /// Below the newest: it was ordered late, and tells only what was.
+    /// A higher counter is already logged. The receipt was committed late and describes only a past state.
     Late,
 }
 
-/// What became of a logged plan's symptom, as the quorum's merged metrics show it.
+/// The effect of a logged plan on its symptom, according to the merged metrics.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, IntoStaticStr,
 )]
@@ -89,54 +94,55 @@ pub enum Turn {
 pub enum Effect {
     /// The symptom has ended.
     Better,
-    /// The symptom is still there, no weaker than when the plan was logged.
+    /// The symptom persists and is no weaker than when the plan was logged.
     Worse,
-    /// The symptom is weaker and still there, the metrics do not say, the plan was not applied, or a newer plan came before.
+    /// The symptom is weaker but persists, the metrics are unclear, the plan was not applied, or a newer plan
+    /// superseded it.
     Inconclusive,
 }
 
 impl Effect {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 3] = [Self::Better, Self::Worse, Self::Inconclusive];
 
-    /// Its name in JSON, in the store and as a label.
+    /// Returns the name used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// Other policies in the place of those that were in force.
+/// A replacement of the current policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyChange {
-    /// Those that were in force.
+    /// The policies before the change.
     pub before: Vec<Policy>,
-    /// Those that are.
+    /// The policies after the change.
     pub after: Vec<Policy>,
-    /// Those that were in force, with instances in the place of their templates.
+    /// The policies before the change, with each template expanded into its instances.
     pub ran: Vec<Policy>,
-    /// The targets that are new or have other limits.
+    /// The targets that were added or whose limits changed.
     pub targets: Vec<TargetId>,
-    /// The operators who signed for them, and the digests of their requests.
+    /// The operators who signed the change, with the digests of their requests.
     pub signed_by: BTreeMap<String, Digest>,
 }
 
-/// What became of a symptom after an advice that nobody followed.
+/// The outcome of a symptom after a shadow-mode policy gave advice that was not followed.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, IntoStaticStr,
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum Regret {
-    /// It ended by itself: the action was needless.
+    /// The symptom ended without intervention, so the advised action was unnecessary.
     Needless,
-    /// It is no weaker than when the advice was given: not to act is regretted.
+    /// The symptom is no weaker than when the advice was given, so not acting counts as a mistake.
     Regretted,
-    /// It is weaker and still there, the metrics do not say, or the target changed meanwhile.
+    /// The symptom is weaker but persists, the metrics are unclear, or the target changed in the meantime.
     Unknown,
 }
 
 impl Regret {
-    /// Its name as a label and in Postgres.
+    /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -144,7 +150,7 @@ impl Regret {
 }
 
 impl From<Effect> for Regret {
-    /// The effect of doing nothing.
+    /// Interprets `effect` as the effect of taking no action.
     fn from(effect: Effect) -> Self {
         match effect {
             Effect::Better => Self::Needless,
@@ -154,152 +160,155 @@ impl From<Effect> for Regret {
     }
 }
 
-/// What became known of a target, other than by a plan or its receipt (rules 3).
+/// An update about a target that does not come from a plan or its receipt (rules 3).
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum TargetFact {
-    /// It was found in this state, which is no manual change.
+    /// The agent observed the target in this state, and this does not count as a manual change.
     Observed(DesiredState),
-    /// Something other than a plan has changed it.
+    /// Something other than a plan changed the target.
     ChangedByHand {
-        /// Its state before.
+        /// The target's previous state.
         from: DesiredState,
-        /// Its state now.
+        /// The target's current state.
         to: DesiredState,
     },
-    /// Its agent cannot read it.
+    /// The agent cannot read the target's state.
     Unreadable,
-    /// Its agent can read it again.
+    /// The agent can read the target's state again.
     Readable,
-    /// No agent has answered the plan with this number, so it is on hold.
+    /// No agent responded to the plan with this sequence number, so the plan is on hold.
     PlanWithdrawn(CycleNumber),
-    /// Its setback is among those that have stopped this template.
+    /// A bad outcome on this target contributed to halting the named policy template.
     HaltedTemplate(String),
 }
 
-/// One thing that a committed command changed.
+/// One state change caused by a committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Agreed time moved to here.
+    /// Agreed time advanced to this value.
     TimeMoved(UnixMillis),
-    /// A window is final.
+    /// A window closed, and its values are final.
     WindowClosed(ClosedWindow),
-    /// Windows that nobody reported were passed over: one finding, one cycle number, no cycle.
+    /// A range of windows without reports was skipped. The gap produces one finding and uses one cycle
+    /// number, but runs no control cycle.
     Gap {
-        /// The first of them.
+        /// The first skipped window.
         first: WindowIndex,
-        /// The last of them.
+        /// The last skipped window.
         last: WindowIndex,
-        /// The number that the gap took.
+        /// The cycle number assigned to the gap.
         cycle: CycleNumber,
     },
-    /// Analysis saw something.
+    /// Analysis produced a finding.
     Found {
-        /// In which cycle.
+        /// The control cycle that produced the finding.
         cycle: CycleNumber,
-        /// What.
+        /// The detected symptom and its details.
         finding: Finding,
     },
-    /// A plan takes effect: certified by a quorum and ordered by consensus.
+    /// A plan took effect: it was certified by a quorum and committed by consensus.
     PlanLogged(Box<Certified<Plan>>),
-    /// A plan does not take effect.
+    /// A plan was refused.
     PlanRefused {
-        /// SHA-256 of its body, when it could be read.
+        /// The SHA-256 digest of the plan's body, if it could be decoded.
         plan: Option<Digest>,
-        /// Why.
+        /// The reason for the refusal.
         why: PlanRefusal,
     },
-    /// A head was derived, for all replicas to sign.
+    /// A new head was derived, which all replicas must sign.
     HeadDerived(Box<Head>),
     /// A receipt was logged.
     ReceiptLogged {
-        /// What the agent says.
+        /// The agent's decoded receipt.
         receipt: Box<Receipt>,
-        /// The envelope's JSON.
+        /// The signed envelope as JSON.
         envelope: Vec<u8>,
-        /// Whether it came in its turn.
+        /// Whether this is the newest receipt from the agent's key.
         turn: Turn,
     },
     /// A receipt was refused.
     ReceiptRefused {
-        /// The target it names, when it could be read.
+        /// The target named in the receipt, if it could be decoded.
         target: Option<TargetId>,
-        /// Why.
+        /// The reason for the refusal.
         why: ReceiptRefusal,
     },
-    /// The time by which a logged plan had to help has come.
+    /// A logged plan reached its verification deadline, and its effect was evaluated.
     EffectSettled {
         /// The plan's target.
         target: TargetId,
         /// The plan's sequence number.
         seq: CycleNumber,
-        /// SHA-256 of the plan's body.
+        /// The SHA-256 digest of the plan's body.
         plan: Digest,
-        /// The judgement.
+        /// The plan's effect on the symptom.
         effect: Effect,
     },
-    /// The time by which an advised plan would have had to help has come, and nobody followed the advice.
+    /// Advice that was not followed reached the verification deadline of the advised plan, and was scored.
     AdviceScored {
-        /// The policy in shadow.
+        /// The name of the shadow-mode policy that gave the advice.
         policy: String,
-        /// Its target.
+        /// The target that the advice was for.
         target: TargetId,
-        /// What it advised.
+        /// The advice that was scored.
         advice: Box<StandingAdvice>,
-        /// The score.
+        /// The outcome of not following the advice.
         regret: Regret,
     },
-    /// A report, a tick or a statement of conduct was refused.
+    /// A report, tick or conduct statement was refused.
     ReportRefused {
-        /// Whose it claims to be.
+        /// The replica named as the signer.
         replica: ReplicaIndex,
-        /// Why.
+        /// The reason for the refusal.
         why: ReportRefusal,
     },
-    /// An operator's request takes effect.
+    /// An operator's request took effect.
     OperatorRequestLogged {
-        /// The request.
+        /// The verified request.
         request: Box<VerifiedOperatorRequest>,
-        /// The first heads that show it; these or newer ones follow in its block.
+        /// The first head of each shard that reflects the request. These heads, or newer ones, are derived
+        /// later in the same block.
         heads: Vec<(Shard, HeadNumber)>,
     },
-    /// Something became known of a target.
+    /// A target's status changed for a reason other than a plan or receipt.
     Target {
-        /// The target.
+        /// The affected target.
         target: TargetId,
-        /// What became known.
+        /// The update about the target.
         fact: Box<TargetFact>,
     },
-    /// Other policies are in force; the request that was missing for it comes before.
+    /// The policies were replaced. This follows the change for the request that supplied the last required
+    /// signature.
     PoliciesChanged(Box<PolicyChange>),
     /// An operator's request was refused.
     OperatorRequestRefused {
-        /// SHA-256 of its body and the operator's name, when it was verified.
+        /// The SHA-256 digest of the request's body and the operator's name, if the signature was verified.
         request: Option<(Digest, String)>,
-        /// Why.
+        /// The reason for the refusal.
         why: OperatorRefusal,
     },
-    /// A replica is proven to have broken a rule.
+    /// Evidence was logged that proves that a replica broke a protocol rule.
     EvidenceLogged(Box<VerifiedEvidence>),
-    /// Evidence changed nothing.
+    /// Evidence was refused.
     EvidenceRefused {
-        /// Whom it is against.
+        /// The accused replica.
         offender: ReplicaIndex,
-        /// Why.
+        /// The reason for the refusal.
         why: EvidenceRefusal,
     },
-    /// The committee holds something else of its members.
+    /// The agreed conduct state changed.
     Conduct(Box<Fact>),
-    /// The epoch ends with this block, and this root begins the next.
+    /// The epoch ends with this block, and this root starts the next epoch.
     EpochEnded(Box<VerifiedRoot>),
-    /// A root does not begin the next epoch.
+    /// A root for the next epoch was refused.
     RootRefused(RootRefusal),
-    /// Bytes that are not a command.
+    /// The committed bytes could not be decoded as a command.
     Malformed,
 }
 
 impl Change {
-    /// Whether what is held of replicas may be different after it.
+    /// Returns whether this change may affect the conduct state.
     #[must_use]
     pub const fn touches_conduct(&self) -> bool {
         matches!(

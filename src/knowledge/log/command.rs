@@ -1,4 +1,4 @@
-//! What consensus orders, in the words of the control loop. Consensus itself sees two byte strings.
+//! The control loop's commands and their encoding. Consensus treats each command as two opaque byte strings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -8,67 +8,69 @@ use crate::conduct::ConductStatement;
 use quorate_documents::observation::{SignedReport, SignedTick, WindowSummary};
 use quorate_types::{Digest, Evidence};
 
-/// A command of the control loop.
+/// A command that the control loop submits to consensus.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlCommand {
     /// One replica's report on one window.
     Report {
-        /// Who reports, and its signature.
+        /// The report's header and the reporting replica's signature.
         report: SignedReport,
-        /// What it saw.
+        /// The summary of the telemetry that the replica received.
         summary: Arc<WindowSummary>,
     },
-    /// One replica's signed time.
+    /// One replica's signed clock reading.
     Tick(SignedTick),
     /// A plan's envelope with a quorum of signatures.
     Certified {
-        /// The envelope's JSON.
+        /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
     /// An agent's receipt.
     Receipt {
-        /// The envelope's JSON.
+        /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// What an operator asks for.
+    /// An operator's signed request.
     OperatorRequest {
-        /// The envelope's JSON.
+        /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// What shows that a replica broke a rule.
+    /// Evidence that a replica broke a protocol rule.
     Evidence(Evidence),
-    /// The same of a proposal on a certificate that does not verify, and which of its signatures does not (rules 2).
+    /// Evidence of a proposal with an invalid certificate, together with the index of the invalid signature
+    /// (rules 2).
     EvidenceAt {
-        /// The evidence.
+        /// The proposal and its certificates.
         evidence: Evidence,
-        /// The signature's place, see [`false_signature`](crate::evidence::false_signature).
+        /// The index of the invalid signature. See [`false_signature`](crate::evidence::false_signature).
         place: u16,
     },
-    /// The root that begins the next epoch. Programs that do not know it pass over it, see rule FOLD-N6.
+    /// The root that starts the next epoch. Programs that predate this command skip it (rule FOLD-N6).
     Root {
-        /// The envelope's JSON.
+        /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// What one replica has counted of its peers (rules 2).
+    /// One replica's counters about its peers (rules 2).
     Conduct(ConductStatement),
-    /// The states in which an agent found its targets (rules 3).
+    /// An agent's report of its targets' observed states (rules 3).
     StateReport {
-        /// The envelope's JSON.
+        /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
 }
 
-/// A command as consensus carries it: a head of its own and a body that equal commands of one block share.
+/// A command as consensus carries it: a per-command head, and a body that is shared by all commands in a
+/// block with identical bodies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedCommand {
-    /// The submitter's part.
+    /// The part that is specific to this command.
     pub head: Vec<u8>,
     /// The part that may be shared: a report's summary. Empty for other commands.
     pub body: Vec<u8>,
 }
 
-/// A body as the commands of one block share it: read once, however many commands name it. A leader may name megabytes in
-/// thousands of them.
+/// A command body shared within one block. It is decoded at most once, because a leader could reference a
+/// body of several megabytes from thousands of commands.
 #[derive(Clone, Debug)]
 pub struct SharedBody<'a> {
     bytes: &'a [u8],
@@ -77,31 +79,32 @@ pub struct SharedBody<'a> {
 }
 
 impl<'a> SharedBody<'a> {
-    /// These bytes, whose digest is computed here.
+    /// Wraps the bytes and computes their digest.
     #[must_use]
     pub fn of(bytes: &'a [u8]) -> Self {
         Self::known(bytes, Digest::of(bytes))
     }
 
-    /// These bytes with their digest, for which the caller answers.
+    /// Wraps the bytes with a precomputed digest. The caller must ensure that the digest is correct.
     #[must_use]
     pub const fn known(bytes: &'a [u8], digest: Digest) -> Self {
         Self { bytes, digest, summary: OnceCell::new() }
     }
 
-    /// How many bytes it has.
+    /// Returns the size of the body in bytes.
     #[must_use]
     pub const fn size_bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// SHA-256 of the bytes.
+    /// Returns the SHA-256 digest of the body.
     #[must_use]
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Spares the reading of a body that is known already. The caller answers for it that the summary is that of these bytes.
+    /// Caches an already decoded summary, so that the body is not decoded again. The caller must ensure that
+    /// the summary matches the bytes.
     pub fn share(&self, summary: &Arc<WindowSummary>) {
         self.summary.get_or_init(|| Some(Arc::clone(summary)));
     }
@@ -111,7 +114,7 @@ impl<'a> SharedBody<'a> {
     }
 }
 
-/// Bytes that are not a command.
+/// The error returned when bytes cannot be decoded as a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the command's {part} is malformed")]
 pub struct MalformedCommand {
@@ -133,7 +136,7 @@ enum CommandHead {
 }
 
 impl ControlCommand {
-    /// The bytes that consensus carries.
+    /// Encodes the command for consensus.
     ///
     /// # Panics
     /// Never: writing to memory does not fail.
@@ -157,7 +160,8 @@ impl ControlCommand {
         EncodedCommand { head: borsh::to_vec(&head).expect("writing to memory does not fail"), body }
     }
 
-    /// The signed report in a command's head, when it is a report; its body is not looked at.
+    /// Returns the signed report in a command's head, or `None` if the command is not a report. It does not
+    /// need the body.
     #[must_use]
     pub fn report_in(head: &[u8]) -> Option<SignedReport> {
         match borsh::from_slice(head) {
@@ -177,10 +181,10 @@ impl ControlCommand {
         }
     }
 
-    /// The command in these bytes. Bytes that encode it in a second way are refused.
+    /// Decodes a command. Non-canonical encodings are rejected.
     ///
     /// # Errors
-    /// [`MalformedCommand`] when the head or the body is not what [`Self::encode`] writes.
+    /// Returns [`MalformedCommand`] if the head or the body is not in the form that [`Self::encode`] writes.
     pub fn decode(head: &[u8], body: &SharedBody<'_>) -> Result<Self, MalformedCommand> {
         let malformed = |part| MalformedCommand { part };
         let head: CommandHead = borsh::from_slice(head).map_err(|_| malformed("head"))?;

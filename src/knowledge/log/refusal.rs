@@ -1,110 +1,114 @@
-//! Why an ordered command changed nothing: the fold's reasons, for whoever sent it, the logs, the metrics and the store.
+//! The reasons for which the fold refuses a committed command. They are returned to the sender and appear in
+//! logs, metrics and Postgres.
 
 use strum::IntoStaticStr;
 
 use crate::evidence::{MAX_PROOFS, Slot};
 use quorate_types::{Digest, Epoch, KeyError, KeyId, TargetId, UnixMillis, Utc};
 
-/// Why a `Certified` command changed nothing.
+/// The reason that a certified plan was refused.
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum PlanRefusal {
     /// The certificate does not verify.
     NotCertified(String),
-    /// The target is not in the genesis.
+    /// The plan's target is not configured.
     UnknownTarget,
-    /// The policy that it names is not in force.
+    /// The policy named in the plan is not one of the current policies.
     UnknownPolicy,
     /// The plan's `prev` is no longer the target's newest logged plan.
     Superseded,
-    /// Agreed time is past the activation limit.
+    /// Agreed time has passed the plan's activation limit.
     Late,
-    /// The very same plan is logged already.
+    /// The same plan is already logged.
     Duplicate,
     /// An operator has stopped the target.
     Stopped,
-    /// It was decided before the target was resumed.
+    /// The plan was derived before the target was resumed.
     BeforeResume,
-    /// Too many other targets are changing.
+    /// Too many other targets are being changed at the same time.
     TooManyChanging,
-    /// It was made within limits that its target no longer has.
+    /// The target's limits have changed since the plan was derived.
     OtherLimits,
 }
 
 impl PlanRefusal {
-    /// Its name in the store and as a label.
+    /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.into()
     }
 }
 
-/// Why a report or a tick changed nothing but, perhaps, agreed time.
+/// The reason that a report or tick was refused. A refused command may still advance agreed time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum ReportRefusal {
     /// The replica is not in the committee or its signature does not verify.
     BadSignature,
-    /// The body is not the one that the header names, or has too many series.
+    /// The body does not match the digest in the header, or has too many series.
     BadBody,
-    /// The window is closed already, or lies too far back or ahead.
+    /// The window is already closed, or is too far in the past or future.
     OutsideOpenWindows,
-    /// The replica reported the window before.
+    /// The replica has already reported this window.
     Duplicate,
 }
 
 impl ReportRefusal {
-    /// Its name in the store and as a label.
+    /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// Why a receipt changed nothing.
+/// The reason that a receipt was refused.
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum ReceiptRefusal {
-    /// It is malformed, or its signature does not verify.
+    /// The receipt is malformed, or its signature does not verify.
     NotVerified(String),
-    /// Its key is not bound to the target.
+    /// The signing key is not bound to the target.
     UnboundKey(KeyId),
-    /// The target is not in the genesis.
+    /// The receipt's target is not configured.
     UnknownTarget,
     /// No such plan was logged for the target.
     UnknownPlan,
-    /// It was logged before, or is too far below the newest one of its key for that to be known.
+    /// The receipt is already logged, or its counter is too far below the key's newest counter to rule out a
+    /// replay.
     Replayed,
 }
 
 impl ReceiptRefusal {
-    /// Its name in JSON, in the store and as a label.
+    /// Returns the name used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.into()
     }
 }
 
-/// Why an operator's request changes nothing.
+/// The reason that an operator's request was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum OperatorRefusal {
-    /// A motion cannot be carried as things are.
+    /// The motion cannot be applied in the current state.
     #[error("{0}")]
     Motion(String),
-    /// No operator of the root signed it for this cluster and epoch, or it is malformed.
+    /// The request is malformed, or is not signed for this cluster and epoch by an operator in the root.
     #[error("{0}")]
     NotVerified(String),
-    /// Agreed time has passed its end.
+    /// Agreed time has passed the request's expiry time.
     #[error("it expired at {}; sign it again if it is still meant", Utc(*.0))]
     Expired(UnixMillis),
-    /// The very same request was ordered before.
+    /// The same request was already committed.
     #[error("this very request was ordered before{}", if *took_effect { ", and took effect" } else { ", and was refused" })]
     Duplicate {
-        /// Whether it took effect then.
+        /// Whether the earlier request took effect.
         took_effect: bool,
     },
-    /// The key's counter did not rise.
+    /// The request's counter is not greater than the last counter of the operator's key. Clients recognize
+    /// this refusal by matching `its counter ` and ` is not above ` in the message, so those words must not
+    /// change.
     #[error(
         "its counter {got} is not above {last}, the newest of this operator's key: it is an old request; if it \
          is still meant, sign it anew with a larger counter (--counter)"
@@ -112,10 +116,10 @@ pub enum OperatorRefusal {
     OldCounter {
         /// The request's counter.
         got: u64,
-        /// The newest counter of the key.
+        /// The last counter used by the operator's key.
         last: u64,
     },
-    /// The key's counter would leave too few above it.
+    /// The request's counter is so large that too few values would remain for later requests.
     #[error(
         "its counter {got} is above {most}, the largest that may follow the newest of this operator's key: sign it with a \
          smaller one (--counter)"
@@ -123,265 +127,265 @@ pub enum OperatorRefusal {
     CounterAhead {
         /// The request's counter.
         got: u64,
-        /// The largest that is taken.
+        /// The largest counter that is currently accepted.
         most: u64,
     },
-    /// A target is not in the genesis.
+    /// The request names a target that is not configured.
     #[error("there is no target {0}")]
     UnknownTarget(TargetId),
     /// The target is not stopped.
     #[error("target {0} is not stopped")]
     NotStopped(TargetId),
-    /// What stops the target came after what the resume has seen.
+    /// The target was stopped again after the stops that the resume request lists.
     #[error(
         "target {target} was stopped by {operator} after the stops that this resume names; check again who \
          stopped it"
     )]
     StoppedLater {
-        /// Which.
+        /// The stopped target.
         target: TargetId,
-        /// Who stopped it.
+        /// The operator who issued the newer stop.
         operator: String,
     },
-    /// Nothing is stopped that the operator could resume.
+    /// There is no stopped target that the operator may resume.
     #[error("no target is stopped that operator {0} may resume")]
     NothingToResume(String),
-    /// The operator may not do this to the target.
+    /// The operator is not permitted to perform this action on the target.
     #[error("operator {operator} acts for {acts_for}, but target {target} belongs to {owner}{also}")]
     NotPermitted {
         /// The operator's name.
         operator: String,
-        /// The owner it acts for.
+        /// The owner that the operator acts for.
         acts_for: String,
-        /// The target.
+        /// The target of the request.
         target: TargetId,
         /// The target's owner.
         owner: String,
-        /// What else would be permitted.
+        /// A hint about who is permitted, appended to the message. It may be empty.
         also: &'static str,
     },
-    /// The agent's key is not admissible.
+    /// The agent's key is not a valid public key.
     #[error("the agent's key: {0}")]
     BadKey(KeyError),
-    /// The agent's key is a replica's, an operator's or an owner's.
+    /// The agent's key is already used by a replica, an operator or an owner.
     #[error("the agent's key belongs to a replica, an operator or an owner; give the agent its own")]
     KeyTaken,
-    /// The key is bound to the target.
+    /// The key is already bound to the target.
     #[error("the key with keyid {0} is bound to the target already")]
     AlreadyBound(KeyId),
     /// The key is not bound to the target.
     #[error("no key with keyid {0} is bound to the target")]
     NotBound(KeyId),
-    /// The key is the only one.
+    /// The key cannot be unbound because it is the target's only agent key.
     #[error("it is the only key of the target; bind another first, or replace it")]
     LastKey,
-    /// The plan does not wait for an operator's word.
+    /// The plan is not awaiting approval.
     #[error("target {target}: {why}")]
     NotAwaited {
-        /// Which target.
+        /// The plan's target.
         target: TargetId,
-        /// Why not.
+        /// The reason that the plan is not awaiting approval.
         why: NotAwaited,
     },
-    /// The plan has the approval of this operator's owner.
+    /// An operator of the same owner has already approved the plan.
     #[error("{by} has approved the plan for {owner}; operators of other owners must")]
     OwnerHasApproved {
-        /// Who.
+        /// The operator who already approved the plan.
         by: String,
-        /// For which owner.
+        /// The owner that the approving operator acts for.
         owner: String,
     },
-    /// The target has as many keys as it may have.
+    /// The target has reached its limit of agent keys.
     #[error("{most} keys {when} to the target; no more are allowed")]
     TooManyKeys {
-        /// How many there may be.
+        /// The maximum number of keys.
         most: usize,
-        /// Whether that counts keys of now or of ever.
+        /// A phrase that specifies whether the limit is on currently bound keys or on all keys ever bound.
         when: &'static str,
     },
-    /// The change follows other policies than those in force.
+    /// The request is based on policies that are no longer current.
     #[error("it changes the policies {named}, but {in_force} are in force; check again what it would change")]
     OtherPolicies {
-        /// The digest in the request.
+        /// The digest of the policies that the request is based on.
         named: Digest,
-        /// The digest of those in force.
+        /// The digest of the current policies.
         in_force: Digest,
     },
-    /// The policies cannot be in force.
+    /// The requested policies are invalid.
     #[error("the policies that it asks for: {0}")]
     BadPolicies(String),
-    /// The targets are not those that the signer saw.
+    /// The request is based on targets that have since changed.
     #[error("it changes the targets {named}, but {in_force} are in force; check again what it would change")]
     OtherTargets {
-        /// The digest that it names.
+        /// The digest of the targets that the request is based on.
         named: Digest,
-        /// The digest of those in force.
+        /// The digest of the current targets.
         in_force: Digest,
     },
-    /// The targets cannot be in force.
+    /// The requested targets are invalid.
     #[error("the targets that it asks for: {0}")]
     BadTargets(String),
-    /// The sources are not those that the signer saw.
+    /// The request is based on sources that have since changed.
     #[error("it changes the sources {named}, but {in_force} are in force; check again what it would change")]
     OtherSources {
-        /// The digest that it names.
+        /// The digest of the sources that the request is based on.
         named: Digest,
-        /// The digest of those in force.
+        /// The digest of the current sources.
         in_force: Digest,
     },
-    /// The sources cannot be in force.
+    /// The requested sources are invalid.
     #[error("the sources that it asks for: {0}")]
     BadSources(String),
-    /// The times are not those that the signer saw.
+    /// The request is based on timing parameters that have since changed.
     #[error("it changes the times {named}, but {in_force} are in force; check again what it would change")]
     OtherTimes {
-        /// The digest that it names.
+        /// The digest of the timing parameters that the request is based on.
         named: Digest,
-        /// The digest of those in force.
+        /// The digest of the current timing parameters.
         in_force: Digest,
     },
-    /// The times cannot be in force.
+    /// The requested timing parameters are invalid.
     #[error("the times that it asks for: {0}")]
     BadTimes(String),
-    /// The policies are in force.
+    /// The requested policies are identical to the current ones.
     #[error("the policies that it asks for are in force")]
     NothingChanges,
-    /// There is no signature to withdraw.
+    /// The operator has no pending signature to withdraw.
     #[error("this operator has signed for no policies that wait for more signatures")]
     NothingSigned,
 }
 
 impl OperatorRefusal {
-    /// Its name in JSON, in the store and as a label.
+    /// Returns the name used in JSON, in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.into()
     }
 }
 
-/// Why an operator's word about a plan changes nothing.
+/// The reason that a plan cannot be approved or rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAwaited {
     /// The newest plan needs no approval, or there is no plan.
     #[error("no plan for it waits for approvals")]
     NoneNeeded,
-    /// It is about another plan than the newest.
+    /// The request names a plan other than the newest one.
     #[error("the newest plan that asked for approvals is another one, {0}")]
     OtherPlan(Digest),
-    /// Enough operators have approved it.
+    /// Enough operators have already approved the plan.
     #[error("the plan has all its approvals; `quorate stop --revoke` withdraws it")]
     Given,
-    /// An operator has withdrawn it.
+    /// An operator has already rejected the plan.
     #[error("an operator has rejected the plan")]
     Refused,
     /// The target was stopped after the plan was logged.
     #[error("the target was stopped after the plan was made: only its next plan may be applied")]
     Stopped,
-    /// Other policies came into force after the plan was logged, or other limits of its target.
+    /// The policies or the target's limits changed after the plan was logged.
     #[error("the plan's policy, or the limits that it was made within, are no longer in force")]
     Outdated,
-    /// It came too late.
+    /// The approval deadline has passed.
     #[error("the time for approvals ended at {}", Utc(*.0))]
     TooLate(UnixMillis),
 }
 
-/// Why a root does not begin the next epoch.
+/// The reason that a root for the next epoch was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum RootRefusal {
-    /// It does not follow the root in force, or too few owners have signed it.
+    /// The root does not succeed the current root, or too few owners have signed it.
     #[error("{0}")]
     NotVerified(String),
-    /// Another root has ended the epoch.
+    /// Another root has already ended the epoch.
     #[error("another root has ended this epoch: propose it again")]
     AlreadyEnded,
-    /// Too few replicas run a program that can go on with it.
+    /// Too few replicas have confirmed that their program version supports the root.
     #[error(
         "{got} replicas have accepted it, and {needed} must: hand it to all of them, and upgrade those that do not know it"
     )]
     TooFewAccept {
-        /// How many have signed it.
+        /// The number of replicas that have signed the root.
         got: usize,
-        /// A quorum.
+        /// The number of signatures required, which is a quorum.
         needed: usize,
     },
-    /// Its epoch cannot go by such rules.
+    /// The root requests a rules version that is older than the current one or is not supported.
     #[error("it asks for rules {asked}, and here {least} to {newest} are possible")]
     Rules {
-        /// Which.
+        /// The rules version that the root requests.
         asked: u32,
-        /// Those in force.
+        /// The current rules version.
         least: u32,
-        /// The newest that this program knows.
+        /// The newest rules version that this program supports.
         newest: u32,
     },
-    /// The next epoch could not begin without replicas that are new.
+    /// The next epoch could not reach a quorum without its new replicas.
     #[error(
         "{stay} of its replicas take part already, and {needed} must, so that the next epoch can begin: change fewer at a time"
     )]
     TooFewStay {
-        /// How many stay.
+        /// The number of current replicas that remain in the next committee.
         stay: usize,
-        /// The next committee's quorum.
+        /// The quorum size of the next committee.
         needed: usize,
     },
-    /// What is in force does not go with it.
+    /// The root is incompatible with the current policies, targets or sources.
     #[error("{0}; change that first, with `quorate policy apply`")]
     InForce(String),
-    /// An agent's key has another role in it.
+    /// The root assigns another role to a key that an agent uses.
     #[error("the key of an agent of target {0} has another role in it")]
     AgentKeyTaken(TargetId),
-    /// It ends too soon.
+    /// The root expires within 24 hours.
     #[error("it is trusted until {} only: it must last for at least 24 more hours", Utc(*.0))]
     Expires(UnixMillis),
-    /// States by rules 1 do not hold them.
+    /// The root changes parameters that a state under rules 1 does not store.
     #[error(
         "an epoch by rules 1 cannot be followed by one with other parameters: leave window, series_limit and checkpoint_interval out of this \
          draft, and change them in the next"
     )]
     ParametersTooSoon,
-    /// It is for a cluster that has lost its quorum, and this replica still takes part in the epoch before.
+    /// The root is for recovery after a lost quorum, but this replica has not closed the previous epoch.
     #[error(
         "it goes on from the state of closed replicas, and this one has not closed epoch {0}: `quorate cluster close --help`"
     )]
     NotClosed(Epoch),
-    /// It is a standby root that cannot wait.
+    /// The root is a standby root that cannot be queued.
     #[error("it cannot stand by: {0}")]
     Standby(&'static str),
 }
 
 impl RootRefusal {
-    /// A standby root under rules 1.
+    /// The refusal for a standby root submitted under rules 1.
     pub const STANDBY_TOO_SOON: Self =
         Self::Standby("that needs rules 2 in force; begin an epoch with them first");
 
-    /// Its name in the store and as a label.
+    /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.into()
     }
 }
 
-/// Why evidence changed nothing.
+/// The reason that evidence was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum EvidenceRefusal {
-    /// It is not evidence.
+    /// The evidence failed verification.
     #[error("{0}")]
     NotVerified(String),
-    /// It is about the plan of a target, or the head of a shard, that the cluster does not have.
+    /// The evidence is about a target or shard that does not exist in the cluster.
     #[error("it is about a target or shard that this cluster does not have: {0}")]
     UnknownSubject(Slot),
-    /// The same offence is proven already.
+    /// The same offence has already been proven.
     #[error("the same offence is proven already")]
     Duplicate,
-    /// Enough offences of this kind are proven of the replica.
+    /// The limit of proofs of this kind against the replica has been reached.
     #[error("{MAX_PROOFS} offences of this kind are proven of the replica already")]
     Enough,
 }
 
 impl EvidenceRefusal {
-    /// Its name, as a label and in Postgres.
+    /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.into()

@@ -1,8 +1,9 @@
-//! The policies that an operator asks for, as its request carries them: what stays of those in force stands by its place, the
-//! rest is whole.
+//! The encoding of a policy list in an operator request. Unchanged policies are referenced by their index in
+//! the current list, and all others are included in full.
 //!
-//! So one document of 64 KiB is enough for any change that people make, however many policies there are. It judges no
-//! policy. Invariant: a list has one text, the base64 of its canonical bytes.
+//! A typical change therefore fits into a 64 KiB document, regardless of the total number of policies. This
+//! module does not validate policies. Invariant: a list has exactly one text form, the base64 of its
+//! canonical bytes.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_documents::{genesis::MAX_POLICIES, policy::Policy, rules::Rules};
 
-/// The policies wanted, in the order in which they are to be tried.
+/// The requested policies, in evaluation order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
@@ -18,26 +19,26 @@ pub struct PolicyList(Vec<Item>);
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum Item {
-    /// The one at this place among those in force.
+    /// The current policy at this index.
     Kept(u16),
-    /// One that is not in force.
+    /// A new or changed policy.
     New(Box<Policy>),
 }
 
-/// Why a text is not a list of policies.
+/// The error returned when a string is not a valid policy list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("policies: {0}")]
 pub struct PolicyListError(String);
 
 impl PolicyList {
-    /// Returns the setting in it that the programs with only these rules cannot decode, if there is one.
+    /// Returns a setting in the list that programs limited to these rules cannot decode, if there is one.
     pub(crate) fn newer_setting(&self, rules: Rules) -> Option<&'static str> {
         self.0
             .iter()
             .find_map(|item| if let Item::New(policy) = item { policy.newer_setting(rules) } else { None })
     }
 
-    /// What makes the wanted policies of those in force.
+    /// Encodes the `wanted` policies relative to the current ones.
     #[must_use]
     pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
         let item = |policy: &Policy| {
@@ -48,7 +49,8 @@ impl PolicyList {
         Self(wanted.iter().map(item).collect())
     }
 
-    /// The policies wanted; `None` when it keeps one that is not there.
+    /// Resolves the list against the current policies. Returns `None` if it references an index that does not
+    /// exist.
     #[must_use]
     pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
         let policy = |item: &Item| match item {
@@ -58,7 +60,7 @@ impl PolicyList {
         self.0.iter().map(policy).collect()
     }
 
-    /// How many it keeps, and how many are new.
+    /// Returns the number of unchanged policies and the number of new or changed ones.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {
         let kept = self.0.iter().filter(|item| matches!(item, Item::Kept(_))).count();
@@ -79,7 +81,8 @@ impl TryFrom<String> for PolicyList {
         let bytes = STANDARD.decode(text).map_err(|error| PolicyListError(error.to_string()))?;
         let items: Vec<Item> =
             borsh::from_slice(&bytes).map_err(|error| PolicyListError(error.to_string()))?;
-        // One place may be named over and over in three bytes each, and every one becomes a whole policy.
+        // Each reference takes only three bytes but expands to a whole policy, so the number of entries must
+        // be limited.
         if items.len() > MAX_POLICIES {
             let why = format!("{} of them; at most {MAX_POLICIES} are allowed", items.len());
             return Err(PolicyListError(why));

@@ -1,8 +1,8 @@
-//! The targets that an operator asks for beside policies, as its request carries them: those that are new, removed or have other
-//! limits, whole. All others stay as they are.
+//! A change to the targets, sent as part of a policy change. It lists the added, removed and modified targets
+//! in full. All other targets are unchanged.
 //!
-//! It knows no operator and judges no limit by itself. Invariant: a target keeps its place while it exists, and it becomes another thing, another
-//! owner's or another agent's only after it was removed.
+//! This module does not check operators or validate limits. Invariant: a target keeps its index while it
+//! exists, and its kind, owner and agent can change only after it has been removed.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::BorshDeserialize as _;
@@ -15,39 +15,39 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, TargetId};
 
-/// Which targets take the place of which.
+/// A change to the targets, with a digest of the definitions that it replaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TargetChange {
-    /// The digest of what the signer saw in their places.
+    /// The digest of the current definitions of these targets, as seen by the signer.
     pub before: Digest,
-    /// Those that are new, removed or have other limits.
+    /// The targets that are added, removed or given different limits.
     pub targets: TargetList,
 }
 
-/// New and changed targets.
+/// A list of added, removed and modified targets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
 pub struct TargetList(Vec<Target>);
 
-/// Why a text is not a list of targets.
+/// The error returned when a string is not a valid target list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("targets: {0}")]
 pub struct TargetListError(String);
 
-/// Who must have signed for a change of targets.
+/// The owners whose operators must sign a change to the targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OwnersAsked {
-    /// The owners of targets that are new or removed, or with which more may be done than before.
+    /// The owners of targets that are added or removed, or whose limits are relaxed.
     pub of_wider: BTreeSet<String>,
-    /// The owners of those with which only less may be done.
+    /// The owners of targets whose limits are only tightened.
     pub of_narrower: BTreeSet<String>,
 }
 
 impl TargetChange {
-    /// What makes the wanted targets of those in force; `None` when nothing has to.
+    /// Returns the change from the current targets to the `wanted` ones, or `None` if they are equal.
     #[must_use]
     pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
         let targets = TargetList::between(in_force, wanted)?;
@@ -56,7 +56,8 @@ impl TargetChange {
 }
 
 impl TargetList {
-    /// What makes the wanted targets of those in force; `None` when nothing has to.
+    /// Returns the targets that differ between the current list and the `wanted` one, or `None` if there are
+    /// none.
     #[must_use]
     pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
         let (known, stay) = (places(in_force), places(wanted));
@@ -68,10 +69,11 @@ impl TargetList {
         (!differing.is_empty()).then_some(Self(differing))
     }
 
-    /// The targets wanted: those in force in their places, then the new ones by name.
+    /// Applies the change and returns the resulting targets. Existing targets keep their indexes, and new
+    /// ones follow, sorted by name.
     ///
     /// # Errors
-    /// Why a target cannot be what it is to be.
+    /// Returns a message if the change removes an unknown target or alters a field that cannot change.
     pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let (mut wanted, mut new) = (in_force.to_vec(), Vec::new());
         let places = places(in_force);
@@ -116,7 +118,8 @@ impl TargetList {
         Ok(wanted)
     }
 
-    /// The digest of what the targets in force have in the places of these: other targets may change meanwhile.
+    /// Returns the digest of the current definitions of the listed targets. It excludes other targets, so
+    /// those may change concurrently.
     #[must_use]
     pub fn before(&self, in_force: &[Target]) -> Digest {
         let before: Vec<Option<&Target>> =
@@ -124,7 +127,7 @@ impl TargetList {
         Digest::of_value(&before)
     }
 
-    /// Each of these, by name, with what it takes the place of.
+    /// Returns each listed target, sorted by name, paired with the current definition that it replaces.
     #[must_use]
     pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
         let places = places(in_force);
@@ -134,13 +137,13 @@ impl TargetList {
         replaced
     }
 
-    /// Whose operators must have signed for it.
+    /// Returns the owners whose operators must sign the change.
     #[must_use]
     pub fn owners(&self, in_force: &[Target]) -> OwnersAsked {
         let mut asked = OwnersAsked::default();
         for (before, target) in self.replaced(in_force) {
             let is_there = |target: &Target| target.kind != TargetKind::Removed;
-            // A removal needs the target's owner, whomever the request names.
+            // A removal needs the target's current owner, regardless of the owner named in the request.
             let owner = &before.filter(|before| is_there(before)).unwrap_or(target).owner;
             let before = before.filter(|before| is_there(before) && is_there(target));
             let is_narrower = before.is_some_and(|before| is_within(target, before));
@@ -150,7 +153,7 @@ impl TargetList {
         asked
     }
 
-    /// The targets that it names.
+    /// Iterates over the listed targets.
     pub fn iter(&self) -> impl Iterator<Item = &Target> {
         self.0.iter()
     }
@@ -160,12 +163,12 @@ fn places(targets: &[Target]) -> BTreeMap<&TargetId, usize> {
     targets.iter().map(|target| &target.id).zip(0..).collect()
 }
 
-/// What is left of a target that was removed.
+/// Returns the tombstone that replaces a removed target.
 fn removed(target: &Target) -> Target {
     Target { kind: TargetKind::Removed, seen: Vec::new(), labels: Labels::new(), ..target.clone() }
 }
 
-/// Whether one can take the other's place.
+/// Returns whether two targets have the same kind, unit, owner and agent, so that one can replace the other.
 fn is_same_thing(one: &Target, other: &Target) -> bool {
     let is_alike = match (&one.kind, &other.kind) {
         (TargetKind::Number { unit, .. }, TargetKind::Number { unit: other, .. }) => unit == other,
@@ -188,7 +191,7 @@ fn is_same_thing(one: &Target, other: &Target) -> bool {
     is_alike && one.owner == other.owner && one.agent == other.agent
 }
 
-/// Whether nothing may be done with the one that may not be done with the other.
+/// Returns whether the limits of `one` are at least as strict as those of `other`.
 fn is_within(one: &Target, other: &Target) -> bool {
     let limits = |kind: &TargetKind| match kind {
         TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {

@@ -1,32 +1,32 @@
-//! Other times of the control cycle, as an operator's request asks for them beside policies.
+//! A change to the control cycle's timing parameters, sent as part of a policy change.
 //!
-//! Invariant: what the parts of a replica are built from stays: the windows' length, the limit of series and the checkpoints'
-//! interval.
+//! Invariant: it cannot change the parameters that a replica's components are built with: the window length,
+//! the series limit and the checkpoint interval.
 
 use serde::{Deserialize, Serialize};
 
 use quorate_documents::genesis::Parameters;
 use quorate_types::Digest;
 
-/// Other times.
+/// A change to the timing parameters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TimesChange {
-    /// The digest of the parameters that the signer saw in force.
+    /// The digest of the current parameters, as seen by the signer.
     pub before: Digest,
-    /// Those that are to be.
+    /// The requested parameters.
     pub after: Parameters,
 }
 
 impl TimesChange {
-    /// What makes the wanted times of those in force; `None` when nothing has to.
+    /// Returns the change from the current parameters to the `wanted` ones, or `None` if they are equal.
     #[must_use]
     pub fn between(in_force: &Parameters, wanted: &Parameters) -> Option<Self> {
         (in_force != wanted).then(|| Self { before: Digest::of_value(in_force), after: *wanted })
     }
 
-    /// Whether nothing else changes than what can.
+    /// Returns whether the change keeps the window length, the series limit and the checkpoint interval.
     #[must_use]
     pub fn is_possible(&self, in_force: &Parameters) -> bool {
         let Parameters { window, series_limit, checkpoint_interval, .. } = *in_force;

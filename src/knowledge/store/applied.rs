@@ -1,4 +1,5 @@
-//! How far the log is applied: the one row that every block's transaction locks and moves; and which heights below are missing.
+//! Tracks how much of the log is stored: the `applied_height` row, which every block transaction locks and
+//! advances, and the gaps below that height.
 
 use sqlx::PgConnection;
 use std::time::Duration;
@@ -9,37 +10,39 @@ use crate::{
 };
 use quorate_types::{Digest, Epoch, Height, UnixMillis, View};
 
-/// A transaction takes milliseconds, or a second when it has many blocks; past this the connection is taken for dead. It is above what the
-/// server itself gives a lock or a statement, so that the server's reason is heard when it has one.
+/// The time after which a transaction is abandoned and its connection is considered dead. A transaction
+/// normally takes milliseconds, or a second with many blocks. The value exceeds the server's lock and
+/// statement timeouts, so that the server's more specific error arrives first.
 pub(crate) const APPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How far the log is applied.
+/// The log position up to which the database is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppliedHeight {
-    /// The newest applied block's height; 0 when none is.
+    /// The height of the newest applied block, or 0 if there is none.
     pub height: Height,
-    /// Its digest; zeros when there is none.
+    /// The digest of the newest applied block, or zeros if there is none.
     pub digest: Digest,
-    /// Agreed time after it.
+    /// The agreed time after the newest applied block.
     pub agreed_time: UnixMillis,
-    /// The epoch of the newest block that was applied; of any earlier one nothing was signed since.
+    /// The epoch of the newest applied block. The replica has signed nothing for an earlier epoch since then.
     pub signed_epoch: Epoch,
-    /// The newest view of that epoch in which the replica was known to have signed anything.
+    /// The highest view in `signed_epoch` in which the replica is known to have signed a message.
     pub signed_view: View,
-    /// The newest height that it was known to have signed for in that view; zero if none was recorded.
+    /// The highest height that the replica is known to have signed for in `signed_view`, or zero if none was
+    /// recorded.
     pub signed_height: Height,
 }
 
-/// Heights that a database does not hold.
+/// A range of heights that is missing from the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogGap {
-    /// The first of them.
+    /// The first missing height.
     pub first: Height,
-    /// The last of them.
+    /// The last missing height.
     pub last: Height,
 }
 
-/// The newest block that is stored.
+/// The newest stored block.
 #[derive(Clone, Copy)]
 pub(crate) struct Newest {
     pub(crate) height: Height,
@@ -116,7 +119,7 @@ pub(crate) async fn move_applied_height(
     Ok(())
 }
 
-/// The newest gap, if there is any.
+/// Reads the most recent gap in the stored log, if there is one.
 pub(crate) async fn read_newest_gap(connection: &mut PgConnection) -> Result<Option<LogGap>, ReadError> {
     let newest =
         sqlx::query!("SELECT first_height, last_height FROM log_gaps ORDER BY first_height DESC LIMIT 1")

@@ -1,8 +1,8 @@
-//! Blocks that follow each other, one transaction, exactly once.
+//! Stores consecutive blocks in one transaction, exactly once.
 //!
-//! The transaction first locks the row that says how far the log is applied, so that two attempts at one
-//! height come one after the other and the second sees that there is nothing left to do. Invariant: whoever reads finds
-//! all rows of the heights up to that one, and none of any above.
+//! The transaction first locks the `applied_height` row. This serializes two attempts to store the same
+//! height, and the second finds nothing left to do. Invariant: a reader sees all rows up to the applied
+//! height, and none above it.
 
 use sqlx::{Connection as _, PgConnection};
 use std::sync::Arc;
@@ -20,60 +20,60 @@ use quorate_types::{Digest, Height, Millis, ReplicaIndex, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::apply";
 
-/// What consensus says of a committed block.
+/// The consensus metadata of a committed block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockHeader {
-    /// Its height; the first block has height 1.
+    /// The block's height. The first block has height 1.
     pub height: Height,
-    /// The view it was proposed in.
+    /// The view in which the block was proposed.
     pub view: View,
-    /// Its digest.
+    /// The block's digest.
     pub digest: Digest,
-    /// The digest of the block below.
+    /// The digest of the parent block.
     pub parent: Digest,
-    /// Who proposed it.
+    /// The replica that proposed the block.
     pub proposer: ReplicaIndex,
-    /// How many commands it carries.
+    /// The number of commands in the block.
     pub commands: u64,
 }
 
-/// A committed block with what the fold made of it.
+/// A committed block together with the state changes that it caused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedBlock {
-    /// What consensus says of it.
+    /// The block's consensus metadata.
     pub header: BlockHeader,
-    /// What its commands changed, in order.
+    /// The changes caused by the block's commands, in order.
     pub changes: Vec<Change>,
-    /// What plans that were derived at it name as their evidence, as bytes.
+    /// The encoded evidence bundles of the plans derived at this block.
     pub bundles: Vec<Arc<[u8]>>,
 }
 
-/// What became of a block that did not fail.
+/// The result of successfully applying a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyOutcome {
-    /// It is stored now.
+    /// The block was stored by this call.
     Applied,
-    /// It was stored before; nothing changed.
+    /// The block was already stored, so nothing changed.
     AlreadyApplied,
 }
 
 impl Writer {
-    /// Stores one block, as [`Self::apply_all`] does.
+    /// Stores one block. See [`Self::apply_all`].
     ///
     /// # Errors
-    /// As [`Self::apply_all`].
+    /// The same as [`Self::apply_all`].
     pub async fn apply(&mut self, block: &AppliedBlock, signed: View) -> Result<ApplyOutcome, ApplyError> {
         self.apply_all(&[block], signed).await
     }
 
-    /// Stores what blocks changed in one transaction, but for those that are stored already. Each comes right after the one below it.
+    /// Stores the changes of consecutive blocks in one transaction, skipping blocks that are already stored.
     ///
-    /// `signed` is the newest view in which this replica durably signed anything: a journal that is shown
-    /// later and holds less was lost.
+    /// `signed` is the highest view in which this replica has durably signed anything. If the journal later
+    /// shows a lower view, it has lost data.
     ///
     /// # Errors
-    /// [`ApplyError`]: nothing is stored then. Its [`trouble`](ApplyError::trouble) says whether the same blocks may be stored
-    /// later, over another connection.
+    /// Returns an [`ApplyError`], in which case nothing is stored. Use [`trouble`](ApplyError::trouble) to
+    /// decide whether to retry the same blocks on a new connection.
     #[tracing::instrument(
         target = LOG_TARGET,
         name = "store blocks", skip_all, fields(blocks = blocks.len())
@@ -100,7 +100,7 @@ impl Writer {
         for block in blocks {
             if is_next(&mut transaction, &newest, &block.header).await? {
                 let BlockHeader { height, digest, .. } = block.header;
-                // What follows an epoch's last block names another one.
+                // The next epoch's first block has that epoch's genesis block as its parent, not this block.
                 let begins = self.begins.filter(|(last, _)| *last == height);
                 (newest.height, newest.digest) = (height, begins.map_or(digest, |(_, begins)| begins));
                 next.push(*block);
@@ -131,7 +131,8 @@ impl Writer {
     }
 }
 
-/// Whether a block comes right after the newest one. One that does not must be stored already.
+/// Returns `true` if the block directly follows the newest stored block, and `false` if it is already stored.
+/// Any other block is an error.
 async fn is_next(
     connection: &mut PgConnection,
     newest: &Newest,
@@ -197,7 +198,7 @@ async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock])
     Ok(())
 }
 
-/// Stores every change and answers with agreed time after the last one.
+/// Stores every change in the block, and returns the agreed time after the last one.
 async fn insert_changes(
     connection: &mut PgConnection,
     block: &AppliedBlock,
@@ -238,7 +239,8 @@ async fn insert_changes(
                 decisions::insert_operator_request(connection, place, request).await?;
             }
             Change::PoliciesChanged(change) => {
-                // What changes targets alone is stored whole, with the request.
+                // A change that affects only targets needs no row here, because it is stored in full with its
+                // request.
                 if change.targets.is_empty() || change.before != change.after {
                     decisions::insert_policy_change(connection, place, change).await?;
                 }

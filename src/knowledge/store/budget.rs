@@ -1,26 +1,26 @@
-//! [`Budget`]: how much room a database may take.
+//! The disk space limit of a database. See [`Budget`].
 //!
-//! Invariant: under rules 1, whose first programs may return to the database, nothing is packed, and no day goes early unless
-//! an operator asks for it.
+//! Invariant: under rules 1, no window is packed, and no day is dropped early unless an operator sets a
+//! limit. The replica may still be downgraded to a program that supports only rules 1.
 
 use std::num::NonZeroU32;
 
 use quorate_documents::rules::Rules;
 
-/// Three to four days of 10,000 series, or two weeks of 2,500.
+/// The default size limit in GB. It holds three to four days of 10,000 series, or two weeks of 2,500.
 const DEFAULT_GB: u32 = 15;
 
-/// How much room a database may take.
+/// The disk space limit of a database, and whether it may use compact storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Budget {
     /// Whether large windows are stored as arrays.
     pub may_pack: bool,
-    /// What all tables together should stay below; no limit when absent.
+    /// The limit on the total size of all tables, in bytes. `None` means no limit.
     pub most_bytes: Option<i64>,
 }
 
 impl Budget {
-    /// The budget under these rules, with the limit that an operator has set.
+    /// Creates the budget for these rules and the operator's configured limit, if any.
     #[must_use]
     pub fn new(rules: Rules, max_gb: Option<NonZeroU32>) -> Self {
         let may_pack = rules.packs_large_windows();
@@ -28,12 +28,14 @@ impl Budget {
         Self { may_pack, most_bytes: gb.map(|gb| i64::from(gb) * 1_000_000_000) }
     }
 
-    /// Above this the oldest day goes. The last tenth is for what comes until the next sweep.
+    /// Returns the size above which the oldest day is dropped. This is 90% of the limit, which leaves
+    /// headroom until the next sweep.
     pub(crate) fn drops_above(self) -> Option<i64> {
         self.most_bytes.map(|most| most / 10 * 9)
     }
 
-    /// How many bytes the bodies of heads may have together. Each repeats its whole shard, and the next one supersedes it.
+    /// Returns the limit on the total size of stored heads, in bytes. It is small because each head lists its
+    /// whole shard and is superseded by the next.
     pub(crate) fn head_bytes(self) -> i64 {
         self.most_bytes.map_or(i64::MAX, |most| most / 100)
     }

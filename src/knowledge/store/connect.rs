@@ -1,8 +1,8 @@
-//! Opening the database: one connection owns it while it lives, after the checks that it is this replica's and that its
-//! tables are this program's.
+//! Opens the database. A connection checks that the database belongs to this replica and has a compatible
+//! schema, then holds the writer lock until it closes.
 //!
-//! Nothing here waits without end: a server that hangs is given up after a named time. Invariant: a database
-//! that is refused has not been changed.
+//! Every step has a timeout, so a hung server cannot block the replica. Invariant: a database that fails the
+//! checks is not modified.
 
 use sqlx::{
     AssertSqlSafe, ConnectOptions as _, Connection as _, PgConnection, Row as _,
@@ -19,28 +19,34 @@ use crate::{
 };
 use quorate_types::{Digest, Epoch, Height, KeyId, Millis, ReplicaIndex, View};
 
-/// How long a connection may take to be made before the database counts as away.
+/// The timeout for establishing a connection, after which the database counts as unreachable.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the checks of a new connection may take: they read single rows.
+/// The timeout for the checks on a new connection, which read only single rows.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long new tables may take. A migration may copy a table of findings, which has some thousand rows a day.
+/// The timeout for migrations. A migration may copy the findings table, which grows by a few thousand rows a
+/// day.
 const MIGRATE_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// How long saying goodbye may take; the server notices a closed socket by itself.
+/// The timeout for closing a connection gracefully. It is short because the server detects a closed socket
+/// anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The oldest server that computes `extract` exactly, which the conversion of times relies on.
+/// The minimum Postgres version. Timestamp conversion relies on `extract` being exact, which older versions
+/// do not guarantee.
 const SERVER_VERSION_MIN: i32 = 140_000;
 
-/// What every session sets. Times print in UTC, and nothing may hold a lock or a connection for ever. The server
-/// gives up before the client does, so that its reason is heard: a lock after 5 s, a statement after 10 s, and
-/// the client a block after [`crate::applied::APPLY_TIMEOUT`].
+/// The settings applied to every session. Times are shown in UTC, and nothing may hold a lock or a connection
+/// indefinitely.
 ///
-/// A machine that vanished holds the database for half a minute, not for two hours. Statements touch few rows, whatever the planner
-/// expects: compiling them took a sixth of a busy machine. These are statements and not parameters of the connection, because
-/// poolers refuse the latter.
+/// The server times out before the client does, so that its error reaches the client: after 5 s for a lock
+/// and 10 s for a statement. The client abandons a block after [`crate::applied::APPLY_TIMEOUT`].
+///
+/// The keepalives release the database 30 s after a client machine disappears, instead of two hours. JIT is
+/// off because statements touch few rows regardless of the planner's estimate, and compiling them used a
+/// sixth of a busy machine's CPU time. The settings are SQL statements because poolers reject them as
+/// connection parameters.
 pub(crate) const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
     SET lock_timeout = '5s';
     SET statement_timeout = '10s';
@@ -50,17 +56,17 @@ pub(crate) const SESSION_SETTINGS: &str = "SET timezone = 'UTC';
     SET tcp_keepalives_count = 3;
     SET jit = off";
 
-/// How long a second connection is waited for that tells how a pooler hands out the server's. A pooler without room for one hands
-/// out sessions.
+/// The timeout for the second connection that detects transaction pooling. If a pooler has no capacity for a
+/// second connection, it is in session mode.
 const POOLER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The parameters of a URL that have a meaning. Others are refused: the library would print them with their
-/// values, and a mistyped `password` is one of them.
+/// The supported URL parameters. Unknown ones are rejected, because sqlx would log them with their values,
+/// which could leak a mistyped `password` parameter.
 const URL_PARAMETERS: [&str; 10] =
     ["host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert", "sslcert", "sslkey"];
 
-/// Parameters of libpq that providers put into the URLs that they show, and that change nothing here: this program names itself,
-/// and has its own timeouts and keepalives.
+/// The libpq parameters that hosting providers add to their URLs. They are accepted but ignored, because this
+/// program sets its own application name, timeouts and keepalives.
 const LIBPQ_PARAMETERS: [&str; 15] = [
     "application_name",
     "channel_binding",
@@ -79,15 +85,15 @@ const LIBPQ_PARAMETERS: [&str; 15] = [
     "tcp_user_timeout",
 ];
 
-/// The advisory lock that the writer of a database holds: "quorate" as a number.
+/// The ID of the advisory lock that the database's writer holds. It is "quorate" in ASCII.
 const WRITER_LOCK: i64 = 0x0071_756f_7261_7465;
 
-/// The tables as the programs of rules 1 know them. Such a program refuses a database in which any other migration stands, so this
-/// set is complete.
+/// The migrations known to programs that support only rules 1. Those programs reject a database with any
+/// other migration, so this set must never grow.
 static MIGRATIONS: Migrator = sqlx::migrate!("../../../migrations");
 
-/// What came later. It only adds what earlier programs do without, and stands in a table of its own, in which those that read it
-/// skip what they do not know: so each of them can return.
+/// All later migrations. They only add objects that older programs do not need, and are tracked in a separate
+/// table in which unknown entries are ignored. This keeps downgrades possible.
 static ADDITIONS: LazyLock<Migrator> = LazyLock::new(|| {
     let mut additions = sqlx::migrate!("../../../migrations/additions");
     additions.dangerous_set_table_name(ADDITIONS_TABLE);
@@ -98,32 +104,33 @@ static ADDITIONS: LazyLock<Migrator> = LazyLock::new(|| {
 const MIGRATIONS_TABLE: &str = "_sqlx_migrations";
 const ADDITIONS_TABLE: &str = "_quorate_additions";
 
-/// Whose database it is.
+/// The identity of the replica that owns a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: Digest,
-    /// The epoch that the replica is in; a database never goes back to an earlier one.
+    /// The replica's current epoch. A database never returns to an earlier epoch.
     pub epoch: Epoch,
-    /// The replica's place in it.
+    /// The replica's index in the epoch's committee.
     pub replica: ReplicaIndex,
-    /// The replica's key, which stays its own through epochs.
+    /// The replica's key, which identifies it across epochs.
     pub key: KeyId,
-    /// Where the epoch begins, when it is not the first: the height, and the block that its first one follows.
+    /// The height at which the epoch starts, and the parent digest of its first block. `None` for the first
+    /// epoch.
     pub begins: Option<(Height, Digest)>,
 }
 
-/// The one connection that writes to a replica's database.
+/// The only connection that writes to a replica's database.
 ///
-/// After an error that is not about the block itself it is dropped and another one is opened: what a broken
-/// connection still does on the server is settled by the lock that it holds until it ends.
+/// After any error that is not caused by the block itself, the caller drops it and reconnects. A broken
+/// connection holds the writer lock until its session ends, so it cannot race with the new one.
 #[derive(Debug)]
 pub struct Writer {
     pub(crate) connection: PgConnection,
     pub(crate) window: Millis,
     pub(crate) generation: i64,
     pub(crate) epoch: Epoch,
-    /// As [`StoreIdentity::begins`].
+    /// See [`StoreIdentity::begins`].
     pub(crate) begins: Option<(Height, Digest)>,
     pub(crate) applied: AppliedHeight,
     /// See [`Self::note_signed`].
@@ -133,14 +140,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Connects, checks whose database it is, brings the tables to this program's version and claims the database
-    /// for this process. An earlier process of the same replica can no longer apply blocks from then on.
+    /// Connects, checks that the database belongs to this replica, runs pending migrations and claims the
+    /// database for this process. From then on, an earlier process of the same replica cannot apply blocks.
     ///
-    /// `window` is the windows' length, by which a window's number becomes a time. `process` is what others are
-    /// told of this one, at most 63 bytes.
+    /// `window` is the window length, used to convert window indexes to times. `process` is the application
+    /// name shown to other sessions, at most 63 bytes.
     ///
     /// # Errors
-    /// [`ConnectError`] says whether to wait, to repair the database or to choose another.
+    /// Returns a [`ConnectError`], which indicates whether to retry, repair the database or use another one.
     pub async fn connect(
         url: &str,
         identity: StoreIdentity,
@@ -150,10 +157,11 @@ impl Writer {
         Self::connect_to(url, identity, window, process, Found::Anything).await
     }
 
-    /// As [`Self::connect`], where the database must hold something already.
+    /// Connects like [`Self::connect`], but requires that the database already has its tables.
     ///
     /// # Errors
-    /// [`ConnectError::Emptied`] when it does not; otherwise as [`Self::connect`].
+    /// Returns [`ConnectError::Emptied`] if the tables are missing. Other errors are the same as for
+    /// [`Self::connect`].
     pub async fn reconnect(
         url: &str,
         identity: StoreIdentity,
@@ -208,13 +216,13 @@ impl Writer {
         })
     }
 
-    /// The newest heights that the database lacks below the applied one.
+    /// Returns the most recent range of missing heights below the applied height, if any.
     #[must_use]
     pub const fn gap(&self) -> Option<LogGap> {
         self.gap
     }
 
-    /// How far the log is applied, as this connection found it and moved it.
+    /// Returns the applied height, as last read or written by this connection.
     #[must_use]
     pub const fn applied(&self) -> AppliedHeight {
         self.applied
@@ -225,7 +233,8 @@ impl Writer {
         self.signed = self.signed.max((view, height));
     }
 
-    /// Returns the stored row with what was signed since. Within an epoch, that never falls.
+    /// Returns the stored row, updated with the view and height signed since it was written. These never
+    /// decrease within an epoch.
     pub(crate) fn applied_signing(&self, signed: View) -> AppliedHeight {
         let stored = Some(self.applied).filter(|stored| stored.signed_epoch == self.epoch);
         let stored = stored.map(|it| (it.signed_view, it.signed_height)).unwrap_or_default();
@@ -233,18 +242,18 @@ impl Writer {
         AppliedHeight { signed_epoch: self.epoch, signed_view, signed_height, ..self.applied }
     }
 
-    /// Asks for a sign of life.
+    /// Checks that the connection is alive.
     ///
     /// # Errors
-    /// [`ConnectError`] when there is none.
+    /// Returns a [`ConnectError`] if the server does not respond.
     pub async fn ping(&mut self) -> Result<(), ConnectError> {
         within(CONNECT_TIMEOUT, async { self.connection.ping().await.map_err(ConnectError::connecting) })
             .await
     }
 
-    /// Closes the connection in order, if the server takes part.
+    /// Closes the connection, gracefully if the server responds in time.
     pub async fn close(self) {
-        // The server ends the session of a closed socket by itself.
+        // Errors are ignored, because the server ends the session when the socket closes.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.connection.close()).await;
     }
 }
@@ -256,15 +265,16 @@ async fn within<T>(
     tokio::time::timeout(limit, work).await.unwrap_or(Err(ConnectError::TimedOut(limit)))
 }
 
-/// What a URL says, read as libpq does.
+/// Parses a database URL in the same way as libpq.
 ///
 /// # Errors
-/// [`ConnectError::Url`] and [`ConnectError::UrlParameter`].
+/// Returns [`ConnectError::Url`] if the URL is malformed, or [`ConnectError::UrlParameter`] if it has an
+/// unknown parameter.
 pub fn connect_options(url: &str) -> Result<PgConnectOptions, ConnectError> {
     options(url, system_user())
 }
 
-/// Whom libpq connects as when a URL names nobody. The library would say `anonymous`.
+/// Returns the user name that libpq uses if the URL has none. sqlx would use `anonymous`.
 fn system_user() -> Option<String> {
     ["PGUSER", "USER", "LOGNAME"].into_iter().find_map(|name| env::var(name).ok())
 }
@@ -287,12 +297,15 @@ fn options(url: &str, nobody_named: Option<String>) -> Result<PgConnectOptions, 
         Some(user) => options.username(&user),
         None => options,
     };
-    // Poolers refuse that parameter, too; every server from 12 on writes floats exactly without it.
+    // Poolers reject this parameter too. Postgres 12 and later output floats exactly without it.
     Ok(options.extra_float_digits(None))
 }
 
-/// Refuses a pooler that gives each transaction whatever server process is free: the writer's lock belongs to one, and would be
-/// held by nobody or for ever. With such a pooler a second connection gets the process of this one while this one is idle.
+/// Rejects a connection pooler in transaction mode. The writer lock belongs to one backend process, so with
+/// such a pooler it would be lost or never released.
+///
+/// Such a pooler is detected because it assigns this connection's backend to a second connection while this
+/// one is idle.
 async fn refuse_transaction_pooler(
     connection: &mut PgConnection,
     options: &PgConnectOptions,
@@ -309,18 +322,19 @@ async fn refuse_transaction_pooler(
     };
     let is_shared =
         theirs == ours || server_process(connection).await.map_err(ConnectError::connecting)? != ours;
-    // The server ends the session of a closed socket by itself.
+    // Errors are ignored, because the server ends the session when the socket closes.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, second.close()).await;
     if is_shared { Err(ConnectError::TransactionPooler) } else { Ok(()) }
 }
 
-/// The number of the server's process that answers. It is asked without a prepared statement, which a pooler might not find again.
+/// Returns the PID of the backend that serves this connection. It avoids a prepared statement, which a pooler
+/// might lose.
 async fn server_process(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
     sqlx::raw_sql("SELECT pg_backend_pid()").fetch_one(connection).await?.try_get(0)
 }
 
-/// Checks everything that can be refused, changes nothing, and takes the writer's lock. Says whether the tables
-/// must be migrated.
+/// Runs all checks without modifying the database, and takes the writer lock. Returns whether migrations are
+/// pending.
 async fn check(
     connection: &mut PgConnection,
     identity: StoreIdentity,
@@ -340,16 +354,17 @@ async fn check(
     if is_free { Ok(pending) } else { Err(ConnectError::InUse { holder: holder(connection).await? }) }
 }
 
-/// What a database must hold.
+/// What a database is required to contain when connecting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
-    /// It may be new.
+    /// The database may be new and empty.
     Anything,
-    /// It was in use a moment ago.
+    /// The database was in use a moment ago, so its tables must exist.
     Tables,
 }
 
-/// `pg_restore` makes tables first, then fills them, and gives them their keys last.
+/// Rejects a database that was emptied or is being restored. `pg_restore` adds primary keys last, so a
+/// missing key indicates a restore in progress.
 async fn check_complete(connection: &mut PgConnection, found: Found) -> Result<(), ConnectError> {
     if !has_table(connection, "replica_meta").await? {
         return if found == Found::Anything { Ok(()) } else { Err(ConnectError::Emptied) };
@@ -379,13 +394,13 @@ async fn check_server(connection: &mut PgConnection) -> Result<(), ConnectError>
     Ok(())
 }
 
-/// Refuses another's database before anything is written to it. The columns that say whose it is are the same in
-/// every version of the tables.
+/// Rejects a database that belongs to another replica, before anything is written. The identity columns are
+/// the same in every schema version.
 async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> Result<(), ConnectError> {
     if !has_table(connection, "replica_meta").await? {
         return Ok(());
     }
-    // Tables that earlier programs made have no key.
+    // Tables created by older programs have no `keyid` column.
     let owner = sqlx::query!(
         "SELECT cluster, epoch, replica, (to_jsonb(replica_meta) ->> 'keyid')::bytea AS keyid FROM replica_meta"
     )
@@ -405,8 +420,8 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     if is_ours { Ok(()) } else { Err(ConnectError::WrongReplica { cluster, epoch, replica }) }
 }
 
-/// Refuses tables of another build, and those of a newer program unless it only added to them; says whether migrations of this
-/// set are missing.
+/// Returns whether any of these migrations are pending. Rejects a schema from a different build, or from a
+/// newer program unless that only made additions.
 async fn has_pending(
     connection: &mut PgConnection,
     migrations: &Migrator,
@@ -416,7 +431,7 @@ async fn has_pending(
     if !has_table(connection, table).await? {
         return Ok(true);
     }
-    // The table is the library's, so the checked queries' database does not have it.
+    // sqlx creates this table, so it does not exist in the database used for compile-time query checks.
     let query = AssertSqlSafe(format!("SELECT version, success, checksum FROM {table} ORDER BY version"));
     let mut stored: Vec<(i64, bool, Vec<u8>)> =
         sqlx::query_as(query).fetch_all(connection).await.map_err(StatementError::on(table))?;
@@ -443,7 +458,8 @@ async fn has_table(connection: &mut PgConnection, table: &'static str) -> Result
         .map_err(ConnectError::from)
 }
 
-/// Who holds the writer's lock, as far as the server tells: it hides other users' sessions.
+/// Describes the session that holds the writer lock. Details may be missing, because Postgres hides other
+/// users' sessions.
 async fn holder(connection: &mut PgConnection) -> Result<String, ConnectError> {
     let session = sqlx::query!(
         r#"SELECT a.pid AS "pid!", coalesce(a.application_name, '') AS "name!",
@@ -470,7 +486,7 @@ async fn holder(connection: &mut PgConnection) -> Result<String, ConnectError> {
 
 async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     let setting = |error| ConnectError::Migrate(MigrateError::Execute(error));
-    // A migration may read whole tables; only its waiting for locks stays bounded.
+    // A migration may scan whole tables, so only the lock timeout remains in effect.
     sqlx::raw_sql("SET statement_timeout = 0").execute(&mut *connection).await.map_err(setting)?;
     // `run` cannot be called from a task that moves between threads: its `Acquire` is not general enough.
     for migrations in [&MIGRATIONS, &*ADDITIONS] {
@@ -480,7 +496,8 @@ async fn migrate(connection: &mut PgConnection) -> Result<(), ConnectError> {
     Ok(())
 }
 
-/// The first block of an epoch follows one that nobody committed, which stands for the last of the epoch before.
+/// Sets the stored digest to the new epoch's genesis block. That block is never committed, but it replaces
+/// the previous epoch's last block as the parent of the first new block.
 async fn begin_epoch(connection: &mut PgConnection, identity: StoreIdentity) -> Result<(), ConnectError> {
     let Some((height, block)) = identity.begins else { return Ok(()) };
     sqlx::query!(
@@ -494,11 +511,11 @@ async fn begin_epoch(connection: &mut PgConnection, identity: StoreIdentity) -> 
     Ok(())
 }
 
-/// Writes who owns the database, or checks it, and answers with this process's generation.
+/// Records or verifies the database's owner, and returns this process's generation number.
 async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result<i64, ConnectError> {
     let cluster = identity.cluster.as_bytes().as_slice();
     let replica = i32::from(identity.replica.place());
-    // An epoch past 2^63 is refused by the comparison below, as any other foreign one.
+    // An epoch above 2^63 is rejected by the comparison below, like any other mismatched epoch.
     let epoch = column_i64(identity.epoch.number());
     let generation = sqlx::query_scalar!(
         r#"INSERT INTO replica_meta AS mine (cluster, epoch, replica, keyid, generation) VALUES ($1, $2, $3, $4, 1)
@@ -518,7 +535,7 @@ async fn claim(connection: &mut PgConnection, identity: StoreIdentity) -> Result
     .map_err(StatementError::on("replica_meta"))?;
     match generation {
         Some(generation) => Ok(generation),
-        // It got another owner since it was looked at.
+        // Another process claimed the database after the ownership check.
         None => Err(check_owner(connection, identity).await.err().unwrap_or_else(|| ConnectError::InUse {
             holder: "a process that came at the same time".to_owned(),
         })),

@@ -1,4 +1,4 @@
-//! Rows of what was decided: logged plans with their certificates, heads, receipts, and refused commands.
+//! Stores decisions: logged plans with their certificates, heads, receipts and refused commands.
 
 use sqlx::PgConnection;
 use std::collections::BTreeMap;
@@ -31,7 +31,8 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Height, ReplicaIndex, TargetId};
 
-/// A refusal's detail may repeat what a stranger sent: so many characters are enough to see what it was.
+/// The maximum length of a refusal's detail text, in characters. The text may quote untrusted input, and this
+/// is enough to identify it.
 const DETAIL_CHARACTERS_MAX: usize = 500;
 
 /// Stores a logged plan, its envelope and each signature.
@@ -89,7 +90,7 @@ pub(crate) async fn insert_plan(
     Ok(())
 }
 
-/// Stores what plans were derived from, once: it is named by its content.
+/// Stores an evidence bundle. Bundles are keyed by their digest, so each is stored once.
 pub(crate) async fn insert_bundle(
     connection: &mut PgConnection,
     height: Height,
@@ -108,7 +109,7 @@ pub(crate) async fn insert_bundle(
     Ok(())
 }
 
-/// Whether the plan is stored.
+/// Returns whether the plan is stored.
 pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Result<bool, ApplyError> {
     let stored = sqlx::query_scalar!(
         r#"SELECT EXISTS (SELECT FROM plans WHERE digest = $1) AS "stored!""#,
@@ -117,7 +118,7 @@ pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Res
     Ok(stored.fetch_one(connection).await.map_err(StatementError::on("plans"))?)
 }
 
-/// Stores a derived head. When its certificate came first, the row is there and must be of the same bytes.
+/// Stores a derived head. If its certificate was stored first, the existing row must have the same digest.
 pub(crate) async fn insert_head(
     connection: &mut PgConnection,
     place: Place,
@@ -150,11 +151,12 @@ pub(crate) async fn insert_head(
 }
 
 impl Writer {
-    /// Stores a head's certificate, whether or not the block that derives the head is applied yet. A second
-    /// certificate of the same head changes nothing.
+    /// Stores a head's certificate, even if the block that derives the head is not applied yet. A second
+    /// certificate for the same head is ignored.
     ///
     /// # Errors
-    /// [`RecordHeadError`]; on [`RecordHeadError::Diverged`] this replica's state contradicts a quorum's.
+    /// Returns a [`RecordHeadError`]. [`RecordHeadError::Diverged`] means that this replica's state
+    /// contradicts the quorum's.
     pub async fn record_certified_head(
         &mut self,
         certified: &Certified<Head>,
@@ -194,8 +196,8 @@ impl Writer {
     }
 }
 
-/// Stores a receipt and moves its plan's state. As in the fold, a refusal takes nothing back: another agent, or a
-/// later look, refused what is in force or was taken back already.
+/// Stores a receipt and updates its plan's state. As in the fold, a refusal does not override a plan that is
+/// already applied or rolled back, because it comes from another agent or a later attempt.
 pub(crate) async fn insert_receipt(
     connection: &mut PgConnection,
     place: Place,
@@ -232,10 +234,11 @@ pub(crate) async fn insert_receipt(
     .map_err(StatementError::on("receipts"))?;
     match turn {
         Turn::Newest => {}
-        // A newer receipt of the agent has told what became of the plan.
+        // A newer receipt from this agent has already set the plan's state.
         Turn::Late => return Ok(()),
     }
-    // Another agent, or a later look, that refused what one has applied, or did it in part, takes nothing back.
+    // Once a plan is applied, a refused or partial result from another agent or a later attempt does not
+    // change its state.
     sqlx::query!(
         "UPDATE plans SET state = $2 WHERE digest = $1
              AND ($2 <> 'refused' OR state IN ('logged', 'refused'))
@@ -275,7 +278,7 @@ pub(crate) async fn insert_operator_request(
     Ok(())
 }
 
-/// Stores which policies took the place of which, and who signed for them.
+/// Stores a policy change: the old digest, the new policies and the operators who signed it.
 pub(crate) async fn insert_policy_change(
     connection: &mut PgConnection,
     place: Place,
@@ -305,7 +308,7 @@ pub(crate) async fn insert_policy_change(
     Ok(())
 }
 
-/// Stores what is proven of a replica.
+/// Stores verified evidence against a replica.
 pub(crate) async fn insert_evidence(
     connection: &mut PgConnection,
     place: Place,
@@ -353,7 +356,7 @@ pub(crate) async fn insert_fact(
     Ok(())
 }
 
-/// Stores the root that begins the next epoch.
+/// Stores the root that starts the next epoch.
 pub(crate) async fn insert_epoch(
     connection: &mut PgConnection,
     place: Place,
@@ -375,7 +378,7 @@ pub(crate) async fn insert_epoch(
     Ok(())
 }
 
-/// Stores the quorum's judgement of a plan.
+/// Stores the evaluated effect of a plan.
 pub(crate) async fn settle_effect(
     connection: &mut PgConnection,
     place: Place,
@@ -394,7 +397,7 @@ pub(crate) async fn settle_effect(
     Ok(())
 }
 
-/// Stores what became of an advice that nobody followed.
+/// Stores the outcome of advice that was not followed.
 pub(crate) async fn insert_advice(
     connection: &mut PgConnection,
     place: Place,
@@ -422,12 +425,12 @@ pub(crate) async fn insert_advice(
     Ok(())
 }
 
-/// A block's refused commands, gathered for one statement. Equal ones are one row: a replica may have thousands of them
-/// ordered in each block.
+/// The refused commands of one block, batched into one SQL statement. Identical refusals share a row, because
+/// a replica can submit thousands per block.
 #[derive(Default)]
 pub(crate) struct Refusals(BTreeMap<Refused, Counted>);
 
-/// What is said of refused commands.
+/// The columns that identify a group of identical refusals.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Refused {
     command: &'static str,
@@ -436,13 +439,13 @@ struct Refused {
     subject: Subject,
 }
 
-/// The place of the first such command in the block, and how many there are.
+/// The position of the first refusal of a group in its block, and the number of refusals in the group.
 struct Counted {
     first: i32,
     commands: i32,
 }
 
-/// What a refused command names, when it could be read.
+/// The plan, target or replica that a refused command refers to, if it could be decoded.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Subject {
     plan: Option<Vec<u8>>,
@@ -483,7 +486,8 @@ impl Refusals {
         self.push(place, "evidence", why.as_str(), Some(&detail), Subject { replica, ..Subject::default() });
     }
 
-    /// Owners are asked for by the same name as operators: the tables know no other.
+    /// Adds a refused root. It is stored as an `operator_request`, because the schema has no command kind for
+    /// roots.
     pub(crate) fn push_root(&mut self, place: Place, why: &RootRefusal) {
         self.push(place, "operator_request", why.as_str(), Some(&why.to_string()), Subject::default());
     }

@@ -1,5 +1,5 @@
-//! What can go wrong between the program and its database: one enum per operation, its variants by what the
-//! caller does next.
+//! Database errors. There is one enum per operation, and its variants distinguish what the caller should do
+//! next.
 
 use sqlx::{migrate::MigrateError, postgres::PgDatabaseError};
 use std::time::Duration;
@@ -8,96 +8,98 @@ use crate::trouble::classify;
 use quorate_knowledge::StoreTrouble;
 use quorate_types::{Digest, Epoch, Height, ReplicaIndex};
 
-/// A statement that did not succeed.
+/// The error returned when a SQL statement fails.
 #[derive(Debug, thiserror::Error)]
 pub enum StatementError {
-    /// The database is away, overloaded, restarting or out of space: try again later.
+    /// The database is down, overloaded, restarting or out of space. Retry later.
     #[error("Postgres cannot serve table {table} now")]
     Unavailable {
-        /// Which table the statement was for.
+        /// The table that the statement accessed.
         table: &'static str,
-        /// What happened.
+        /// The underlying driver error.
         source: sqlx::Error,
     },
-    /// The database understood and refused: trying again does not help.
+    /// The database rejected the statement. Retrying does not help.
     #[error("Postgres refused a statement on table {table}")]
     Refused {
-        /// Which table the statement was for.
+        /// The table that the statement accessed.
         table: &'static str,
-        /// Why.
+        /// The underlying driver error.
         source: sqlx::Error,
     },
 }
 
-/// Why there is no store.
+/// The reason that the database could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The URL is malformed.
     #[error("the database URL is malformed")]
     Url(#[source] sqlx::Error),
-    /// The URL has a parameter that nobody reads. It is not repeated: a password with a `?` in it looks like one.
+    /// The URL has an unknown parameter. The message omits it, because it may be part of a password that
+    /// contains `?`.
     #[error(
         "the database URL has a parameter that is not known; special characters in a password are written as \
          %XX; known are: {}",
         .0.join(", ")
     )]
     UrlParameter(&'static [&'static str]),
-    /// The database is away: try again later.
+    /// The database is unreachable. Retry later.
     #[error("the database does not answer")]
     Unreachable(#[source] sqlx::Error),
-    /// The database is there and says nothing: try again later.
+    /// The database did not respond in time. Retry later.
     #[error("the database did not answer within {} s", .0.as_secs())]
     TimedOut(Duration),
-    /// The server does not let this user into this database: correct the URL or the server.
+    /// The server denied this user access to the database. Correct the URL or the server's configuration.
     #[error("the database refuses the connection")]
     Refused(#[source] sqlx::Error),
-    /// What refuses stands before the server: correct its settings, or give the server's own address.
+    /// A connection pooler refused the connection. Correct its settings, or connect to the server directly.
     #[error("a connection pooler before the database refuses the connection")]
     Pooler(#[source] sqlx::Error),
-    /// A pooler gives out the server's processes for a transaction each.
+    /// The URL points to a connection pooler in transaction mode.
     #[error(
         "the database's address is that of a connection pooler that hands out transactions, and this replica needs a whole \
          session; set the pooler to sessions (pool_mode = session in PgBouncer), or give the database's own address"
     )]
     TransactionPooler,
-    /// A backup is being written into the database: what is stored now would be in its way.
+    /// A backup is being restored into the database. Writing now would conflict with the restore.
     #[error(
         "the database is being restored: its tables have no keys yet; blocks are stored when it is complete"
     )]
     Restoring,
-    /// The database that this process stored blocks in has no tables any more: a backup may be about to come.
+    /// The database that this process was writing to no longer has any tables. A restore may be about to
+    /// start.
     #[error(
         "the database is empty, and held blocks before: a backup may be restored into it now; without one it is filled from the \
          journal in a while, or at once after a restart"
     )]
     Emptied,
-    /// The server lacks what the store needs.
+    /// The Postgres version is too old.
     #[error("the server is Postgres {version}; at least 14 is needed")]
     TooOld {
         /// The server's version.
         version: String,
     },
-    /// The database cannot hold every text.
+    /// The database's encoding is not UTF-8, so it cannot store all text.
     #[error("the database's encoding is {0}; create it with ENCODING 'UTF8'")]
     Encoding(String),
-    /// The tables are those of a newer program: nothing was changed.
+    /// The schema was created by a newer program. The database was not modified.
     #[error(
         "the database's tables are of version {stored}, and this program knows version {known}; run the newer \
          program that made them, or give this replica an empty database, which is filled from its journal"
     )]
     NewerTables {
-        /// The tables' version.
+        /// The database's schema version.
         stored: i64,
-        /// This program's.
+        /// The newest schema version that this program supports.
         known: i64,
     },
-    /// The tables were made by migrations that are not this program's: nothing was changed.
+    /// The schema was created by migrations that differ from this program's. The database was not modified.
     #[error(
         "the database's tables were made by another build: its migration {0} is not this program's; give this \
          replica an empty database, which is filled from its journal"
     )]
     OtherTables(i64),
-    /// The tables could not be brought to this program's version.
+    /// A schema migration failed.
     #[error("the tables could not be migrated")]
     Migrate(#[source] MigrateError),
     /// The database belongs to another replica, or to a later epoch of this one.
@@ -106,31 +108,31 @@ pub enum ConnectError {
          give this replica a database of its own"
     )]
     WrongReplica {
-        /// The cluster in the database.
+        /// The cluster recorded in the database.
         cluster: Digest,
-        /// The epoch in the database.
+        /// The epoch recorded in the database.
         epoch: Epoch,
-        /// The replica in the database.
+        /// The replica recorded in the database.
         replica: ReplicaIndex,
     },
-    /// Another process writes to the database.
+    /// Another process holds the database's writer lock.
     #[error(
         "the database is in use by {holder}; end that process, or give this replica a database of its own"
     )]
     InUse {
-        /// Who, as far as the server tells.
+        /// A description of the process that holds the lock, as far as the server reports it.
         holder: String,
     },
-    /// A statement failed.
+    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// A row is not what this program writes.
+    /// A row contains a value that this program never writes.
     #[error(transparent)]
     Corrupt(#[from] CorruptRow),
 }
 
 impl ConnectError {
-    /// What is wrong with the database, by name.
+    /// Returns the kind of database failure.
     #[must_use]
     pub fn trouble(&self) -> StoreTrouble {
         match self {
@@ -153,11 +155,11 @@ impl ConnectError {
         }
     }
 
-    /// For `map_err` on the first words with the server.
+    /// Classifies an error that occurred while establishing a connection, for use with `map_err`.
     pub(crate) fn connecting(error: sqlx::Error) -> Self {
         let refusal = error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
         if refusal.is_some_and(|refusal| refusal.routine().is_none()) {
-            // Postgres names the routine that refuses.
+            // Errors from Postgres itself always name a source routine, so this one is from a pooler.
             Self::Pooler(error)
         } else if classify(&error).passes() {
             Self::Unreachable(error)
@@ -167,57 +169,57 @@ impl ConnectError {
     }
 }
 
-/// Why a block was not applied. Nothing of it was stored.
+/// The reason that a block was not applied. No part of the block was stored.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// A statement failed.
+    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// The transaction did not end in time: try again later. It may have been committed; then the next
-    /// attempt says so.
+    /// The transaction timed out. Retry later. If it was committed after all, the retry reports that the
+    /// block is already applied.
     #[error("the database did not answer within {} s", .0.as_secs())]
     TimedOut(Duration),
-    /// Blocks before this one are missing: send them first.
+    /// Earlier blocks are missing and must be applied first.
     #[error("block {got} came where block {expected} is next")]
     OutOfOrder {
-        /// The next height.
+        /// The height of the next block to apply.
         expected: Height,
-        /// The block's.
+        /// The height of the block that was given.
         got: Height,
     },
-    /// The database followed another log: it must not be written to any more.
+    /// The database holds a different log. It must not be written to again.
     #[error("{what} at height {height}: the database has {stored}, the log has {got}")]
     Diverged {
-        /// What differs.
+        /// A description of the item that differs.
         what: &'static str,
-        /// At which height.
+        /// The height at which the database and the log differ.
         height: Height,
         /// The digest in the database.
         stored: Digest,
         /// The digest in the log.
         got: Digest,
     },
-    /// A newer process of this replica has taken the database over. This connection can write no more; the next one is
-    /// refused for as long as that process lives.
+    /// A newer process of this replica has taken over the database. This connection can no longer write, and
+    /// new connections are refused while that process runs.
     #[error("another process of this replica has taken over the database")]
     Superseded,
-    /// A number does not fit its column.
+    /// A number is too large for its column.
     #[error("table {table}, column {column}: {value} does not fit")]
     OutOfRange {
-        /// The table.
+        /// The name of the table.
         table: &'static str,
-        /// The column.
+        /// The name of the column.
         column: &'static str,
-        /// The number.
+        /// The value that is too large.
         value: u64,
     },
-    /// A row is not what this program writes.
+    /// A row contains a value that this program never writes.
     #[error(transparent)]
     Corrupt(#[from] CorruptRow),
 }
 
 impl ApplyError {
-    /// What is wrong with the database, by name.
+    /// Returns the kind of database failure.
     #[must_use]
     pub fn trouble(&self) -> StoreTrouble {
         match self {
@@ -230,33 +232,33 @@ impl ApplyError {
     }
 }
 
-/// Why a certified head was not recorded.
+/// The reason that a certified head was not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordHeadError {
-    /// A statement failed.
+    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// The database did not answer in time.
+    /// The database did not respond in time.
     #[error("the database did not answer within {} s", .0.as_secs())]
     TimedOut(Duration),
-    /// This replica derived another head of that number than a quorum did.
+    /// The head that this replica derived differs from the head with the same number that a quorum certified.
     #[error("the stored head of that number has another digest than the certified one, {certified}")]
     Diverged {
-        /// The certified head's.
+        /// The digest of the certified head.
         certified: Digest,
     },
-    /// A number does not fit its column.
+    /// A number is too large for its column.
     #[error("table heads, column {column}: {value} does not fit")]
     OutOfRange {
-        /// The column.
+        /// The name of the column.
         column: &'static str,
-        /// The number.
+        /// The value that is too large.
         value: u64,
     },
 }
 
 impl RecordHeadError {
-    /// What is wrong with the database, by name; `None` when it answers and only the head is refused.
+    /// Returns the kind of database failure, or `None` if the database works and only this head was rejected.
     #[must_use]
     pub fn trouble(&self) -> Option<StoreTrouble> {
         match self {
@@ -267,33 +269,33 @@ impl RecordHeadError {
     }
 }
 
-/// Why what the database knows of the log could not be read.
+/// The reason that the stored log position could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// A statement failed.
+    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// A row is not what this program writes.
+    /// A row contains a value that this program never writes.
     #[error(transparent)]
     Corrupt(#[from] CorruptRow),
 }
 
-/// A row that this program cannot have written.
+/// The error for a row with a value that this program never writes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("table {table}, row {row}, column {column}: {problem}")]
 pub struct CorruptRow {
-    /// The table.
+    /// The name of the table.
     pub table: &'static str,
     /// The row's key.
     pub row: String,
-    /// The column.
+    /// The name of the column.
     pub column: &'static str,
-    /// What is wrong with it.
+    /// A description of what is wrong with the value.
     pub problem: String,
 }
 
 impl StatementError {
-    /// What is wrong with the database, by name.
+    /// Returns the kind of database failure.
     #[must_use]
     pub fn trouble(&self) -> StoreTrouble {
         match self {
@@ -301,7 +303,7 @@ impl StatementError {
         }
     }
 
-    /// For `map_err` on a statement for this table.
+    /// Returns a closure for `map_err` that classifies the error of a statement on this table.
     pub(crate) fn on(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| {
             if classify(&source).passes() {

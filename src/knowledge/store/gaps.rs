@@ -1,6 +1,7 @@
-//! A database that goes on from a checkpoint: what is needed of the present, and the row that says what is missing.
+//! Advances a database to a checkpoint. It stores the current plans and records the skipped heights as a gap.
 //!
-//! It folds nothing. Invariant: heights that are neither stored nor in a gap are above the applied height.
+//! It replays no blocks. Invariant: every height that is neither stored nor in a gap is above the applied
+//! height.
 
 use sqlx::{Connection as _, PgConnection};
 use std::sync::Arc;
@@ -18,26 +19,27 @@ use quorate_types::{Digest, Height, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::gaps";
 
-/// A checkpoint to go on from.
+/// The checkpoint data from which a database continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreBase {
-    /// Its height.
+    /// The height of the checkpoint.
     pub height: Height,
-    /// The digest of the block at that height.
+    /// The digest of the block at the checkpoint's height.
     pub block: Digest,
-    /// The root of the state after it, which a quorum has signed.
+    /// The root hash of the state at the checkpoint, which a quorum has signed.
     pub state: Digest,
-    /// Agreed time after it.
+    /// The agreed time at the checkpoint.
     pub agreed_time: UnixMillis,
     /// The newest logged plan of each target that has one.
     pub plans: Vec<Arc<Certified<Plan>>>,
 }
 
 impl Writer {
-    /// Goes on from a checkpoint above what is stored, in one transaction: the heights in between stay missing.
+    /// Advances the database to a checkpoint above the applied height, in one transaction. The heights in
+    /// between remain missing.
     ///
     /// # Errors
-    /// As [`Self::apply_all`].
+    /// The same as [`Self::apply_all`].
     #[tracing::instrument(
         target = LOG_TARGET,
         name = "begin at a checkpoint", skip_all, fields(height = %base.height)

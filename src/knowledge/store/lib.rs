@@ -1,11 +1,17 @@
-//! The knowledge base in Postgres: what the fold changed, for dashboards and people.
+//! Writes the changes of the replicated state to Postgres, for dashboards and ad hoc queries.
 //!
-//! It is not the safety record (that is the journal) and the fold never reads it. Invariants: a block's
-//! changes appear in one transaction keyed by its height, exactly once, whoever crashes when, and never before those
-//! of the blocks below it; a database belongs to one replica. `docs/knowledge.md` lists the tables.
+//! Safety depends on the journal, not on this database, and the fold never reads it. `docs/knowledge.md`
+//! lists the tables.
 //!
-//! Text that telemetry or an agent chose never makes a block unstorable: columns for people hold it with
-//! U+0000 replaced, and the exact bytes stand beside them.
+//! Invariants:
+//!
+//! - A block's changes are stored exactly once, in one transaction keyed by its height, even if a process
+//!   crashes.
+//! - They never become visible before the changes of lower blocks.
+//! - A database belongs to one replica.
+//!
+//! Text from telemetry or from an agent can never prevent a block from being stored. Human-readable columns
+//! hold it with U+0000 replaced, and another column holds the exact bytes.
 
 mod applied;
 mod apply;

@@ -1,6 +1,6 @@
-//! Reading back what a replica served before its restart: its newest plans, and what they were derived from.
+//! Loads the newest plans and evidence bundles, so that a replica can serve them again after a restart.
 //!
-//! Invariant: what is read is bounded, however much is stored.
+//! Invariant: the amount read is bounded, regardless of the database's size.
 
 use crate::{
     connect::Writer,
@@ -8,26 +8,28 @@ use crate::{
     retention::in_time,
 };
 
-/// The most plans of all targets together: they are verified while the replica starts.
+/// The maximum number of plans to load across all targets. It is limited because they are verified during
+/// startup.
 const PLANS: i64 = 256;
 
-/// The most bytes of bundles, unless the newest alone is larger. One bundle can have 32 MiB.
+/// The maximum total size of the bundles to load. The newest bundle is always loaded, and can be up to 32
+/// MiB.
 const BUNDLE_BYTES: i64 = 8 * 1024 * 1024;
 
-/// Documents as they were stored, oldest first.
+/// The newest stored plans and evidence bundles as raw bytes, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewestDocuments {
     /// The envelopes of logged plans.
     pub plans: Vec<Vec<u8>>,
-    /// Evidence bundles.
+    /// The encoded evidence bundles.
     pub bundles: Vec<Vec<u8>>,
 }
 
 impl Writer {
-    /// The newest plans, and at most so many of the newest evidence bundles, within 8 MiB.
+    /// Loads the newest plans, and up to `bundles` of the newest evidence bundles within a total of 8 MiB.
     ///
     /// # Errors
-    /// [`ApplyError`] when the server refuses or does not answer.
+    /// Returns an [`ApplyError`] if a query fails or times out.
     pub async fn newest_documents(&mut self, bundles: usize) -> Result<NewestDocuments, ApplyError> {
         in_time(self.read_newest(i64::try_from(bundles).unwrap_or(i64::MAX))).await
     }

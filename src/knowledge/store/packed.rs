@@ -1,6 +1,7 @@
-//! Large windows as arrays; `migrations/additions/0003_packed_windows.sql` has the layout.
+//! Stores large windows compactly as arrays. `migrations/additions/0003_packed_windows.sql` describes the
+//! layout.
 //!
-//! Invariant: the views `all_values` and `all_readings` give back exactly what was packed.
+//! Invariant: the views `all_values` and `all_readings` return exactly the values that were packed.
 
 use sqlx::PgConnection;
 use std::{
@@ -11,11 +12,12 @@ use std::{
 use crate::{error::StatementError, values::ReadingRow};
 use quorate_documents::{finding::Interval, policy::Statistic, reading::Reading};
 
-/// How many series or indicators share a row; the views know it too. So many that two rows fill a page of 8 KB when nothing
-/// can be compressed.
+/// The number of series or indicators per row. The SQL views use the same number. It is chosen so that two
+/// uncompressed rows fill an 8 KB page.
 const PER_ROW: u16 = 470;
 
-/// An array as Postgres reads it from text. Elements come in the order of their places; gaps are nulls.
+/// A builder for a Postgres array literal. Elements must be set in index order, and skipped indexes become
+/// nulls.
 #[derive(Default)]
 struct SparseArray {
     text: String,
@@ -35,7 +37,7 @@ impl SparseArray {
     }
 }
 
-/// The arrays of one row. Only readings have the last three.
+/// The array columns of one packed row. The last three are used only for readings.
 #[derive(Default)]
 struct Arrays {
     billionths: SparseArray,
@@ -61,7 +63,7 @@ fn column<K>(rows: &BTreeMap<K, Arrays>, of: fn(&Arrays) -> &SparseArray) -> Vec
     rows.values().map(|row| of(row).literal()).collect()
 }
 
-/// Stores values by the identifiers of their series.
+/// Stores a window's values in packed rows, indexed by series ID.
 pub(crate) async fn insert_values(
     connection: &mut PgConnection,
     start_ms: i64,
@@ -138,7 +140,8 @@ pub(crate) async fn insert_readings(
     Ok(())
 }
 
-/// Only days with a large window get these partitions.
+/// Creates the table's partition for this day if it is missing. Only days with a large window need these
+/// partitions.
 async fn ensure_day(
     connection: &mut PgConnection,
     table: &'static str,

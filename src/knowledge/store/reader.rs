@@ -1,7 +1,7 @@
 //! Reads plans and evidence bundles that a replica no longer holds in memory.
 //!
-//! It uses a connection of its own, so requests never delay the writer. Invariant: at most one query runs at a time, and no caller
-//! waits longer than [`READ_TIMEOUT`].
+//! It uses a separate connection, so requests never delay the writer. Invariant: at most one query runs at a
+//! time, and no caller waits longer than [`READ_TIMEOUT`].
 
 use sqlx::{ConnectOptions as _, PgConnection};
 use std::{fmt, time::Duration};
@@ -17,10 +17,12 @@ use crate::{
 };
 use quorate_types::{CycleNumber, Digest, TargetId};
 
-/// Clients give a replica 3 s, and must still get the documents that are in memory.
+/// The timeout for one read. Clients wait 3 s for a replica, and must still receive the documents that are in
+/// memory.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long reads fail at once after a timeout. Listing a fleet would otherwise wait for the timeout once per target.
+/// How long reads fail immediately after a timeout. Without this backoff, listing all targets would wait for
+/// the timeout once per target.
 const BACKOFF: Duration = Duration::from_secs(5);
 
 /// A read-only client of a replica's database. It connects on first use.
@@ -35,7 +37,7 @@ struct Session {
     timed_out_at: Option<Instant>,
 }
 
-/// One query. Each returns a single column of bytes.
+/// A query on the archive. Each kind returns a single column of bytes.
 #[derive(Clone, Copy)]
 enum Query<'a> {
     Plans { target: &'a TargetId, before: CycleNumber, limit: usize },

@@ -1,12 +1,13 @@
-//! Days of windows: made ahead of their first row, dropped when they are older than what is kept or the database is over
-//! its budget. Old heads go too, and so do the rows of other tables outside the audit trail.
+//! Data retention. Daily partitions are created in advance, and dropped when they exceed the retention period
+//! or the database is over its size limit. Old heads and old rows of other tables outside the audit trail are
+//! deleted too.
 //!
-//! A day is counted by agreed time, never by a clock, so that a database that is rebuilt from the journal ends
-//! with the same days. Invariant: nobody who reads or writes other days waits: a day is detached concurrently,
-//! and what cannot be had within the session's lock timeout is left for the next time.
+//! Days are counted in agreed time, never by the local clock, so a database rebuilt from the journal ends up
+//! with the same days. Invariant: reads and writes on other days are never blocked. Partitions are detached
+//! concurrently, and any step that exceeds the session's lock timeout is left for the next sweep.
 //!
-//! A day's table that is detached takes no rows and keeps its name from the one that would: it is a leftover of a
-//! sweep whose last step failed, and is dropped however young it is.
+//! A detached partition is left over from a sweep whose last step failed. It accepts no rows, and its name
+//! blocks the creation of a replacement, so it is dropped regardless of its age.
 
 use sqlx::AssertSqlSafe;
 use std::num::NonZeroU32;
@@ -22,31 +23,33 @@ use quorate_types::{Millis, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::knowledge::store::retention";
 
-/// How many days after agreed time's own have their partitions already: one, so that midnight finds them there.
+/// The number of future days whose partitions are created in advance. One day ensures that they exist at
+/// midnight.
 pub const AHEAD_DAYS: u32 = 1;
 
-/// How many tables one sweep drops at most, so that blocks wait for milliseconds, also after a long pause.
+/// The maximum number of tables that one sweep drops. This keeps the delay for blocks to milliseconds, even
+/// after long downtime.
 const TABLES_PER_SWEEP: i64 = 8;
 
-/// The most rows that one sweep deletes from one table, for the same reason.
+/// The maximum number of rows that one sweep deletes from one table, so that blocks are not delayed.
 const ROWS_PER_SWEEP: i64 = 10_000;
 
-/// How many heads one sweep removes at most; each may have 150 KB.
+/// The maximum number of heads that one sweep deletes. Each can be 150 KB.
 const HEADS_PER_SWEEP: i64 = 500;
 
-/// The names of days' tables, with the day as the only capture.
+/// The regular expression for the names of daily partitions. Its only capture group is the date.
 const DAY_TABLES: &str =
     "^(?:merged_windows|window_values|readings|findings|packed_values|packed_readings)_([0-9]{8})$";
 
-/// Days are cut in UTC and have no leap seconds.
+/// The length of a day. Days are in UTC and have no leap seconds.
 const DAY: Millis = Millis::from_secs(86_400);
 
-/// What a sweep did.
+/// The result of a retention sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Swept {
-    /// How many tables were dropped.
+    /// The number of tables dropped.
     pub dropped: u64,
-    /// Whether there may be more to drop at once.
+    /// Whether an immediate further sweep may find more to delete.
     pub has_more: bool,
 }
 
@@ -57,19 +60,22 @@ struct OldTable {
 }
 
 impl Writer {
-    /// Keeps to this budget from now on.
+    /// Sets the storage budget for subsequent writes and sweeps.
     pub const fn set_budget(&mut self, budget: Budget) {
         self.budget = budget;
     }
 
-    /// Makes the partitions of the coming day, drops days that ended at least `keep_days` before the day of `now`, which
-    /// is agreed time, or else the oldest day if the budget asks for it. Deletes old heads, and the refusals, conduct facts,
-    /// advice, window gaps, block headers and series that are older than every remaining window.
+    /// Runs one retention sweep at the agreed time `now`.
+    ///
+    /// It creates the next day's partitions. It drops the days that ended at least `keep_days` before the
+    /// current day, and then the oldest day if the database is over its budget. It also deletes old heads,
+    /// and the refusals, conduct facts, advice, window gaps, block headers and series that are older than
+    /// every remaining window.
     ///
     /// # Errors
-    /// [`ApplyError::Statement`] when the server refused, for one because somebody reads an old day for longer
-    /// than a lock is waited for: the connection is as good as before. [`ApplyError::TimedOut`] when it says
-    /// nothing. What was begun is finished by a later sweep.
+    /// Returns [`ApplyError::Statement`] if the server rejects a statement, for example because a long query
+    /// on an old day causes a lock timeout. The connection remains usable. Returns [`ApplyError::TimedOut`]
+    /// if the server does not respond. A later sweep completes any unfinished work.
     #[tracing::instrument(target = LOG_TARGET, name = "sweep days", skip_all)]
     pub async fn sweep(&mut self, keep_days: NonZeroU32, now: UnixMillis) -> Result<Swept, ApplyError> {
         in_time(self.make_days(now)).await?;
@@ -89,7 +95,7 @@ impl Writer {
         Ok(swept)
     }
 
-    /// The start of the oldest day, if the tables are over their budget. The day of `now` always stays.
+    /// Returns the start of the oldest day if the tables are over budget. It never returns the current day.
     async fn day_over_budget(&mut self, now: UnixMillis) -> Result<Option<UnixMillis>, StatementError> {
         let Some(most) = self.budget.drops_above() else { return Ok(None) };
         let found = sqlx::query!(
@@ -126,7 +132,7 @@ impl Writer {
         Ok(day)
     }
 
-    /// Removes heads that are older than this, or than the newest that fill their budget.
+    /// Deletes heads that are older than `oldest`, and the oldest heads beyond the size limit for heads.
     async fn remove_heads(&mut self, oldest: UnixMillis) -> Result<u64, StatementError> {
         let removed = sqlx::query!(
             "DELETE FROM heads WHERE (shard, epoch, number) IN (
@@ -147,8 +153,9 @@ impl Writer {
         Ok(removed.rows_affected())
     }
 
-    /// Deletes rows of blocks below the oldest window, if that window is of the oldest day: in a younger database nothing is old.
-    /// Returns the largest number of rows deleted from one table.
+    /// Deletes the rows of blocks below the oldest window, but only if that window is in the oldest retained
+    /// day. In a younger database nothing has expired. Returns the largest number of rows deleted from one
+    /// table.
     async fn remove_old_rows(&mut self, oldest_day_ends: UnixMillis) -> Result<i64, StatementError> {
         sqlx::query_scalar!(
             r#"WITH oldest AS (
@@ -185,8 +192,8 @@ impl Writer {
         .map_err(StatementError::on("refusals, conduct_facts, advice, window_gaps or block_headers"))
     }
 
-    /// Deletes series that no remaining window uses, and returns how many. It deletes none while there is a window that an earlier
-    /// program stored, because the series of that window are not marked.
+    /// Deletes series that no remaining window uses, and returns their number. It deletes none while a window
+    /// stored by an older program remains, because that window's series are not marked as used.
     async fn remove_unused_series(&mut self) -> Result<i64, StatementError> {
         let removed = sqlx::query!(
             "DELETE FROM series WHERE id IN (
@@ -202,11 +209,11 @@ impl Writer {
         Ok(removed.rows_affected().cast_signed())
     }
 
-    /// Drops tables that an earlier sweep has detached, or half detached, and no more: blocks may need their days,
-    /// when more days are kept than before or an older backup is caught up.
+    /// Drops only the partitions that an earlier sweep left fully or partly detached. New blocks may need
+    /// those days again if the retention period was increased or an older backup is catching up.
     ///
     /// # Errors
-    /// As [`Self::sweep`].
+    /// The same as [`Self::sweep`].
     pub async fn drop_leftovers(&mut self) -> Result<Swept, ApplyError> {
         self.drop_before(UnixMillis::ZERO).await
     }
@@ -235,7 +242,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The oldest tables of the days before the day of a time, and leftovers of any day.
+    /// Returns the oldest partitions for days before the day that contains `day`, and leftover detached
+    /// partitions of any day.
     async fn tables_to_drop(&mut self, day: UnixMillis) -> Result<Vec<OldTable>, StatementError> {
         sqlx::query_as!(
             OldTable,
@@ -264,11 +272,12 @@ impl Writer {
             let how = if is_pending { "FINALIZE" } else { "CONCURRENTLY" };
             in_time(self.run(format!("ALTER TABLE {parent} DETACH PARTITION {name} {how}"))).await?;
         }
-        // Nobody finds the table through its parent any more.
+        // The table is detached, so queries on the parent table no longer use it.
         in_time(self.run(format!("DROP TABLE {name}"))).await
     }
 
-    /// Runs a statement whose names were read from the catalogue by a strict pattern.
+    /// Runs a dynamically built statement. Its identifiers must come from the system catalog and match a
+    /// strict pattern.
     async fn run(&mut self, statement: String) -> Result<(), StatementError> {
         sqlx::raw_sql(AssertSqlSafe(statement))
             .execute(&mut self.connection)

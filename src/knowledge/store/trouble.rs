@@ -9,7 +9,7 @@ pub(crate) fn classify(error: &sqlx::Error) -> StoreTrouble {
     if is_connection_failure(error) { StoreTrouble::Unreachable } else { StoreTrouble::Faulty }
 }
 
-/// By SQLSTATE: its class, or the whole code where that says more.
+/// Classifies an error by its SQLSTATE class, or by the full code where that is more specific.
 fn classify_code(code: &str) -> StoreTrouble {
     match code {
         "55P03" => StoreTrouble::Locked,
@@ -24,7 +24,7 @@ fn classify_code(code: &str) -> StoreTrouble {
             "40" => StoreTrouble::Locked,
             "53" => StoreTrouble::Overloaded,
             "57" => StoreTrouble::NotWriting,
-            // The server's own input or output failed.
+            // An I/O error on the server.
             "58" => StoreTrouble::NotWriting,
             "28" => StoreTrouble::Refused,
             _ => StoreTrouble::Faulty,

@@ -1,5 +1,5 @@
-//! Between the model's values and columns. Writing never fails for what outsiders chose; reading names the
-//! row and the column of what this program cannot have written.
+//! Converts between Rust values and column values. Writing never fails because of untrusted input. Reading
+//! reports the row and column of any invalid value.
 
 use std::fmt::Display;
 
@@ -12,11 +12,11 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
-/// The last millisecond of the year 9999. A later time, which only a broken or lying clock has, is stored as
-/// this one: it must not make the block unstorable.
+/// The last millisecond of the year 9999. Later times come only from a broken or malicious clock, and are
+/// clamped to this value so that the block can still be stored.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
-/// Where in the log and in agreed time a change stands.
+/// The position of a change in the log and in agreed time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) height: i64,
@@ -25,27 +25,28 @@ pub(crate) struct Place {
     pub(crate) window: Millis,
 }
 
-/// A point in time as a timestamp's milliseconds.
+/// Converts a time to Unix milliseconds for a timestamp column, clamped to the year 9999.
 pub(crate) fn time_ms(time: UnixMillis) -> i64 {
     column_i64(time.as_millis().min(LATEST_MS))
 }
 
-/// A claimed number, cut to what a column holds.
+/// Converts an untrusted number for a `bigint` column, saturating at the maximum.
 pub(crate) fn column_i64(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// A counter of the log, which must be stored exactly.
+/// Converts a log counter for a `bigint` column. It fails on overflow, because counters must be stored
+/// exactly.
 pub(crate) fn counter(table: &'static str, column: &'static str, value: u64) -> Result<i64, ApplyError> {
     i64::try_from(value).map_err(|_| ApplyError::OutOfRange { table, column, value })
 }
 
-/// Text for people: U+0000, which Postgres cannot hold, becomes U+FFFD.
+/// Converts text for a human-readable column. U+0000, which Postgres cannot store, is replaced with U+FFFD.
 pub(crate) fn text(text: &str) -> String {
     text.replace('\0', "\u{fffd}")
 }
 
-/// Attributes as a JSON object's text, for people.
+/// Serializes attributes as a human-readable JSON object.
 pub(crate) fn attributes_json(attributes: &Attributes) -> String {
     let object: serde_json::Map<String, serde_json::Value> = attributes
         .iter()
@@ -61,12 +62,12 @@ pub(crate) fn attributes_json(attributes: &Attributes) -> String {
     serde_json::Value::Object(object).to_string()
 }
 
-/// A target's state as a JSON object's text.
+/// Serializes a target's state as a JSON object.
 pub(crate) fn state_json(state: &DesiredState) -> String {
     serde_json::to_string(state).expect("integers and strings are valid JSON")
 }
 
-/// Intervals as three columns of decimal text, which Postgres turns into exact numbers.
+/// Intervals as three columns of decimal strings, which Postgres converts to exact numbers.
 #[derive(Default)]
 pub(crate) struct IntervalColumns {
     pub(crate) low: Vec<Option<String>>,
@@ -82,7 +83,7 @@ impl IntervalColumns {
     }
 }
 
-/// A reading by its columns.
+/// The column values of one reading.
 pub(crate) struct ReadingRow<'a> {
     pub(crate) kind: &'static str,
     pub(crate) value: Option<&'a Interval>,
@@ -104,7 +105,7 @@ impl<'a> ReadingRow<'a> {
     }
 }
 
-/// A row that is being read.
+/// A decoder for the columns of one row. Its errors name the table and the row.
 pub(crate) struct Row {
     table: &'static str,
     key: String,

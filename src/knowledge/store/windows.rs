@@ -1,4 +1,4 @@
-//! Rows of closed windows: the window itself, its readings, its series' values; gaps; findings.
+//! Stores closed windows with their readings and series values, as well as window gaps and findings.
 
 use sqlx::PgConnection;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,17 +17,20 @@ use quorate_documents::{
 use quorate_knowledge::log::change::ClosedWindow;
 use quorate_types::{CycleNumber, Digest, WindowIndex};
 
-/// A report may carry 10,000 series. A statement holds its rows several times, as columns and as what is sent, and the
-/// connection keeps room for the largest one.
+/// The maximum number of rows per statement. A report can have 10,000 series. A statement holds several
+/// copies of its rows in memory, and the connection keeps a buffer as large as the largest statement.
 const ROWS_PER_STATEMENT: usize = 2_000;
 
-/// Beyond so many values a window's are packed, where that is allowed. As rows, these take 2 GB a day in windows of 10 s.
+/// The number of values above which a window's values are packed, if packing is allowed. As plain rows, this
+/// many take 2 GB a day with 10 s windows.
 const MOST_VALUE_ROWS: usize = 2_000;
 
-/// The same for its readings: 0.4 GB a day.
+/// The number of readings above which a window's readings are packed, if packing is allowed. As plain rows,
+/// this many take 0.4 GB a day.
 const MOST_READING_ROWS: usize = 512;
 
-/// Stores a closed window with its readings and values, and its day's partitions when it is the day's first.
+/// Stores a closed window with its readings and values. Creates the day's partitions if they do not exist
+/// yet.
 pub(crate) async fn insert_window(
     connection: &mut PgConnection,
     place: Place,
@@ -135,7 +138,8 @@ async fn insert_values(
     });
     let mut values: Vec<_> = values.collect();
     if may_pack && values.len() > MOST_VALUE_ROWS {
-        // One value of each statistic stays a row: dashboards list the statistics by `window_values`.
+        // Keep one value of each statistic as a plain row, because dashboards list the statistics from
+        // `window_values`.
         let mut listed = BTreeSet::new();
         let others = values.extract_if(.., |(_, statistic, _)| !listed.insert(*statistic)).collect();
         packed::insert_values(connection, start_ms, others).await?;
@@ -177,8 +181,10 @@ async fn insert_value_rows(
     Ok(())
 }
 
-/// The identifiers of these series, in their order; those that no window has had yet are added. Names are long and nearly always
-/// known, so only digests are sent to ask. Each series is marked as used on the window's day, which writes its row once a day.
+/// Returns the IDs of these series in the same order, and inserts any that are new.
+///
+/// The lookup sends only digests, because names are long and nearly always stored already. Each series is
+/// marked as used on the window's day, so its row is updated at most once a day.
 async fn series_ids(
     connection: &mut PgConnection,
     start_ms: i64,
@@ -254,7 +260,7 @@ struct SeriesColumns {
     resource: Vec<String>,
 }
 
-/// Stores a range of windows that nobody reported.
+/// Stores a range of windows for which there were no reports.
 pub(crate) async fn insert_gap(
     connection: &mut PgConnection,
     place: Place,
@@ -275,13 +281,13 @@ pub(crate) async fn insert_gap(
     Ok(())
 }
 
-/// A claim as a JSON object's text.
+/// Serializes a claim as a JSON object.
 fn claim_json(claim: &Claim) -> String {
     let claim = Claim { series: text(&claim.series), ..claim.clone() };
     serde_json::to_string(&claim).expect("strings and integers are valid JSON")
 }
 
-/// A block's findings, gathered for one statement.
+/// The findings of one block, batched into one SQL statement.
 #[derive(Default)]
 pub(crate) struct Findings {
     ordinal: Vec<i32>,
@@ -320,7 +326,7 @@ impl Findings {
         if self.ordinal.is_empty() {
             return Ok(());
         }
-        // A finding may be about a day that none of the block's windows is of.
+        // A finding may refer to a day that has no window in this block, so its partition may not exist yet.
         sqlx::query!(
             "SELECT ensure_day_partition('findings', day)
              FROM (SELECT DISTINCT date_trunc('day', from_unix_ms(ms), 'UTC') AS day

@@ -1,53 +1,65 @@
-//! Merging: how the reports of several replicas on one window become one value with an interval.
+//! Merges the reports of several replicas for one window into one value with an interval.
 //!
-//! It is pure arithmetic over counted reports; which reports count, and when a window closes, is the
-//! fold's business. Invariant: while at most f of the counted reports are wrong, a merged median lies
-//! between the smallest and the largest honest value.
+//! This module is pure arithmetic. The fold decides which reports are counted and when a window closes.
+//! Invariant: if at most f of the counted reports are wrong, a merged median lies between the smallest and
+//! the largest honest value.
 //!
-//! n is the committee's size and f its fault bound; m reports count; k of them have samples.
+//! Below, n is the committee size and f its fault bound. m is the number of counted reports, and k of those
+//! have samples.
 //!
-//! - **MERGE-1** A report whose replica may have missed samples of any source does not count; every other logged report does. A
-//!   counted report without a series (or without a statistic of it) counts as the reading "no samples".
-//! - **MERGE-2** If trimming f reports from either end would leave none (m <= 2f), nothing can be said.
-//! - **MERGE-3** If more than half of the counted reports have no samples, the merged reading is "no samples".
-//!   A majority of more than 2f reports includes an honest one.
-//! - **MERGE-4** Otherwise the k values are sorted, and f are trimmed from either end. If none is left, or if
-//!   exactly half of the reports have no samples, nothing can be said.
-//! - **MERGE-5** The median is the middle of what MERGE-4 leaves: of two middle values the lower one, because it is a
-//!   value that a replica signed, while their mean may be one that nobody saw. With k > 2f values of which
-//!   at most f are wrong, there is an honest value at or below it and another at or above it.
-//! - **MERGE-6** The interval trims only `max(0, f - (n - m))` from either end of the k values: a missing
-//!   reporter is a fault already spent. It contains the median. While wrong and missing reports together
-//!   are at most f, it lies inside the honest range; with a missing honest reporter it may be wider, and
-//!   then a finding that must hold for the whole of it does not appear, or appears as disputed.
-//! - **MERGE-7** Statistics and combinations are computed within each report, from its own series, and only the
+//! - **MERGE-1** A report is not counted if its replica may have missed samples from any source. Every other
+//!   logged report is counted. A counted report that lacks a series, or a statistic of it, contributes the
+//!   reading "no samples".
+//! - **MERGE-2** If trimming f reports from each end would leave none (m <= 2f), the result is unknown.
+//! - **MERGE-3** If more than half of the counted reports have no samples, the merged reading is "no
+//!   samples". A majority of more than 2f reports includes an honest one.
+//! - **MERGE-4** Otherwise the k values are sorted, and f are trimmed from each end. If none remains, or if
+//!   exactly half of the reports have no samples, the result is unknown.
+//! - **MERGE-5** The median is the middle of the values that MERGE-4 leaves. Of two middle values it is the
+//!   lower one, because a replica signed that value, whereas no replica may have observed their mean. With k >
+//!   2f values of which at most f are wrong, there is an honest value at or below the median and another at
+//!   or above it.
+//! - **MERGE-6** The interval trims only `max(0, f - (n - m))` values from each end of the k values, because
+//!   each missing report uses up one tolerated fault. The interval contains the median. If at most f reports
+//!   are wrong or missing in total, it lies inside the honest range. If an honest report is missing, it may
+//!   be wider. A finding that must hold for the whole interval then does not appear, or appears as disputed.
+//! - **MERGE-7** Statistics and combinations are computed within each report from its own series. Only the
 //!   results are merged.
-//! - **MERGE-8** Where a condition compares several series, what each report says of them is kept together: the
-//!   intervals of each by itself may meet where no honest report is (ANA-X6).
-//! - **MERGE-9** A report that names the sources of which it may have missed samples (rules 2) counts for all others:
-//!   for a series, and for an indicator of one source, where it missed nothing of that source; for an indicator of
-//!   whatever source, where it missed nothing. When it missed samples of sources that the policies do not name, and
-//!   other policies are in force by now, it counts for nothing.
-//! - **MERGE-10** A selector names a series whose attributes read like its own (rules 2): some clients post a status as a number,
-//!   others as a text, and nobody sees the difference. Under rules 1 they must be of one type, too.
-//! - **MERGE-11** A report that did not hear of a source (rules 2) counts for a series of it where it has samples. Where it has none, it
-//!   does not count: the source may have posted what did not arrive.
-//! - **MERGE-12** A report that names a selection (rules 2) has only its series. It counts for an indicator whose selector has been in
-//!   every selection since that one, and where it lacks a series, only if such a selector names it: otherwise a new policy would read
-//!   silence from everybody. One that names none of the last eight selections counts for nothing. A conservation check and an agent's
-//!   claim are judged only where enough reports count for each of their selectors.
-//! - **MERGE-13** A report is *outlying* when its value of an indicator lies outside the merged interval by more than a tenth of that
-//!   interval's magnitude, or when it has a value where a majority has none, or none where a majority has.
-//! - **MERGE-14** Under rules 3, a value from a report that may lack samples of its source is a bound: the upper end is open, or the
-//!   lower end if the series are combined by their minimum. So is the value of a series whose counter only set its baseline.
-//!   MERGE-4 to MERGE-6 then apply to the lower ends, the medians and the upper ends separately.
+//! - **MERGE-8** If a condition compares several series, each report's values for them are kept together.
+//!   Separately merged intervals could overlap at a point that no honest report has (ANA-X6).
+//! - **MERGE-9** A report that lists the sources from which it may have missed samples (rules 2) is counted
+//!   for all other sources. It is counted for a series, or for an indicator of one source, if it missed
+//!   nothing from that source. It is counted for an indicator without a source only if it missed nothing at
+//!   all. It is not counted for anything if it missed samples from sources that the policies do not name, and
+//!   the policies have changed since.
+//! - **MERGE-10** A selector matches attributes by their text form (rules 2), because some clients send a
+//!   status as a number and others as a string, and both look the same. Under rules 1 the types must match
+//!   too.
+//! - **MERGE-11** A report that marks a source as possibly incomplete (`Unheard`, rules 2) is counted for the
+//!   series of that source for which it has samples. It is not counted for the others, because the source may
+//!   have sent samples that did not arrive.
+//! - **MERGE-12** A report that names a selection (rules 2) contains only the series of that selection. It is
+//!   counted for an indicator whose selector has been in every selection since that one. If it lacks a
+//!   series, it is counted for that series only if such a selector matches it. Otherwise a new policy would
+//!   read "no samples" from every replica. A report that names none of the last eight selections is not
+//!   counted for anything. A conservation check or an agent's claim is evaluated only if enough reports are
+//!   counted for each of its selectors.
+//! - **MERGE-13** A report is *outlying* if its value for an indicator is outside the merged interval by more
+//!   than a tenth of that interval's magnitude. It is also outlying if it has a value and a majority has
+//!   none, or the reverse.
+//! - **MERGE-14** Under rules 3, a value from a report that may lack samples of its source is a bound: the
+//!   upper end is open, or the lower end if the series are combined by their minimum. The same applies to a
+//!   series whose counter has only set its baseline. MERGE-4 to MERGE-6 then apply to the lower ends, the
+//!   medians and the upper ends separately.
 //! - **MERGE-15** Under rules 3, a quantile is the range of its bucket, narrowed by the minimum and maximum.
-//! - **MERGE-16** Under rules 3, a report is not outlying for an indicator if it has a series of it that at most half of the reports
-//!   have, or nothing at all of its source. Nobody can tell that from a source that posts to only some replicas.
-//! - **MERGE-17** Under rules 3, a report that has samples for an indicator also counts the series that it awaits. A gauge that is not
-//!   due counts with its last value. An overdue gauge may or may not count, so the value is a range. The same holds for a counter's last
-//!   increase, where one window's value is compared with a threshold. Until the replica has seen a whole round of exports, the value is
-//!   a bound as in MERGE-14.
+//! - **MERGE-16** Under rules 3, a report is not outlying for an indicator if it has a matching series that
+//!   at most half of the reports have, or has nothing at all from the indicator's source. Both cases are
+//!   indistinguishable from a source that sends to only some replicas.
+//! - **MERGE-17** Under rules 3, a report that has samples for an indicator also includes its *awaited*
+//!   series: those that are still active but did not export in this window. A gauge that is not yet due
+//!   contributes its last value. An overdue gauge may or may not contribute, so the value is a range. The
+//!   same holds for a counter's last increase, if one window's value is compared with a threshold. Until the
+//!   replica has received a full round of exports, the value is a bound as in MERGE-14.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -69,56 +81,59 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, Quantity, SourceId};
 
-/// What the counted reports together say of one number.
+/// The result of merging one value across the counted reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// A value with its interval.
+    /// The merged value with its interval.
     Value(Interval),
-    /// A majority had no samples.
+    /// A majority of the reports had no samples.
     NoSamples,
-    /// Too few reports, or no agreement on whether there are samples.
+    /// There are too few reports, or they disagree on whether there are samples.
     Unknown,
 }
 
-/// A distinct summary and how many of the counted reports carry it, having missed the same.
+/// A group of counted reports that have the same summary and missed the same sources.
 ///
-/// Reports of replicas that saw the same samples are byte-identical, so that a window usually has one.
+/// Replicas that received the same samples produce byte-identical summaries, so a window usually has one
+/// group.
 #[derive(Clone, Copy, Debug)]
 pub struct Weighted<'a> {
-    /// What was seen.
+    /// The summary that the reports share.
     pub summary: &'a WindowSummary,
-    /// By how many replicas.
+    /// The number of reports in the group.
     pub reports: usize,
-    /// What they may have missed.
+    /// The sources from which the reports may have missed samples.
     pub missed: &'a Missed,
-    /// By which selection they were made, unless they have all series of the one in force.
+    /// The earlier selection that the reports were built with, or `None` if they cover all series of the
+    /// current selection.
     pub earlier: Option<EarlierSelection<'a>>,
 }
 
-/// What the counted reports say of several indicators, each report by itself (MERGE-8).
+/// The unmerged values of several indicators in each counted report (MERGE-8).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ByReport {
-    /// The values in the order of the indicators, without one where there are no samples, and how many reports say just so.
+    /// For each group of identical reports, the value of each indicator in order (`None` if it has no
+    /// samples), and the number of reports in the group.
     pub reports: Vec<(Vec<Option<Quantity>>, usize)>,
-    /// As many as include an honest one.
+    /// The number of reports that is certain to include an honest one, f + 1.
     pub one_honest: usize,
 }
 
-/// The counted reports of one window (rule MERGE-1 has been applied by the caller).
+/// The counted reports of one window. The caller has already applied rule MERGE-1.
 #[derive(Clone, Debug)]
 pub struct CountedReports<'a> {
     rules: Rules,
     size: CommitteeSize,
     counted: usize,
     distinct: Vec<Weighted<'a>>,
-    /// One for each of them.
+    /// One index for each entry of `distinct`.
     indexed: Vec<IndexedReport<'a>>,
-    /// The sources that the genesis and its policies name: all others are the unnamed ones.
+    /// The sources that the genesis and its policies name. All other sources count as unnamed.
     named: BTreeSet<&'a SourceId>,
 }
 
 impl<'a> CountedReports<'a> {
-    /// The reports that count, each distinct summary once.
+    /// Indexes the counted reports. `distinct` has one entry for each group of identical reports.
     #[must_use]
     pub fn new(
         rules: Rules,
@@ -138,7 +153,8 @@ impl<'a> CountedReports<'a> {
         Self { rules, size, counted, indexed, distinct, named }
     }
 
-    /// MERGE-9: whether reports that missed this count for a source, or for whatever source.
+    /// Returns whether a report with these missed sources is counted for `source`, or for all sources if it
+    /// is `None` (MERGE-9).
     fn counts(&self, missed: &Missed, source: Option<&SourceId>) -> bool {
         match (missed, source) {
             (Missed::Nothing, _) => true,
@@ -150,19 +166,20 @@ impl<'a> CountedReports<'a> {
         }
     }
 
-    /// MERGE-9 and MERGE-12.
+    /// Returns whether a group of reports is counted for a selector (MERGE-9 and MERGE-12).
     fn counts_for(&self, weighted: &Weighted<'_>, selector: &Selector) -> bool {
         self.counts(weighted.missed, selector.source.as_ref())
             && weighted.earlier.is_none_or(|earlier| earlier.has_selector(selector))
     }
 
-    /// An indicator's value over all reports that count for it.
+    /// Merges an indicator's value across all reports that are counted for it.
     #[must_use]
     pub fn indicator(&self, indicator: &Indicator) -> Merged {
         self.read(indicator, Rises::InWindow)
     }
 
-    /// Like [`Self::indicator`], with a choice of how counters count.
+    /// Merges an indicator's value like [`Self::indicator`]. `rises` selects which counter increases are
+    /// included.
     pub(crate) fn read(&self, indicator: &Indicator, rises: Rises) -> Merged {
         let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
         let reports = self.distinct.iter().zip(&self.indexed);
@@ -178,14 +195,15 @@ impl<'a> CountedReports<'a> {
         self.merge(&mut values, silent)
     }
 
-    /// MERGE-17: returns whether enough reports await series of a selector.
+    /// Returns whether enough reports have awaited series that match the selector (MERGE-17).
     pub(crate) fn awaits(&self, selector: &Selector) -> bool {
         let awaiting =
             self.distinct.iter().zip(&self.indexed).filter(|(_, indexed)| indexed.awaits(selector));
         says_something(self.size, awaiting.map(|(weighted, _)| weighted.reports).sum())
     }
 
-    /// MERGE-2: whether these reports say something wherever those do, of the window and of each indicator.
+    /// Returns whether these reports are enough to merge (MERGE-2) wherever `all` is, both for the window and
+    /// for each indicator.
     pub fn says_as_much_as<'i>(
         &self,
         all: &Self,
@@ -200,7 +218,7 @@ impl<'a> CountedReports<'a> {
         says_something(self.size, counted.map(|weighted| weighted.reports).sum())
     }
 
-    /// MERGE-13.
+    /// Returns the groups of reports that are outlying for any of these indicators (MERGE-13).
     pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<Weighted<'a>> {
         let mut outlying = BTreeSet::new();
         for indicator in indicators {
@@ -222,7 +240,8 @@ impl<'a> CountedReports<'a> {
         outlying.into_iter().map(|place| self.distinct[place]).collect()
     }
 
-    /// MERGE-16.
+    /// Returns whether uneven telemetry could explain a report's deviation, in which case it is not outlying
+    /// (MERGE-16).
     fn is_excused(&self, weighted: &Weighted<'_>, indexed: &IndexedReport<'_>, selector: &Selector) -> bool {
         let is_rare = |key: &SeriesKey, counts: fn(&SeriesSummary) -> bool| {
             let holders =
@@ -238,13 +257,15 @@ impl<'a> CountedReports<'a> {
         self.rules.excuses_uneven_telemetry() && (has_rare_series || !has_source())
     }
 
-    /// MERGE-8. Nothing when all reports are equal, as they are where all replicas saw the same samples.
+    /// Returns each report's values for these indicators (MERGE-8). Returns `None` if all reports are
+    /// identical, as they are when all replicas received the same samples.
     #[must_use]
     pub fn by_report(&self, indicators: &[&Indicator]) -> Option<ByReport> {
         if self.distinct.len() < 2 {
             return None;
         }
-        // Of series for which too few reports count nothing new is known, so nobody's own value is asked for.
+        // A selector with too few counted reports has no new merged value, so it must not exclude any report
+        // here.
         let mut selectors: Vec<_> = indicators.iter().map(|indicator| &indicator.selector).collect();
         selectors.retain(|selector| self.has_enough_for(selector));
         let reports = (self.distinct.iter().zip(&self.indexed))
@@ -259,7 +280,8 @@ impl<'a> CountedReports<'a> {
         Some(ByReport { reports, one_honest: self.size.one_honest() })
     }
 
-    /// Every series, each statistic merged by itself; those without a merged value are left out.
+    /// Merges each statistic of every series separately. Statistics and series without a merged value are
+    /// omitted.
     #[must_use]
     pub fn all_series(&self) -> BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>> {
         if self.says_nothing() {
@@ -317,7 +339,8 @@ impl<'a> CountedReports<'a> {
         !says_something(self.size, self.counted)
     }
 
-    /// Merges the values of those counted reports that have one; so many others say that there are no samples.
+    /// Merges the values of the counted reports that have samples. `silent` is the number of counted reports
+    /// without samples.
     fn merge(&self, values: &mut [Interval], silent: usize) -> Merged {
         let (faults, counted) = (self.size.faults(), values.len() + silent);
         if !says_something(self.size, counted) {
@@ -345,13 +368,14 @@ impl<'a> CountedReports<'a> {
     }
 }
 
-/// Rule MERGE-2: whether so many counted reports say something.
+/// Returns whether `counted` reports are enough to produce a merged result (MERGE-2).
 #[must_use]
 pub const fn says_something(size: CommitteeSize, counted: usize) -> bool {
     counted >= size.honest_majority()
 }
 
-/// MERGE-13. Replicas that missed a sample differ a little, and then two of four always lie outside.
+/// Returns whether a value is outside the merged interval by more than the tolerance of MERGE-13. Without a
+/// tolerance, small differences from missed samples would always make two of four replicas outlying.
 fn is_far_from(merged: Interval, value: Interval) -> bool {
     let (low, high) =
         if merged.is_open() { (merged.median, merged.median) } else { (merged.low, merged.high) };
@@ -367,7 +391,7 @@ pub fn has_source<V>(series: &BTreeMap<SeriesKey, V>, source: &SourceId) -> bool
     series.range(first..).next().is_some_and(|(key, _)| key.source == *source)
 }
 
-/// One distinct summary's series, in order, as far as they are not merged yet.
+/// A cursor over the series of one summary that have not been merged yet, in key order.
 struct Cursor<'a, 'r> {
     series: Peekable<btree_map::Iter<'a, SeriesKey, SeriesSummary>>,
     weighted: &'a Weighted<'a>,

@@ -1,4 +1,5 @@
-//! Agreed telemetry: which series reports carry, how reports merge into a window, and the snapshot that decisions read.
+//! Agreed telemetry: which series are reported, how reports are merged into a window, and the snapshot on
+//! which decisions are based.
 
 pub mod merge;
 pub(crate) mod report;

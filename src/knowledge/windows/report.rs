@@ -1,4 +1,5 @@
-//! The values of indicators within one report (rules MERGE-7, MERGE-14, MERGE-15 and MERGE-17). It compares no reports.
+//! Computes indicator values within a single report (rules MERGE-7, MERGE-14, MERGE-15 and MERGE-17). It does
+//! not compare reports.
 
 use std::{
     cell::RefCell,
@@ -14,14 +15,15 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, SourceId};
 
-/// From so many series on, an indicator's value is cached: all instances of a policy may read one sum over the whole fleet.
+/// The number of series at which an indicator's value is cached. All instances of a policy may read the same
+/// sum over all targets.
 const MANY_SERIES: usize = 16;
 
-/// The series that one report awaits.
+/// The series of one report that are still active but did not export in this window.
 #[derive(Clone, Debug)]
 pub(crate) struct AwaitedSeries<'a> {
     series: SeriesLookup<'a, SeriesSummary>,
-    /// The sources of each metric of which it may not have seen every series yet.
+    /// For each metric, the sources from which the replica may not have received every series yet.
     unseen: BTreeMap<&'a str, BTreeSet<&'a SourceId>>,
 }
 
@@ -46,24 +48,26 @@ impl<'a> AwaitedSeries<'a> {
                 .any(|summary| *summary == SeriesSummary::Awaited(Awaited::Unseen))
     }
 
-    /// Returns whether the window's samples may be only a part of the series that a selector names.
+    /// Returns whether the selector matches an awaited or unseen series, so that the window's samples may be
+    /// incomplete.
     pub(crate) fn includes(&self, selector: &Selector) -> bool {
         self.may_have_unseen(selector) || self.series.selected(selector).next().is_some()
     }
 }
 
-/// Which rises of counters a value is about.
+/// Selects which counter increases a value includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rises {
-    /// Those exported in the window, so that adding windows up counts each once.
+    /// The increases exported in the window, so that a sum over windows counts each once.
     InWindow,
-    /// The same, but only a bound while a series may be unseen. A rate from part of a round of exports would be too low.
+    /// Like `InWindow`, but the value is only a bound while a series may be unseen. A rate from an incomplete
+    /// round of exports would be too low.
     Rate,
-    /// Those of each counter's newest export, so that one value covers all workers.
+    /// The increase in each counter's newest export, so that one value covers all workers.
     Newest,
 }
 
-/// One distinct report, indexed for indicators.
+/// One distinct report, indexed for evaluating indicators.
 #[derive(Clone, Debug)]
 pub(super) struct IndexedReport<'a> {
     rules: Rules,
@@ -85,22 +89,22 @@ impl<'a> IndexedReport<'a> {
         }
     }
 
-    /// Returns whether the replica lost nothing of this source, or of any source if none is given.
+    /// Returns whether the replica lost no samples from this source, or from any source if none is given.
     pub(super) fn is_complete(&self, source: Option<&SourceId>) -> bool {
         !self.unheard.includes(source)
     }
 
-    /// Returns whether it awaits series of a selector.
+    /// Returns whether the selector matches any awaited series.
     pub(super) fn awaits(&self, selector: &Selector) -> bool {
         self.awaited.includes(selector)
     }
 
-    /// Returns the series that a selector names.
+    /// Returns the keys of the series that match the selector.
     pub(super) fn keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
         self.series.entries(selector).map(|(key, _)| key)
     }
 
-    /// Returns the awaited series that a selector names.
+    /// Returns the keys of the awaited series that match the selector.
     pub(super) fn awaited_keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
         self.awaited.series.entries(selector).map(|(key, _)| key)
     }
@@ -144,7 +148,8 @@ impl<'a> IndexedReport<'a> {
     }
 }
 
-/// MERGE-17: returns the range from the value without the doubtful series to the value with them.
+/// Returns a range that covers the value both without and with the awaited series that may no longer apply
+/// (MERGE-17).
 fn with_awaited<'a>(
     rules: Rules,
     indicator: &Indicator,
@@ -159,11 +164,11 @@ fn with_awaited<'a>(
     Some(Interval { low: without.low.min(with.low), median, high: without.high.max(with.high) })
 }
 
-/// MERGE-14: opens the end towards which missing samples can move a value.
+/// Turns a value into a bound by opening the end towards which missing samples could move it (MERGE-14).
 fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
     match (indicator.combine, indicator.statistic) {
         (Combine::Sum | Combine::Max, _) => value.or_more(),
-        // A missing series may be smaller, and one that is present may have risen further.
+        // A missing series may be smaller, and a series that is present may have increased further.
         (Combine::Min, Statistic::Increase) => Interval { low: Quantity::ZERO, ..value.or_more() },
         // A hazard gauge that is present may be too low as well.
         (Combine::Min, _) if indicator.selector.name.starts_with("lineage.") => {
@@ -173,7 +178,7 @@ fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
     }
 }
 
-/// Returns an indicator's value over its series.
+/// Computes an indicator's statistic and combines it across the selected series.
 fn combined<'a>(
     rules: Rules,
     indicator: &Indicator,
@@ -245,7 +250,8 @@ pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesS
     Some(Interval::point(value))
 }
 
-/// MERGE-15.
+/// Returns a histogram's quantile: the range of its bucket under rules 3 (MERGE-15), and a single value under
+/// older rules.
 fn quantile(rules: Rules, statistic: Statistic, buckets: &Buckets, count: u64) -> Option<Interval> {
     let thousandths = statistic.quantile()?;
     if rules.quantiles_are_intervals() {

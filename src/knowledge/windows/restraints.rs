@@ -1,36 +1,37 @@
-//! What people and agents have done that holds planning back (rules 3). It is part of a snapshot.
+//! Conditions caused by people and agents that block planning (rules 3). They are part of a snapshot.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{TargetId, UnixMillis};
 
-/// How many plans something else may undo before the target gets no more.
+/// The number of plans that outside changes may undo before the target receives no more plans.
 pub const MAX_RESETS: u32 = 3;
 
-/// All that holds planning back, beside limits and stops.
+/// The conditions that block planning, other than limits and stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Restraints {
-    /// The targets that have any.
+    /// The restraints of each target that has any.
     pub targets: BTreeMap<TargetId, TargetRestraints>,
-    /// The templates that have stopped, by name (FOLD-S9).
+    /// The halted policy templates, by name (FOLD-S9).
     pub halts: BTreeMap<String, Halt>,
-    /// The policies whose count reaches their threshold only with events that were already answered (FOLD-S6).
+    /// The policies whose count reaches the threshold only if it includes events that a plan or manual change
+    /// has already addressed (FOLD-S6).
     pub answered: BTreeSet<String>,
 }
 
-/// What holds planning back at one target.
+/// The conditions that block planning for one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetRestraints {
-    /// When something other than a plan last changed it (FOLD-S3).
+    /// The time at which something other than a plan last changed the target (FOLD-S3).
     pub changed_by_hand: Option<UnixMillis>,
-    /// Whether it is paused, and not by a plan (FOLD-S4).
+    /// Whether the target was paused by something other than a plan (FOLD-S4).
     pub is_paused_by_hand: bool,
-    /// How many recent plans something else has undone (FOLD-S5).
+    /// The number of recent plans that outside changes have undone (FOLD-S5).
     pub resets: u32,
-    /// How many plans in a row were not applied (FOLD-S8).
+    /// The number of consecutive plans that were not applied (FOLD-S8).
     pub unapplied: u32,
-    /// Until when it gets no plan because of them.
+    /// The end of the backoff after unapplied plans. The target receives no plan until then.
     pub backoff_until: Option<UnixMillis>,
 }
 
@@ -42,11 +43,12 @@ impl TargetRestraints {
     }
 }
 
-/// Why a template has stopped.
+/// The time and cause of a policy template's halt.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Halt {
-    /// When it stopped, in agreed time.
+    /// The agreed time at which the template was halted.
     pub since: UnixMillis,
-    /// Some of the targets on which its plans were judged worse or were undone. A resume of any of them ends the halt.
+    /// Some of the targets on which the template's plans made things worse or were undone. Resuming any of
+    /// them ends the halt.
     pub targets: Vec<TargetId>,
 }

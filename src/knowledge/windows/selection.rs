@@ -1,8 +1,9 @@
-//! Which selector names which series, without trying each on each: from a selector to its series ([`SeriesLookup`]), and from a
-//! series to the selectors of all policies and targets ([`SeriesSelection`]).
+//! Indexes that match selectors with series without comparing every pair. [`SeriesLookup`] finds the series
+//! for a selector, and [`SeriesSelection`] finds the policy and target selectors for a series.
 //!
-//! Both file their entries under *terms*, hashes of what a series must have. A term only finds candidates and [`selects`] decides.
-//! Invariant: the answers, and their order, are those of trying everything, whatever the hash function is.
+//! Both are inverted indexes keyed by *terms*, which are hashes of the properties that a series must have. A
+//! term only yields candidates, and [`selects`] makes the final decision. Invariant: the results and their
+//! order equal those of a linear scan, for any hash function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +18,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, SourceId};
 
-/// Whether a selector names this series (MERGE-10).
+/// Returns whether the selector matches this series (MERGE-10).
 #[must_use]
 pub fn selects(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
     let is = |found: &AttributeValue, value| {
@@ -33,7 +34,7 @@ pub fn selects(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
             .all(|(name, value)| has(&key.attributes, name, value) || has(&key.resource, name, value))
 }
 
-/// Series with something known of each, found by selectors.
+/// An index of series, each with an associated value, that can be searched by selector.
 #[derive(Clone, Debug)]
 pub struct SeriesLookup<'a, V> {
     rules: Rules,
@@ -42,7 +43,7 @@ pub struct SeriesLookup<'a, V> {
 }
 
 impl<'a, V> SeriesLookup<'a, V> {
-    /// Indexes these series.
+    /// Builds an index of these series.
     #[must_use]
     pub fn new(rules: Rules, series: impl IntoIterator<Item = (&'a SeriesKey, &'a V)>) -> Self {
         let series: Vec<_> = series.into_iter().collect();
@@ -53,12 +54,12 @@ impl<'a, V> SeriesLookup<'a, V> {
         Self { rules, index: Index::new(filed.collect()), series }
     }
 
-    /// What is known of the series that a selector names, in the order in which they were given.
+    /// Returns the values of the series that match the selector, in insertion order.
     pub fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a V> + Clone {
         self.entries(selector).map(|(_, known)| known)
     }
 
-    /// Like [`Self::selected`], with each series' key.
+    /// Returns the matching series like [`Self::selected`], together with their keys.
     pub(crate) fn entries(
         &self,
         selector: &Selector,
@@ -69,25 +70,26 @@ impl<'a, V> SeriesLookup<'a, V> {
     }
 }
 
-/// What reports carry from rules 2 on: the series that policies and targets name, and heartbeats.
+/// The set of series that reports include since rules 2: those that policies and targets select, and
+/// heartbeats.
 #[derive(Debug)]
 pub struct SeriesSelection {
-    /// Sorted, each once.
+    /// The selectors, sorted and deduplicated.
     selectors: Vec<Selector>,
-    /// Each selector under the one of its terms that the fewest others have.
+    /// The index of the selectors. Each is stored under its least common term.
     index: Index,
     digest: Digest,
 }
 
 impl SeriesSelection {
-    /// That of the policies and targets in force.
+    /// Builds the selection for the current policies and targets.
     #[must_use]
     pub fn of(genesis: &Genesis) -> Self {
         let read = genesis.policies.iter().flat_map(Policy::selectors);
         Self::new(read.chain(genesis.targets.iter().flat_map(|target| &target.seen)))
     }
 
-    /// That of these selectors, in whatever order.
+    /// Builds a selection from these selectors. Their order does not matter.
     #[must_use]
     pub fn new<'a>(selectors: impl IntoIterator<Item = &'a Selector>) -> Self {
         let selectors: Vec<Selector> = BTreeSet::from_iter(selectors).into_iter().cloned().collect();
@@ -99,31 +101,32 @@ impl SeriesSelection {
         Self { index: Index::new(rarest.collect()), digest: Digest::of_value(&selectors), selectors }
     }
 
-    /// By which a report names it.
+    /// Returns the digest by which reports refer to this selection.
     #[must_use]
     pub const fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Its selectors, sorted.
+    /// Returns the selectors, sorted.
     #[must_use]
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
-    /// Whether reports carry this series.
+    /// Returns whether reports include this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
         self.has_by(key, |_| true)
     }
 
-    /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it is false for other heartbeats.
+    /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it returns `false` for a
+    /// heartbeat that no selector matches.
     #[must_use]
     pub fn names(&self, key: &SeriesKey) -> bool {
         self.names_by(key, |_| true)
     }
 
-    /// Returns whether a policy or target reads a metric of this source, with whatever attributes.
+    /// Returns whether a policy or target reads this metric from this source, ignoring attributes.
     #[must_use]
     pub fn names_metric(&self, source: &SourceId, name: &str) -> bool {
         self.has_selector_of(Some(source), name) || self.names_metric_of_any_source(name)
@@ -141,7 +144,7 @@ impl SeriesSelection {
         self.selectors.binary_search_by(order).is_ok()
     }
 
-    /// Like [`Self::has`], if only some selectors count, by their indexes.
+    /// Checks a series like [`Self::has`], using only the selectors whose index passes `counts`.
     fn has_by(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         is_heartbeat(key) || self.names_by(key, counts)
     }
@@ -154,38 +157,39 @@ impl SeriesSelection {
     }
 }
 
-/// What an earlier selection has of the one in force (MERGE-12).
+/// The part of the current selection that an earlier selection also covered (MERGE-12).
 #[derive(Clone, Copy, Debug)]
 pub struct EarlierSelection<'a> {
     pub(crate) in_force: &'a SeriesSelection,
-    /// For each selector in force, how many selections in a row had it before.
+    /// For each current selector, the number of consecutive earlier selections that contained it.
     pub(crate) ages: &'a [u8],
-    /// How many selections ago it was in force.
+    /// The number of selection changes since the earlier selection was current.
     pub(crate) age: u8,
 }
 
 impl EarlierSelection<'_> {
-    /// Whether it has this selector, and so all of its series.
+    /// Returns whether the earlier selection contained this selector, and therefore all of its series.
     #[must_use]
     pub fn has_selector(&self, selector: &Selector) -> bool {
         self.in_force.selectors.binary_search(selector).is_ok_and(|place| self.ages[place] >= self.age)
     }
 
-    /// Whether it is known to have this series.
+    /// Returns whether the earlier selection is known to have included this series.
     #[must_use]
     pub fn has(&self, key: &SeriesKey) -> bool {
         self.in_force.has_by(key, |place| self.ages[place] >= self.age)
     }
 }
 
-/// An engine's own sign of life: by it the knowledge base tells whether the engine ran, whatever policies read. One with attributes
-/// may be one of thousands.
+/// Returns whether the series is an engine's heartbeat. Heartbeats are always reported, so that the knowledge
+/// base shows whether the engine was running. Series with attributes are excluded, because there may be
+/// thousands of them.
 #[must_use]
 pub fn is_heartbeat(key: &SeriesKey) -> bool {
     key.attributes.is_empty() && key.name.ends_with("heartbeat")
 }
 
-/// Places by terms, sorted.
+/// An inverted index, stored as sorted pairs of term and entry index.
 #[derive(Clone, Debug)]
 struct Index(Vec<(u64, usize)>);
 
@@ -203,7 +207,7 @@ impl Index {
     }
 }
 
-/// A series has every term of a selector that names it.
+/// Returns the terms of a series. They include every term of any selector that matches the series.
 fn terms_of(key: &SeriesKey) -> impl Iterator<Item = u64> {
     terms(&key.name, Some(&key.source), key.attributes.iter().chain(&key.resource))
 }
@@ -218,7 +222,7 @@ fn terms<'a>(
     attributes: impl Iterator<Item = (&'a String, &'a AttributeValue)>,
 ) -> impl Iterator<Item = u64> {
     let metric = hash(metric);
-    // MERGE-10: by what they read like.
+    // Values are hashed by their text form (MERGE-10).
     let attributes = attributes.map(move |(name, value)| match value {
         AttributeValue::Text(text) | AttributeValue::Other(text) => hash((metric, name, text)),
         AttributeValue::Bool(_) | AttributeValue::Integer(_) => hash((metric, name, value.to_string())),

@@ -1,5 +1,5 @@
-//! The snapshot: everything that one control cycle may read. It is immutable, and its digest is the
-//! evidence that a plan names.
+//! The snapshot: all state that one control cycle may read. It is immutable, and a plan references its digest
+//! as evidence.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeMap;
@@ -15,183 +15,191 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
-/// How a window closed.
+/// Whether a window closed with a quorum of reports.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, IntoStaticStr,
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum Finality {
-    /// All replicas' reports were logged, or a quorum's and the settle time had passed.
+    /// Reports from all replicas were logged, or reports from a quorum were logged and the settle time
+    /// passed.
     Confirmed,
-    /// The deadline passed without a quorum.
+    /// The deadline passed without a quorum of reports.
     Unconfirmed,
 }
 
 impl Finality {
-    /// Its name in the store and as a label.
+    /// Returns the name used in Postgres and as a metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// An indicator's value in a confirmed window with samples.
+/// An indicator's value in a confirmed window that had samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Seen {
-    /// The window.
+    /// The window in which the value was observed.
     pub window: WindowIndex,
-    /// The value.
+    /// The merged value.
     pub value: Interval,
 }
 
-/// A logged plan, as limits remember it.
+/// A summary of a recently logged plan, kept to enforce limits.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct RecentPlan {
-    /// When it was logged.
+    /// The agreed time at which the plan was logged.
     pub at: UnixMillis,
-    /// By which policy.
+    /// The name of the policy that produced the plan.
     pub policy: String,
-    /// From which state.
+    /// The target's state before the plan.
     pub from: DesiredState,
-    /// To which state.
+    /// The state that the plan requests.
     pub to: DesiredState,
-    /// Why.
+    /// The reason for the plan.
     pub reason: Reason,
-    /// Whether a receipt has said that it is in force.
+    /// Whether a receipt has confirmed that the plan is applied.
     pub applied: bool,
 }
 
-/// A target's newest logged plan, once it was judged to have made things worse.
+/// A target's newest logged plan, after it was evaluated as having made things worse.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct FailedPlan {
-    /// SHA-256 of the policy that made it.
+    /// The SHA-256 digest of the policy that produced the plan.
     pub policy: Digest,
-    /// The state that it made.
+    /// The state that the plan set.
     pub made: DesiredState,
-    /// The state that it carries as the way back.
+    /// The plan's rollback state.
     pub back: DesiredState,
 }
 
-/// A target's newest plan, applied and not judged yet.
+/// A target's newest plan, while it is applied and its effect has not been evaluated yet.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Judging {
-    /// The policy that made it.
+    /// The name of the policy that produced the plan.
     pub policy: String,
-    /// It is judged after the first window that ends then or later.
+    /// The evaluation deadline. The plan is evaluated after the first window that ends at or after this time.
     pub by: UnixMillis,
 }
 
-/// A target's series say otherwise than its agent, and have done so for longer than they may (FOLD-D3).
+/// A mismatch between a target's metrics and the state that its agent reported, which has lasted longer than
+/// allowed (FOLD-D3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Contradiction {
-    /// SHA-256 of the body of the receipt that tells the target's state.
+    /// The SHA-256 digest of the body of the receipt that reported the target's state.
     pub receipt: Digest,
-    /// What the series add up to.
+    /// The sum of the target's series.
     pub seen: Interval,
-    /// Since when, in agreed time.
+    /// The agreed time at which the mismatch started.
     pub since: UnixMillis,
 }
 
-/// What became of one policy's plans for a target, those that took something back left out (FOLD-E4).
+/// The outcomes of one policy's plans for one target, excluding rollback plans (FOLD-E4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TrackRecord {
-    /// After how many the symptom was gone.
+    /// The number of plans after which the symptom ended.
     pub better: u32,
-    /// After how many it was as bad as before, or worse.
+    /// The number of plans after which the symptom was as bad as before, or worse.
     pub worse: u32,
-    /// Of how many nothing could be told.
+    /// The number of plans whose effect was inconclusive.
     pub inconclusive: u32,
-    /// How many of the newest that could be told made it worse, without one that made it better.
+    /// The number of plans with a worse outcome since the last plan with a better one. Inconclusive plans are
+    /// ignored.
     pub failures_in_a_row: u32,
-    /// Of a notice: since when the symptom lasted that people were last told of (FOLD-A5).
+    /// For a notice target, the start time of the symptom for which a notification was last sent (FOLD-A5).
     pub told: Option<UnixMillis>,
 }
 
-/// A policy's newest advice for a target, until it is scored.
+/// A policy's newest advice for a target, kept until it is scored.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct StandingAdvice {
-    /// The control cycle in which it was given.
+    /// The control cycle in which the advice was given.
     pub seq: CycleNumber,
-    /// SHA-256 of its body.
+    /// The SHA-256 digest of the advice's body.
     pub digest: Digest,
-    /// It is scored after the first window that ends then or later.
+    /// The scoring deadline. The advice is scored after the first window that ends at or after this time.
     pub by: UnixMillis,
-    /// From which state.
+    /// The target's state when the advice was given.
     pub from: DesiredState,
-    /// To which state.
+    /// The advised state.
     pub to: DesiredState,
-    /// The target's newest logged plan then.
+    /// The digest of the target's newest logged plan when the advice was given.
     pub newest_plan: Digest,
-    /// The newest values of the policy's indicator then, oldest first.
+    /// The most recent values of the policy's indicator when the advice was given, oldest first.
     pub seen: Vec<Seen>,
 }
 
-/// What became of one policy's advice for a target (FOLD-E7 and FOLD-E8).
+/// The outcomes of one policy's advice for one target (FOLD-E7 and FOLD-E8).
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct AdviceRecord {
-    /// The newest, until it is scored.
+    /// The newest advice, if it has not been scored yet.
     pub standing: Option<StandingAdvice>,
-    /// After how many the symptom ended by itself.
+    /// The number of times that the symptom ended without intervention after the advice.
     pub needless: u32,
-    /// After how many it was as bad as before, or worse.
+    /// The number of times that the symptom was as bad as before, or worse, after the advice.
     pub regretted: u32,
-    /// Of how many nothing can be told.
+    /// The number of times that the outcome was inconclusive.
     pub unknown: u32,
 }
 
-/// What is known of a target.
+/// The replicated state of one target.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetState {
-    /// The state it was last seen or declared in: by the newest receipt or observation, otherwise by the genesis.
+    /// The target's last known state, from the newest receipt or observation, or otherwise as declared in the
+    /// genesis.
     pub state: DesiredState,
-    /// Digest of its newest logged plan's body; zeros when it has none.
+    /// The digest of the body of the target's newest logged plan, or zeros if there is none.
     pub newest_plan: Digest,
-    /// The newest logged plan's sequence number; zero when it has none.
+    /// The sequence number of the target's newest logged plan, or zero if there is none.
     pub newest_seq: CycleNumber,
-    /// Its plans that were logged in the last hour of agreed time, oldest first.
+    /// The target's plans that were logged in the last hour of agreed time, oldest first.
     pub recent_plans: Vec<RecentPlan>,
-    /// Its newest logged plan, while it is applied and waits to be judged by whether its symptom ends.
+    /// The target's newest logged plan, if it is applied and its effect on the symptom has not been evaluated
+    /// yet.
     pub judging: Option<Judging>,
-    /// While the target is changing (rule FOLD-P6): when its newest logged plan must have helped.
+    /// The verification deadline of the newest logged plan, while the target counts as changing (rule
+    /// FOLD-P6).
     pub changing_until: Option<UnixMillis>,
-    /// Its newest logged plan, if that made things worse and nothing was done about it yet.
+    /// The target's newest logged plan, if it made things worse and has not been dealt with yet.
     pub failed: Option<FailedPlan>,
-    /// What became of the plans by each policy, by its name.
+    /// The outcomes of each policy's plans, keyed by policy name.
     pub records: BTreeMap<String, TrackRecord>,
-    /// What became of the advice of each policy in shadow, by its name.
+    /// The outcomes of each shadow-mode policy's advice, keyed by policy name.
     pub advice: BTreeMap<String, AdviceRecord>,
-    /// What contradicts [`Self::state`], while something does.
+    /// The ongoing mismatch between the target's metrics and [`Self::state`], if there is one.
     pub contradiction: Option<Contradiction>,
 }
 
-/// Everything that one control cycle may read.
+/// All state that one control cycle may read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot<'a> {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster: Digest,
-    /// The epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// The cycle's number.
+    /// The number of the control cycle.
     pub cycle: CycleNumber,
-    /// Agreed time.
+    /// The current agreed time.
     pub now: UnixMillis,
-    /// The window that was finalised.
+    /// The window that has just closed.
     pub window: WindowIndex,
-    /// How it closed.
+    /// Whether the window closed with a quorum of reports.
     pub finality: Finality,
-    /// The replicas whose reports on it were logged by then, and what each of them may have missed (MERGE-1 and MERGE-9).
+    /// The replicas whose reports were logged before the window closed, and the sources from which each may
+    /// have missed samples (MERGE-1 and MERGE-9).
     pub reporters: Vec<(ReplicaIndex, Missed)>,
-    /// One reading for each of the genesis' indicators, in their order: those of the policies come first.
+    /// One reading for each indicator in the genesis, in order. The policies' indicators come first.
     pub readings: Vec<Reading>,
-    /// What is known of each target.
+    /// The state of each target.
     pub targets: BTreeMap<TargetId, TargetState>,
-    /// The targets that are stopped, and by which operators: nothing is planned for them.
+    /// The stopped targets, with the operators who stopped them. No plans are made for these targets.
     pub stopped: BTreeMap<TargetId, Vec<String>>,
-    /// The targets whose newest plan waits for operators' approvals, and until when.
+    /// The targets whose newest plan is awaiting approval, with the approval deadline.
     pub awaiting: BTreeMap<TargetId, UnixMillis>,
-    /// Parameters, targets' limits and policies.
+    /// The current parameters, target limits and policies.
     pub genesis: &'a Genesis,
-    /// What people and agents have done that holds planning back. Empty and not encoded before rules 3.
+    /// The conditions caused by people and agents that block planning. Before rules 3 this is empty and is
+    /// not encoded.
     pub restraints: Restraints,
 }
 

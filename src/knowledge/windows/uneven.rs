@@ -1,40 +1,43 @@
-//! Finds replicas that receive less or more telemetry than the others (rule MERGE-16). The result is shown in the status and decides nothing.
+//! Finds replicas that receive less or more telemetry than the others (rule MERGE-16). The result is shown in
+//! the status and affects no decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_documents::observation::{SeriesKey, WindowSummary};
 use quorate_types::{CommitteeSize, ReplicaIndex, SourceId};
 
-/// The most sources that are listed for one replica and difference. A faulty replica can invent thousands.
+/// The maximum number of sources listed per replica and kind of difference. A faulty replica can invent
+/// thousands.
 const MAX_SOURCES: usize = 16;
 
-/// How one replica's telemetry of a source differs from the others'.
+/// How one replica's telemetry from a source differs from that of the other replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Difference {
-    /// It has nothing of a source that more than f replicas report.
+    /// The replica has nothing from a source that more than f replicas report.
     Missing,
-    /// It reports a series that at most f replicas have. The source posts only to them, or they invent it.
+    /// The replica reports a series that at most f replicas have. Either the source sends only to those
+    /// replicas, or they invented the series.
     Extra,
 }
 
-/// A replica whose report of a source differs from the others'.
+/// A replica whose telemetry from one source differs from that of the other replicas.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Uneven {
-    /// The replica.
+    /// The replica whose report differs.
     pub replica: ReplicaIndex,
-    /// How its report differs.
+    /// How the replica's report differs.
     pub difference: Difference,
-    /// The source concerned.
+    /// The source whose telemetry differs.
     pub source: SourceId,
 }
 
-/// Compares the reports of one window. Only the series for which `is_read` holds count.
+/// Compares the reports of one window. It considers only the series for which `is_read` returns `true`.
 pub(crate) fn compare(
     reports: &[(ReplicaIndex, &WindowSummary)],
     is_read: impl Fn(&SeriesKey) -> bool,
     size: CommitteeSize,
 ) -> Vec<Uneven> {
-    // Equal reports share one summary.
+    // Identical reports share one allocation, so comparing pointers is enough.
     if reports.iter().all(|(_, summary)| std::ptr::eq(*summary, reports[0].1)) {
         return Vec::new();
     }

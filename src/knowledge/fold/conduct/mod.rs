@@ -1,81 +1,113 @@
-//! Conduct in the replicated state: from what replicas say of each other, and from evidence, to patterns, standing, responses and the
-//! threat level. It exists from rules 2 on.
+//! Tracks the conduct of replicas in the replicated state. It derives patterns, standing, responses and the
+//! threat level from evidence and from the statements that replicas sign about each other. It requires rules
+//! 2 or later.
 //!
-//! It verifies no evidence and merges no report. Invariant: whatever f replicas sign, an honest one keeps a standing of at least 60, the
-//! same timer as all others, and the weight of its reports.
+//! Evidence is verified and reports are merged elsewhere. Invariant: regardless of what f replicas sign, an
+//! honest replica keeps a standing of at least 60, the same view timeout as all others, and the weight of its
+//! reports.
 //!
-//! Conduct is *judged* whenever a window closes. A replica is *suspect* while it shows a pattern or its quarantine has time left.
+//! Conduct is *evaluated* whenever a window closes. A replica is *suspect* while it shows a pattern or its
+//! quarantine has time left.
 //!
 //! # Statements
 //!
-//! - **COND-S1** Before its report, a replica signs its totals of the epoch: one statement a window, durable before it leaves. A missing one
-//!   means that nothing has changed.
-//! - **COND-S2** A statement whose signature or digest is wrong, that is not newer than its signer's newest, or whose window is more
-//!   than three windows from agreed time, is refused. It counts against nobody, because anybody could have submitted it.
-//! - **COND-S3** Two different ones on a window are evidence. One whose totals are oversized, malformed or lower than before counts against
-//!   its signer, and says nothing of others.
-//! - **COND-S4** What totals have risen by is *recent*, and loses a quarter with each judgement. An observer is *fresh* for three judgements.
-//! - **COND-S5** An observer *does not hear* a peer of which its last two statements counted no message, though they did of another. It
-//!   testifies to nothing else of that peer.
+//! - **COND-S1** Before its report, a replica signs its counter totals for the epoch. It signs one statement
+//!   per window and makes it durable before sending it. A missing statement means that the totals are
+//!   unchanged.
+//! - **COND-S2** A statement is refused if its signature or digest is wrong, if it is not newer than its
+//!   signer's newest statement, or if its window is more than three windows from agreed time. A refused
+//!   statement counts against no replica, because anyone could have submitted it.
+//! - **COND-S3** Two different statements by one replica on the same window are evidence. A statement whose
+//!   totals are oversized, malformed or lower than before counts against its signer, and its counts for other
+//!   replicas are ignored.
+//! - **COND-S4** Increases in the totals are added to the *recent* counts, which decay by 25% at each
+//!   evaluation. An observer is *fresh* for three evaluations after a statement.
+//! - **COND-S5** A peer is *silent* for an observer if the observer's last two statements counted no message
+//!   from that peer, but did count messages from another peer. The observer's other counts for a silent peer
+//!   are ignored.
 //!
 //! # Patterns
 //!
-//! - **COND-P1** An observer testifies to a pattern when so many recent occasions, and so large a share of them, show it as the
-//!   sensitivity says; half of that keeps a pattern up. Flooding is more than four times the median peer's messages.
-//! - **COND-P2** A pattern needs f + 1 fresh witnesses, or as many more as the settings say, and its figure is the lowest among so many.
-//!   So f liars make none and move no figure beyond what an honest replica saw.
-//! - **COND-P3** A replica that so many do not hear is *selective* if f others do, otherwise *absent*. Then it shows no other pattern.
-//! - **COND-P4** Missing reports, outlying ones (MERGE-13) and false statements need no witness: the log shows them.
-//! - **COND-P5** While fewer than f + 1 observers are fresh, patterns stay as they are and cost nothing.
-//! - **COND-P6** Where two replicas do not hear each other, their votes and proposals count neither for nor against them: each must fetch the
-//!   other's blocks. So whoever is excused stands in the matrix with its bad link.
+//! - **COND-P1** An observer reports a pattern when both the number and the percentage of recent incidents
+//!   reach the thresholds of the sensitivity setting. Half of these thresholds is enough to keep a pattern
+//!   active. Flooding means more than four times as many messages as the median peer.
+//! - **COND-P2** A pattern must be reported by f + 1 fresh observers, or more if the settings require it. Its
+//!   percentage is the highest that this many observers reach. So f lying replicas can neither create a
+//!   pattern nor raise a percentage above what an honest replica observed.
+//! - **COND-P3** A replica that is silent for that many observers is *selective* if f other observers receive
+//!   its messages, and *absent* otherwise. An absent replica shows no other pattern.
+//! - **COND-P4** Missing reports, outlying reports (MERGE-13) and false statements need no observers, because
+//!   the log shows them.
+//! - **COND-P5** While fewer than f + 1 observers are fresh, patterns do not change and cost no standing.
+//! - **COND-P6** If two replicas are silent for each other, their votes and proposals count neither for nor
+//!   against them, because each must fetch the other's blocks. A replica that is exempt in this way appears
+//!   in the reachability matrix with its broken link.
 //!
 //! # Standing
 //!
-//! - **COND-G1** Standing is 100 less what offences and patterns have cost, rounded, and at least 0.
-//! - **COND-G2** An *offence* costs 60. It is the first logged evidence against a replica and all that follows for a quarter of the first
-//!   quarantine, up to four proofs of each kind. What was proven once never counts again.
-//! - **COND-G3** Each window with a pattern costs 1, all patterns together at most 40.
-//! - **COND-G4** A window of *good votes* is one without a pattern in which f + 1 observers saw the replica vote. In 24 hours of them half
-//!   of a loss returns.
-//! - **COND-G5** In the next epoch a key keeps its record. A new key takes over the standing of one that its owner retires, the lowest
-//!   first, and nothing else. Signatures name their epoch, so a retired key's change nothing.
-//! - **COND-G6** Evidence leaves the state and the case when it is older than the retention.
+//! - **COND-G1** Standing is 100 minus the cost of offences and patterns, rounded, and at least 0.
+//! - **COND-G2** An *offence* costs 60. It consists of the first logged evidence against a replica and all
+//!   further evidence within a quarter of the first quarantine's duration, up to four proofs of each kind.
+//!   The same proven act never counts twice.
+//! - **COND-G3** Each window with a pattern costs 1. All patterns together cost at most 40.
+//! - **COND-G4** A window has *good votes* if the replica shows no pattern and f + 1 observers saw it vote.
+//!   In 24 hours of such windows, the replica recovers half of its lost standing.
+//! - **COND-G5** A key keeps its record in the next epoch. A new key inherits only the standing of a key that
+//!   its owner retires, starting with the lowest standing. Signatures name their epoch, so those of a retired
+//!   key have no effect.
+//! - **COND-G6** Evidence is removed from the state and from the case when it is older than the retention
+//!   period.
 //!
 //! # Responses
 //!
-//! - **COND-R1** A replica with a pattern is noted. Once patterns have cost it 20 and one lasts, a quarantine is proposed to operators.
-//! - **COND-R2** The f replicas with the lowest standings below 60 have less influence (CONS-O4).
-//! - **COND-R3** An offence begins a quarantine in the command that logs it, twice as long as the one before. A window of good votes counts
-//!   twice. Of more than f, the f that began first are in force. After 1,024 proofs no more are taken in the epoch; then its quarantine
-//!   does not run out and cannot be lifted.
-//! - **COND-R4** The values of quarantined replicas' reports are not merged, unless that would leave too few (MERGE-2) for the window or for
-//!   an indicator. Their times count, and so do their reports for the closing of a window.
-//! - **COND-R5** Evidence of two kinds, or three quarantines, propose a removal.
-//! - **COND-R6** Less influence and quarantine take effect only while the owners have turned responses on. Every response is a fact either way.
+//! - **COND-R1** A replica with a pattern is noted. Once patterns have cost it 20 and one is still active, a
+//!   quarantine is proposed to operators.
+//! - **COND-R2** Of the replicas with a standing below 60, the f with the lowest standing have less influence
+//!   (CONS-O4).
+//! - **COND-R3** An offence starts a quarantine in the command that logs it. Each quarantine is twice as long
+//!   as the previous one, and a window with good votes counts double towards it. If more than f replicas are
+//!   quarantined, only the f quarantines that started first are enforced. After 1,024 proofs against a
+//!   replica, no more are accepted in the epoch, and its quarantine neither expires nor can be lifted.
+//! - **COND-R4** The values in the reports of quarantined replicas are not merged, unless that would leave
+//!   too few reports (MERGE-2) for the window or for an indicator. Their times still count, and their reports
+//!   still count towards closing a window.
+//! - **COND-R5** Evidence of two kinds, or three quarantines, cause a removal to be proposed.
+//! - **COND-R6** Less influence and quarantine are enforced only while the owners have turned responses on.
+//!   Every response is recorded as a fact either way.
 //!
 //! # Threat
 //!
-//! - **COND-T1** The danger is low without suspects, critical with more than f, high with one that has offended or shows another pattern than
-//!   absence, lag, or missing or late votes; otherwise medium.
-//! - **COND-T2** The level rises when the danger was higher in 3 judgements in a row, to the lowest of these, and at once for an offence.
-//!   It falls after 30, to the highest of these.
-//! - **COND-T3** A root that says `standby` ends no epoch when it is ordered: it waits, behind at most 7 others. It must follow the last of
-//!   them or the root in force, pass FOLD-N6, have the same replicas and rules, and bring another protocol. Any other next root voids those that wait.
-//! - **COND-T4** The first of them ends the epoch, by FOLD-N6, at a judgement whose level recommends its protocol, unless the owners have
-//!   turned that off, a drill runs, or the last such switch was too recent. If FOLD-N6 refuses it, none waits any more. While a replica's
-//!   standing is below 60 or its removal is proposed, the only switch is to the protocol of the level high.
+//! - **COND-T1** The *danger* is the threat level that a single evaluation indicates. It is low if there are
+//!   no suspects, and critical if there are more than f. It is high if a suspect has an offence or shows a
+//!   pattern other than absence, lag, or missing or late votes. Otherwise it is medium.
+//! - **COND-T2** If the danger is above the threat level in 3 consecutive evaluations, the level rises to the
+//!   lowest of these dangers. An offence raises it immediately. If the danger is below the level in 30
+//!   consecutive evaluations, the level falls to the highest of these dangers.
+//! - **COND-T3** A root marked `standby` does not end the epoch when it is ordered. It is queued behind at
+//!   most 7 others. It must succeed the last queued root or, if there is none, the current root. It must also
+//!   pass FOLD-N6, have the same replicas and rules, and name a different protocol. Any other next root
+//!   clears the queue.
+//! - **COND-T4** The first queued root ends the epoch, subject to FOLD-N6, at an evaluation whose threat
+//!   level recommends its protocol. This does not happen if the owners have turned switching off, a drill is
+//!   running, or the last switch was too recent. If FOLD-N6 refuses the root, the queue is cleared. While any
+//!   replica has a standing below 60 or is proposed for removal, the cluster switches only to the protocol
+//!   for threat level high.
 //!
 //! # Motions and drills
 //!
-//! - **COND-M1** A motion is carried once operators of enough owners have signed it alike: as many as sign a root; for a drill, the owners
-//!   of all its replicas; for a drill's end, any one. Each operator stands behind one motion, until its request expires or a root begins that did
-//!   not stand by.
-//! - **COND-M2** A lift ends all responses to a replica and restores its standing. A new offence voids the signatures for one.
-//! - **COND-M3** Operators can order only a quarantine that is proposed.
-//! - **COND-D1** A drill begins only nine judgements after the last, while nobody is suspect and every replica's report was in the newest window.
-//! - **COND-D2** It ends when its time is over, with any evidence, and when another replica shows a pattern or misses a window.
-//! - **COND-D3** During a drill and for three judgements after it, nothing is counted of its replicas or by them. Evidence counts.
+//! - **COND-M1** A motion passes once operators of enough owners have signed the same motion. The default is
+//!   the number of owners that must sign a root. Starting a drill needs the owners of all its replicas, and
+//!   ending one needs any single owner. Each operator supports one motion at a time, until the request
+//!   expires or a root that is not a standby root takes effect.
+//! - **COND-M2** A lift ends all responses to a replica and restores its standing. A new offence discards the
+//!   pending signatures for a lift.
+//! - **COND-M3** Operators can order a quarantine only if one is proposed.
+//! - **COND-D1** A drill can start only if nine evaluations have passed since the last drill, no replica is
+//!   suspect, and every replica reported in the newest window.
+//! - **COND-D2** A drill ends when its duration has elapsed, when any evidence is logged, or when a replica
+//!   outside the drill shows a pattern or misses a window.
+//! - **COND-D3** During a drill and for three evaluations after it, counts about its replicas and from its
+//!   replicas are ignored. Evidence still counts.
 
 mod motions;
 mod overview;
@@ -113,36 +145,39 @@ use quorate_types::{
 
 pub use standby::is_standby;
 
-/// How far from agreed time a statement's window may be: as far as a report's usually may.
+/// The maximum distance, in windows, between a statement's window and agreed time. Reports are normally
+/// within the same distance.
 const NEAR_WINDOWS: u64 = 3;
 
-/// For how many judgements after a drill its replicas are excused: they need time to catch up.
+/// The number of evaluations after a drill during which its replicas stay exempt, so that they can catch up.
 const EXCUSED_JUDGEMENTS: u8 = 3;
 
-/// So many judgements lie between two drills. Otherwise an owner could drill its replica for ever, and no pattern would show.
+/// The minimum number of evaluations between two drills. Without it, an owner could keep a replica in a drill
+/// forever to hide its patterns.
 const JUDGEMENTS_BETWEEN_DRILLS: u8 = 9;
 
-/// What the committee holds of its members.
+/// The agreed conduct state of the committee: each replica's record, the threat level, standby roots, motions
+/// and drills.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Conduct {
     size: CommitteeSize,
     settings: ConductSettings,
-    /// By the observer's place.
+    /// The counts that each replica has reported about its peers, indexed by observer.
     testimonies: Vec<Testimony>,
-    /// By place.
+    /// The conduct record of each replica, indexed by replica.
     records: Vec<ReplicaRecord>,
-    /// Agreed time of the newest judgement.
+    /// The agreed time of the latest evaluation.
     judged: Option<UnixMillis>,
     threat: ThreatGauge,
     standby: StandbyRoots,
     motions: Motions,
-    /// The one that runs, or ran last.
+    /// The running drill, or the most recent one.
     drill: Option<DrillRecord>,
-    /// How many judgements must pass before the next may begin.
+    /// The number of evaluations that must pass before the next drill may start.
     drill_pause: u8,
 }
 
-/// What the log shows of a window that closes.
+/// The replicas that reported on a closing window, and those whose reports were outliers.
 pub(super) struct Attendance {
     pub(super) now: UnixMillis,
     pub(super) window: Millis,
@@ -150,10 +185,10 @@ pub(super) struct Attendance {
     pub(super) outlying: BTreeSet<ReplicaIndex>,
 }
 
-/// Why a statement says nothing of others.
+/// The reason that a conduct statement was not accepted.
 pub(super) enum StatementRefusal {
     Refused(ReportRefusal),
-    /// Its signer has signed another one on the window.
+    /// The signer has already signed a different statement for the same window.
     Contradicts(Box<Evidence>),
 }
 
@@ -173,24 +208,24 @@ impl Conduct {
         }
     }
 
-    /// Whether it can be of a committee of this size.
+    /// Returns whether the per-replica data matches a committee of this size.
     pub(super) fn fits(&self, size: CommitteeSize) -> bool {
         self.size == size && [self.testimonies.len(), self.records.len()] == [size.replicas(); 2]
     }
 
-    /// The settings in force.
+    /// Returns the current conduct settings.
     #[must_use]
     pub const fn settings(&self) -> &ConductSettings {
         &self.settings
     }
 
-    /// The threat level in force.
+    /// Returns the current threat level.
     #[must_use]
     pub const fn threat_level(&self) -> ThreatLevel {
         self.threat.level()
     }
 
-    /// COND-R6: the replicas to which this response applies and takes effect.
+    /// Returns the replicas on which this response is enforced (COND-R6).
     #[must_use]
     pub fn in_force(&self, response: Response) -> BTreeSet<ReplicaIndex> {
         let counts = self.settings.respond || !response.needs_consent();
@@ -200,13 +235,13 @@ impl Conduct {
             .collect()
     }
 
-    /// The drill that runs.
+    /// Returns the running drill, if any.
     #[must_use]
     pub fn drill(&self) -> Option<&DrillRecord> {
         self.drill.as_ref().filter(|drill| drill.end.is_none())
     }
 
-    /// The roots that stand by, in order.
+    /// Returns the queued standby roots, in order.
     pub fn standby(&self) -> impl Iterator<Item = Standby> {
         self.standby.iter()
     }
@@ -215,14 +250,15 @@ impl Conduct {
         self.size.places().zip(&self.records)
     }
 
-    /// COND-D3.
+    /// Returns the replicas that are exempt from evaluation because of a current or recent drill (COND-D3).
     fn excused(&self) -> BTreeSet<ReplicaIndex> {
         let drill =
             self.drill.as_ref().filter(|_| self.drill_pause > JUDGEMENTS_BETWEEN_DRILLS - EXCUSED_JUDGEMENTS);
         drill.map(|record| record.drill.replicas.clone()).unwrap_or_default()
     }
 
-    /// COND-S2 to COND-S5: takes a statement, and gives the links of which it says something new.
+    /// Validates and records a conduct statement (COND-S2 to COND-S5). Returns a fact for each link whose
+    /// status changed.
     pub(super) fn hear(
         &mut self,
         statement: &ConductStatement,
@@ -249,7 +285,7 @@ impl Conduct {
             }
             Some(_) | None => {}
         }
-        // Without a bound, a liar could make facts as fast as commands are ordered.
+        // Without this bound, a faulty replica could produce facts as fast as commands are ordered.
         if now.is_none_or(|now| now.index().abs_diff(signed.header.window.index()) > NEAR_WINDOWS) {
             return Err(StatementRefusal::Refused(ReportRefusal::OutsideOpenWindows)); // COND-S2
         }
@@ -262,12 +298,13 @@ impl Conduct {
         })
     }
 
-    /// COND-G2: whether evidence that claims this would count.
+    /// Checks that evidence with this claim would count against the offender (COND-G2).
     pub(super) fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.admits(claim))
     }
 
-    /// COND-G2, COND-R3: takes logged evidence.
+    /// Records logged evidence against its offender, and updates the responses and the threat level (COND-G2,
+    /// COND-R3).
     pub(super) fn convict(&mut self, evidence: &VerifiedEvidence, now: Option<UnixMillis>) -> Vec<Fact> {
         let (offender, now) = (evidence.offender(), now.unwrap_or_default());
         let mut facts = Vec::from_iter(self.end_drill(DrillEnd::Failure { replica: offender })); // COND-D2
@@ -278,7 +315,7 @@ impl Conduct {
         facts
     }
 
-    /// Judges conduct, because a window has closed.
+    /// Evaluates the conduct of all replicas after a window has closed. Returns the resulting facts.
     pub(super) fn judge(&mut self, attendance: &Attendance) -> Vec<Fact> {
         let (now, excused, mut facts) = (attendance.now, self.excused(), Vec::new());
         let elapsed = self.judged.replace(now).map_or(Millis::ZERO, |before| now.since(before));
@@ -300,7 +337,7 @@ impl Conduct {
         facts
     }
 
-    /// COND-R1 to COND-R5: brings all responses up to date, and tells what has changed.
+    /// Recomputes the responses to every replica, and appends a fact for each change (COND-R1 to COND-R5).
     fn respond(&mut self, facts: &mut Vec<Fact>) {
         let first = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {
             let ranked: BTreeSet<_> =
@@ -321,7 +358,7 @@ impl Conduct {
         self.each().filter(|(_, record)| record.is_suspect())
     }
 
-    /// COND-T1.
+    /// Returns the threat level that the current suspects indicate, before hysteresis is applied (COND-T1).
     fn danger(&self) -> ThreatLevel {
         match self.suspects().count() {
             0 => ThreatLevel::Low,
@@ -337,7 +374,7 @@ impl Conduct {
             .collect()
     }
 
-    /// Whether a motion could be carried as things are.
+    /// Checks that the motion could be applied in the current state.
     pub(super) fn check(
         &self,
         motion: &Motion,
@@ -381,7 +418,7 @@ impl Conduct {
         checked.map_err(OperatorRefusal::Motion)
     }
 
-    /// COND-D1.
+    /// Checks that a drill may start: the drill cooldown has ended and all replicas are healthy (COND-D1).
     fn check_calm(&self) -> Result<(), String> {
         let is_faulty = |(_, record): &(_, &ReplicaRecord)| record.is_suspect() || !record.has_reported;
         match self.each().find(is_faulty) {
@@ -395,7 +432,8 @@ impl Conduct {
         }
     }
 
-    /// COND-M1: takes an operator's signature for a motion that has passed [`Self::check`], and carries it out with the last one.
+    /// Records an operator's signature for a motion that has passed [`Self::check`], and applies the motion
+    /// if it now has enough signatures (COND-M1).
     pub(super) fn second(
         &mut self,
         motion: &Motion,
@@ -413,7 +451,8 @@ impl Conduct {
                 let before = std::mem::replace(&mut self.settings, *settings);
                 facts.push(Fact::Settings { settings: *settings });
                 if before.respond != settings.respond {
-                    // COND-R6: they begin anew, in force or only shown.
+                    // COND-R6: clear these responses, so that they are announced again as enforced or as not
+                    // enforced.
                     self.records
                         .iter_mut()
                         .for_each(|record| record.responses.retain(|it| !it.needs_consent()));
@@ -437,7 +476,8 @@ impl Conduct {
         facts
     }
 
-    /// COND-D2.
+    /// Ends the running drill if it has failed or completed (COND-D2). If no drill is running, counts down
+    /// the drill cooldown.
     fn watch_drill(&mut self, attendance: &Attendance) -> Option<Fact> {
         let Some(DrillRecord { drill, began_ms, .. }) = self.drill() else {
             self.drill_pause = self.drill_pause.saturating_sub(1);
@@ -447,7 +487,7 @@ impl Conduct {
             !drill.replicas.contains(replica)
                 && (record.is_suspect() || !attendance.reported.contains(replica))
         };
-        // Agreed time was up to a window old when the drill began.
+        // Allow one more window, because agreed time was up to one window behind when the drill started.
         let is_over = attendance.now >= began_ms.plus(drill.lasts_ms).plus(attendance.window);
         let failure = self.each().find(has_failed).map(|(replica, _)| DrillEnd::Failure { replica });
         self.end_drill(failure.or(is_over.then_some(DrillEnd::Completed))?)
@@ -458,10 +498,10 @@ impl Conduct {
         Some(Fact::DrillEnded { end })
     }
 
-    /// COND-T3: whether a standby root would be kept.
+    /// Checks that a standby root can be queued (COND-T3).
     ///
     /// # Errors
-    /// [`RootRefusal`] says why not.
+    /// Returns a [`RootRefusal`] with the reason if it cannot.
     pub fn check_standby(
         &self,
         envelope: &[u8],
@@ -472,13 +512,13 @@ impl Conduct {
         self.standby.check(parties, |before| judge_root(envelope, before, founding, operations, now))
     }
 
-    /// COND-T3.
+    /// Adds a checked standby root to the queue (COND-T3).
     pub(super) fn keep_standby(&mut self, root: Standby, envelope: &[u8]) -> Fact {
         self.standby.keep(root, envelope);
         Fact::Standby { root }
     }
 
-    /// COND-T4: the envelope of the root that is to end the epoch now.
+    /// Returns the envelope of the standby root that should end the epoch now, if any (COND-T4).
     pub(super) fn due_standby(&self, now: UnixMillis) -> Option<&[u8]> {
         let has_offender = self
             .records
@@ -491,18 +531,18 @@ impl Conduct {
             .filter(|_| may_switch)
     }
 
-    /// COND-T4: that root has ended the epoch, which the one of this committee follows.
+    /// Records that a standby root has ended the epoch. `next` is the committee of the next epoch (COND-T4).
     pub(super) fn switch(&mut self, next: &Committee, now: UnixMillis) -> Fact {
         self.standby.switched(now);
         self.threat.switched((next.epoch(), next.protocol()), now, self.reasons())
     }
 
-    /// COND-T4: it cannot.
+    /// Clears the queue of standby roots after the first one was refused (COND-T4).
     pub(super) fn void_standby(&mut self) {
         self.standby.void();
     }
 
-    /// COND-G5: what the next epoch begins with.
+    /// Carries the conduct state over to the next epoch (COND-G5).
     pub(super) fn succeed(&mut self, before: Parties<'_>, after: Parties<'_>) {
         let retires = |(place, key): &(ReplicaIndex, &PublicKey)| {
             after.committee.place_of(key).is_none() && before.operators.owner_of(*place).is_some()
@@ -527,7 +567,7 @@ impl Conduct {
         }
         self.end_drill(DrillEnd::EpochEnded);
         self.drill_pause = 0;
-        // The committee may bear fewer faults now.
+        // Recompute the responses, because the new committee may tolerate fewer faults.
         self.respond(&mut Vec::new());
     }
 }

@@ -1,6 +1,7 @@
-//! Who has signed which motion, and whose signatures it still lacks (rule COND-M1).
+//! Collects operators' signatures for motions, and counts the signatures that are still missing (rule
+//! COND-M1).
 //!
-//! It carries nothing out. Invariant: no more signatures wait than there are operators.
+//! The caller applies the motions. Invariant: there is at most one pending signature per operator.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,12 +13,12 @@ use crate::{
 use quorate_documents::root::Operators;
 use quorate_types::{KeyId, UnixMillis};
 
-/// Each operator's motion, and until when its signature counts.
+/// The motion that each operator has signed, with the expiry time of the signature.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Motions(BTreeMap<KeyId, (Motion, UnixMillis)>);
 
 impl Motions {
-    /// Takes a signature; whether the motion is carried with it.
+    /// Records an operator's signature. Returns whether the motion now has enough signatures.
     pub(super) fn sign(
         &mut self,
         motion: &Motion,
@@ -40,7 +41,7 @@ impl Motions {
         self.0.retain(|_, (_, until)| now <= *until);
     }
 
-    /// Those that wait, each once.
+    /// Returns the motions that still need signatures, without duplicates.
     pub(super) fn open(&self, operators: &Operators) -> Vec<OpenMotion> {
         let mut open: Vec<OpenMotion> = Vec::new();
         for (motion, _) in self.0.values() {

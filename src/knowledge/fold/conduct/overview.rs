@@ -1,6 +1,7 @@
-//! Conduct as operators see it: the overview, and each replica's case.
+//! Builds the conduct reports for operators: the overview of all replicas, and the case document for one
+//! replica.
 //!
-//! It changes nothing. Invariant: equal states give equal bytes, so that replicas can sign them alike.
+//! Invariant: equal states produce equal bytes, so all replicas sign the same document.
 
 use std::collections::{BTreeMap, BTreeSet};
 use strum::VariantArray as _;
@@ -15,7 +16,7 @@ use quorate_documents::root::Operators;
 use quorate_types::{Committee, ConductCounter, ReplicaIndex};
 
 impl Conduct {
-    /// All replicas at a glance.
+    /// Returns a summary of the conduct of all replicas.
     #[must_use]
     pub fn overview(&self, committee: &Committee, operators: &Operators) -> Overview {
         Overview {
@@ -32,7 +33,7 @@ impl Conduct {
         }
     }
 
-    /// The case of a replica; `None` for a stranger.
+    /// Returns the case document for a replica, or `None` if the replica is not in the committee.
     #[must_use]
     pub fn case(
         &self,
@@ -76,7 +77,7 @@ impl Conduct {
         })
     }
 
-    /// COND-G6: whether the offender's case still lists this evidence.
+    /// Returns whether the offender's case still lists this evidence (COND-G6).
     pub(in crate::fold) fn retains(&self, proven: &Proven<'_>) -> bool {
         self.records.get(proven.offender.as_usize()).is_some_and(|record| record.lists(proven.proof.digest))
     }

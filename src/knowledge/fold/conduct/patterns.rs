@@ -1,6 +1,6 @@
-//! From testimonies and the log to patterns (rules COND-P1 to COND-P5).
+//! Detects patterns of misbehaviour from the observers' counts and from the log (rules COND-P1 to COND-P5).
 //!
-//! It changes nothing. Invariant: a pattern that rests on testimony has an honest witness.
+//! Invariant: a pattern that is based on observers' counts was reported by at least one honest observer.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -9,16 +9,18 @@ use super::testimony::{ONE, Testimony, faded};
 use crate::conduct::{ConductSettings, NotedPattern, Pattern};
 use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, UnixMillis};
 
-/// Flooding is so many times the median peer's messages: a leader that stays, or a replica that catches up, sends up to twice as many.
+/// A replica is flooding if it sends more than this multiple of the median peer's messages. A long-serving
+/// leader or a replica that is catching up sends up to twice the median.
 const FLOOD_FACTOR: u64 = 4;
 
-/// So many messages beyond that count as one occasion.
+/// The number of messages above the flooding threshold that count as one incident.
 const FLOOD_MESSAGES: u64 = 16;
 
-/// The patterns that last, by kind.
+/// A replica's active patterns, by kind.
 pub(super) type Patterns = BTreeMap<Pattern, NotedPattern>;
 
-/// What the log has recently shown of a replica, in parts of [`ONE`] (rule COND-P4).
+/// Decaying counts of the incidents that the log shows for one replica, in fixed point with unit [`ONE`]
+/// (rule COND-P4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Logged {
     pub(super) windows: u64,
@@ -38,17 +40,20 @@ impl Logged {
     }
 }
 
-/// How many recent occasions show a pattern, in parts of [`ONE`].
+/// The recent incidents of one pattern and the total number of opportunities, in fixed point with unit
+/// [`ONE`].
 #[derive(Clone, Copy)]
 enum Showing {
-    /// Of so many, some of which honest replicas spoil too.
+    /// Incidents and total. Both the count and the percentage must reach a threshold, because honest replicas
+    /// cause some of these incidents too.
     Share(u64, u64),
-    /// Of so many, where the number alone counts.
+    /// Incidents and total. Only the count must reach a threshold.
     Number(u64, u64),
 }
 
 impl Showing {
-    /// COND-P1: its share in percent, if it is enough.
+    /// Returns the incidents as a percentage of the total if they reach the thresholds (COND-P1). The
+    /// thresholds are halved if `lasts` is set, which means that the pattern is already active.
     fn percent(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
         let (least, least_percent) = match sensitivity {
             Sensitivity::Low => (3 * ONE, 75),
@@ -66,16 +71,16 @@ impl Showing {
     }
 }
 
-/// The fresh observers of one judgement.
+/// The observers whose statements are recent enough to count in one evaluation.
 pub(super) struct Jury<'a> {
-    /// Each with the recent messages of its median peer.
+    /// Each fresh observer, its counts, and the recent message count of its median peer.
     fresh: Vec<(ReplicaIndex, &'a Testimony, u64)>,
     size: CommitteeSize,
     settings: &'a ConductSettings,
 }
 
 impl<'a> Jury<'a> {
-    /// `None` while too few are fresh (rule COND-P5).
+    /// Collects the fresh observers. Returns `None` if there are fewer than f + 1 (rule COND-P5).
     pub(super) fn new(
         testimonies: &'a [Testimony],
         size: CommitteeSize,
@@ -87,7 +92,7 @@ impl<'a> Jury<'a> {
         (fresh.len() >= size.one_honest()).then_some(Self { fresh, size, settings })
     }
 
-    /// The patterns that a replica shows now.
+    /// Returns the patterns that a replica currently shows.
     pub(super) fn patterns(
         &self,
         replica: ReplicaIndex,
@@ -99,7 +104,8 @@ impl<'a> Jury<'a> {
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
         let mut said: BTreeMap<Pattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
         let hearers = peers().filter(|(_, testimony, _)| testimony.hears_steadily(replica)).count();
-        // COND-P3: of f faulty replicas it is one itself.
+        // COND-P3: f receivers include an honest one, because the replica itself is one of the f faulty
+        // replicas.
         let unheard = if hearers >= self.size.faults().max(1) { Pattern::Selective } else { Pattern::Absent };
         for (observer, testimony, median) in peers() {
             if testimony.unheard().any(|peer| peer == replica) {
@@ -129,7 +135,7 @@ impl<'a> Jury<'a> {
         found
     }
 
-    /// COND-G4.
+    /// Returns whether f + 1 observers have recently seen the replica vote (COND-G4).
     pub(super) fn has_seen_votes(&self, replica: ReplicaIndex) -> bool {
         let has_seen = |(_, testimony, _): &&(_, &Testimony, _)| {
             let recent = |counter| testimony.recent.get(replica, counter);
@@ -139,7 +145,8 @@ impl<'a> Jury<'a> {
     }
 }
 
-/// Of the peers that the observer hears; of two middle ones the lower, which a flooder is not.
+/// Returns the median of the recent message counts of the peers from which the observer receives messages. Of
+/// two middle values it returns the lower, so that a flooding peer cannot be the median.
 fn median_messages(testimony: &Testimony) -> u64 {
     let messages = testimony.recent.iter().filter(|(_, counter, _)| *counter == ConductCounter::Messages);
     let mut messages: Vec<u64> = messages.map(|(.., recent)| recent).collect();
@@ -147,7 +154,7 @@ fn median_messages(testimony: &Testimony) -> u64 {
     messages.get(messages.len().saturating_sub(1) / 2).copied().unwrap_or(0)
 }
 
-/// COND-P1: what one observer's recent counts show.
+/// Returns the incident count of each pattern according to one observer's recent counts (COND-P1).
 fn testified(testimony: &Testimony, replica: ReplicaIndex, median: u64) -> [(Pattern, Showing); 7] {
     use ConductCounter::{
         Messages, OtherEndorsements, ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited,
@@ -155,7 +162,8 @@ fn testified(testimony: &Testimony, replica: ReplicaIndex, median: u64) -> [(Pat
     };
     let recent = |counter| testimony.recent.get(replica, counter);
     let share = |shown, of| Showing::Share(recent(shown), recent(of));
-    // A replica votes several times for each turn as leader, and skips a vote whenever the others were quicker.
+    // Halve the vote counts: a replica votes several times for each turn as leader, and skips a vote whenever
+    // the others were faster.
     let of_votes = |shown| Showing::Share(recent(shown) / 2, recent(VotesAwaited) / 2);
     let unsound = ConductCounter::UNSOUND.into_iter().map(recent).fold(0, u64::saturating_add);
     let flood = recent(Messages).saturating_sub(median.saturating_mul(FLOOD_FACTOR));

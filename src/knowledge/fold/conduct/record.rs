@@ -1,6 +1,8 @@
-//! One replica's record: what offences and patterns have cost it, and its quarantines (rules COND-G1 to COND-G6, COND-R1 to COND-R5).
+//! The conduct record of one replica: the standing that it has lost to offences and patterns, and its
+//! quarantines (rules COND-G1 to COND-G6, COND-R1 to COND-R5).
 //!
-//! It knows no other replica. Invariant: without an offence, the standing is at least 60, and only operators begin a quarantine.
+//! A record does not depend on other replicas. Invariant: without an offence, the standing is at least 60 and
+//! only operators can start a quarantine.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,58 +18,63 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
-/// One point of standing. A window of ten seconds returns less than a ten-thousandth of a loss, so the parts are small.
+/// One point of standing in fixed point. The resolution is high because a 10 s window recovers less than
+/// 0.01% of a loss.
 const POINT: u64 = 1_000_000_000;
 
 const WHOLE: u8 = 100;
 const OFFENCE_COST: u64 = 60 * POINT;
 const MOST_PATTERN_COST: u64 = 40 * POINT;
 
-/// From this cost of patterns on, a quarantine is proposed.
+/// The standing lost to patterns at which a quarantine is proposed.
 const LASTING_PATTERN_COST: u64 = 20 * POINT;
 
-/// Below this standing a replica has less influence. Patterns alone end exactly here.
+/// The standing below which a replica has less influence. Patterns alone can lower the standing to exactly
+/// this value, but not below it.
 const TRUSTED: u8 = 60;
 
-/// 24 hours divided by ln 2, in milliseconds: a loss that falls by its part of this in each window halves in a day.
+/// The time constant for recovering standing: 24 hours divided by ln 2, in milliseconds. Each window recovers
+/// `window / RECOVERY_MS` of the loss, so the loss halves in a day.
 const RECOVERY_MS: u128 = 124_648_852;
 
-/// So many quarantines propose a removal.
+/// The number of quarantines after which the replica's removal is proposed.
 const MOST_QUARANTINES: u32 = 3;
 
-/// How many offences a case lists; older ones give way.
+/// The maximum number of offences that a case lists. The oldest are dropped first.
 const MAX_OFFENCES: usize = 32;
 
-/// How many proofs count against one replica in an epoch: hours of offending in every way without a pause.
+/// The maximum number of proofs counted against one replica in an epoch. Reaching it takes hours of
+/// continuous offences of every kind.
 const MAX_COUNTED_PROOFS: usize = 1_024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ReplicaRecord {
-    /// In parts of [`POINT`].
+    /// The standing lost to offences, in fixed point with unit [`POINT`].
     lost_to_offences: u64,
     lost_to_patterns: u64,
     pub(super) logged: Logged,
     pub(super) has_reported: bool,
     pub(super) patterns: Patterns,
-    /// Oldest first.
+    /// The proven offences, oldest first.
     offences: Vec<Offence>,
-    /// How many of them came before the newest lift.
+    /// The number of entries in `offences` that precede the latest lift.
     lifted: u32,
-    /// How long further evidence belongs to the newest offence, and how many proofs of each kind that has.
+    /// The remaining time during which further evidence counts as part of the newest offence. `proofs` counts
+    /// that offence's proofs by kind.
     offence_left: Millis,
     proofs: BTreeMap<EvidenceKind, u32>,
-    /// Digests of the kinds and slots of all that was proven in this epoch.
+    /// The digest of the kind and slot of everything proven against the replica in this epoch.
     counted: BTreeSet<Digest>,
     quarantines: u32,
-    /// When the newest began, and how much of it is left.
+    /// The start time and the remaining duration of the current quarantine.
     quarantine: Option<(UnixMillis, Millis)>,
-    /// As last told.
+    /// The responses that were last emitted as facts.
     pub(super) responses: BTreeSet<Response>,
     lost_as_told: u8,
 }
 
 impl ReplicaRecord {
-    /// COND-G1.
+    /// Returns the replica's standing, from 0 to 100 (COND-G1).
     pub(super) fn standing(&self) -> u8 {
         let lost =
             self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(POINT / 2) / POINT;
@@ -86,7 +93,8 @@ impl ReplicaRecord {
         self.quarantine.is_some() || !self.patterns.is_empty()
     }
 
-    /// COND-T1.
+    /// Returns whether the replica is quarantined with a proven offence, or shows a pattern that being down
+    /// or slow does not explain (COND-T1).
     pub(super) fn is_hostile(&self) -> bool {
         self.quarantine.is_some() && !self.kinds().is_empty()
             || self.patterns.keys().any(|pattern| !pattern.is_passive())
@@ -96,17 +104,18 @@ impl ReplicaRecord {
         self.standing() < WHOLE || self.quarantines > 0 || !self.responses.is_empty()
     }
 
-    /// COND-R3: whether no further evidence is taken, so that it could offend for free.
+    /// Returns whether the proof limit for the epoch is reached, so that further offences would go unpunished
+    /// (COND-R3).
     pub(super) fn is_full(&self) -> bool {
         self.counted.len() >= MAX_COUNTED_PROOFS
     }
 
-    /// What is proven and not lifted.
+    /// Returns the kinds of offence that were proven since the latest lift.
     fn kinds(&self) -> BTreeSet<EvidenceKind> {
         self.offences.iter().skip(self.lifted as usize).map(|offence| offence.kind).collect()
     }
 
-    /// COND-G2.
+    /// Checks that evidence with this claim is new and within the proof limits (COND-G2).
     pub(super) fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         let has_enough = self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS);
         match self.counted.contains(&name_of(claim)) {
@@ -116,7 +125,8 @@ impl ReplicaRecord {
         }
     }
 
-    /// COND-G2.
+    /// Records verified evidence. If it starts a new offence, lowers the standing and starts a quarantine
+    /// (COND-G2).
     pub(super) fn convict(
         &mut self,
         evidence: &VerifiedEvidence,
@@ -141,7 +151,7 @@ impl ReplicaRecord {
         self.lifted = self.lifted.saturating_sub(u32::try_from(oldest).unwrap_or(u32::MAX));
     }
 
-    /// COND-R3.
+    /// Starts a quarantine that is twice as long as the previous one, up to the maximum (COND-R3).
     pub(super) fn quarantine(&mut self, now: UnixMillis, settings: &ConductSettings) {
         let lasts = settings.quarantine_ms.times(2_u64.saturating_pow(self.quarantines));
         let since = self.quarantined_since().unwrap_or(now);
@@ -155,29 +165,31 @@ impl ReplicaRecord {
         self.quarantine = left.filter(|(_, left)| *left > Millis::ZERO);
     }
 
-    /// So much agreed time has passed since the last judgement (rules COND-G2, COND-G6, COND-R3).
+    /// Advances the record by the agreed time elapsed since the last evaluation: counts down the quarantine
+    /// and the current offence, and drops expired evidence (rules COND-G2, COND-G6, COND-R3).
     pub(super) fn age(&mut self, elapsed: Millis, now: UnixMillis, settings: &ConductSettings) {
         self.serve(elapsed);
         self.offence_left = less(self.offence_left, elapsed);
         if self.offence_left == Millis::ZERO {
             self.proofs.clear();
         }
-        // What was logged before the first agreed time is as old as that.
+        // Evidence that was logged before there was an agreed time is dated at the first evaluation.
         self.offences.iter_mut().filter(|it| it.at_ms == UnixMillis::ZERO).for_each(|it| it.at_ms = now);
         self.forget_offences(self.offences.partition_point(|it| now.since(it.at_ms) > settings.retention_ms));
     }
 
-    /// Whether its case lists this evidence.
+    /// Returns whether the replica's case lists the evidence with this digest.
     pub(super) fn lists(&self, digest: Digest) -> bool {
         self.offences.iter().any(|offence| offence.digest == digest)
     }
 
-    /// COND-S3: one is enough for a pattern at every sensitivity.
+    /// Counts a false statement, weighted so that one is enough for a pattern at every sensitivity (COND-S3).
     pub(super) const fn count_false_statement(&mut self) {
         self.logged.false_statements = self.logged.false_statements.saturating_add(4 * ONE);
     }
 
-    /// COND-P4.
+    /// Records whether the replica reported on a closed window, and whether its report was an outlier
+    /// (COND-P4).
     pub(super) fn attend(&mut self, has_reported: bool, is_outlying: bool) {
         self.has_reported = has_reported;
         self.logged = self.logged.faded();
@@ -186,11 +198,11 @@ impl ReplicaRecord {
         self.logged.outlying += ONE * u64::from(is_outlying);
     }
 
-    /// These are its patterns from now on.
+    /// Replaces the replica's active patterns. Returns a fact for each pattern that started or ended.
     pub(super) fn note(&mut self, replica: ReplicaIndex, found: Patterns) -> Vec<Fact> {
         let before = std::mem::replace(&mut self.patterns, found);
         if self.patterns.contains_key(&Pattern::Absent) {
-            self.logged.unreported = 0; // It does not lag once it is back.
+            self.logged.unreported = 0; // Avoids a false lagging pattern when the replica is back up.
         }
         let ended = before.keys().filter(|pattern| !self.patterns.contains_key(pattern));
         let began = self.patterns.values().filter(|noted| !before.contains_key(&noted.pattern));
@@ -198,7 +210,8 @@ impl ReplicaRecord {
         ended.chain(began.map(|noted| Fact::PatternBegan { replica, noted: noted.clone() })).collect()
     }
 
-    /// COND-G3, COND-G4: what a window costs or returns.
+    /// Updates the standing for one window: a pattern costs a point, and good votes recover part of the loss
+    /// (COND-G3, COND-G4).
     pub(super) fn settle(&mut self, has_voted: bool, window: Millis) {
         if !self.patterns.is_empty() {
             self.lost_to_patterns = self.lost_to_patterns.saturating_add(POINT).min(MOST_PATTERN_COST);
@@ -211,7 +224,7 @@ impl ReplicaRecord {
         }
     }
 
-    /// COND-R1, COND-R5: the responses that do not depend on other replicas.
+    /// Returns the responses that do not depend on other replicas (COND-R1, COND-R5).
     pub(super) fn proposals(&self) -> BTreeSet<Response> {
         let is_noted = !self.patterns.is_empty();
         let is_lasting =
@@ -225,7 +238,8 @@ impl ReplicaRecord {
         responses.into_iter().filter_map(|(holds, response)| holds.then_some(response)).collect()
     }
 
-    /// These are the responses to it from now on; what is new of them and of its standing.
+    /// Replaces the responses to the replica. Returns a fact for each change to its responses or its
+    /// standing.
     pub(super) fn respond(
         &mut self,
         replica: ReplicaIndex,
@@ -247,7 +261,7 @@ impl ReplicaRecord {
         is_new.then_some(Fact::Standing { replica, standing }).into_iter().chain(ended).chain(began).collect()
     }
 
-    /// What speaks against it, in words.
+    /// Returns human-readable reasons for the responses to the replica.
     pub(super) fn reasons(&self) -> Vec<String> {
         let proven = self.kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
         let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(Pattern::to_string)).collect();
@@ -258,7 +272,8 @@ impl ReplicaRecord {
         reasons
     }
 
-    /// COND-M2. What was proven stays in the case, and does not count again.
+    /// Restores full standing, and clears the patterns and quarantines (COND-M2). Proven offences stay in the
+    /// case, and do not count again.
     pub(super) fn lift(&mut self, replica: ReplicaIndex) -> Vec<Fact> {
         let ended = self.note(replica, Patterns::new());
         (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, Logged::default());
@@ -268,14 +283,15 @@ impl ReplicaRecord {
         ended
     }
 
-    /// COND-G5: the same key in the next epoch, where witnesses may have other places.
+    /// Returns the record of the same key for the next epoch (COND-G5). The observers of its patterns are
+    /// cleared, because replica indexes may change.
     pub(super) fn succeeded(&self) -> Self {
         let mut next = Self { counted: BTreeSet::new(), has_reported: false, ..self.clone() };
         next.patterns.values_mut().for_each(|noted| noted.witnesses.clear());
         next
     }
 
-    /// COND-G5: its owner's new key.
+    /// Returns the record for a new key that replaces this one. It inherits only the standing (COND-G5).
     pub(super) fn inherited(&self) -> Self {
         let Self { lost_to_offences, lost_to_patterns, .. } = *self;
         Self { lost_to_offences, lost_to_patterns, ..Self::default() }

@@ -1,6 +1,8 @@
-//! Roots that the owners have signed in advance, and that wait for a threat level (rules COND-T3, COND-T4).
+//! The queue of standby roots. The owners sign these roots in advance, and each waits for a threat level that
+//! recommends its protocol (rules COND-T3, COND-T4).
 //!
-//! It ends no epoch. Invariant: each follows the one before, and the first follows the root in force.
+//! The caller ends the epoch. Invariant: each root succeeds the previous one in the queue, and the first
+//! succeeds the current root.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -8,10 +10,10 @@ use crate::{conduct::Standby, fold::parties::Parties, log::refusal::RootRefusal}
 use quorate_documents::root::{Root, RootError, VerifiedRoot};
 use quorate_types::{Committee, Digest, Envelope, Millis, Protocol, UnixMillis};
 
-/// How many roots may wait: four times there and back.
+/// The maximum number of queued standby roots: enough to switch protocols and back four times.
 const MAX_STANDBY_ROOTS: usize = 8;
 
-/// Whether the envelope says that it holds a standby root. Nothing is verified.
+/// Returns whether the envelope contains a root marked as standby. Signatures are not verified.
 #[must_use]
 pub fn is_standby(envelope: &[u8]) -> bool {
     let root = |envelope: Envelope| serde_json::from_slice::<Root>(envelope.unverified_body()).ok();
@@ -20,9 +22,9 @@ pub fn is_standby(envelope: &[u8]) -> bool {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct StandbyRoots {
-    /// Each with its envelope.
+    /// The queued roots, each with its envelope.
     waiting: Vec<(Standby, Vec<u8>)>,
-    /// When one last ended an epoch.
+    /// The time at which a standby root last ended an epoch.
     switched: Option<UnixMillis>,
 }
 
@@ -31,7 +33,8 @@ impl StandbyRoots {
         self.waiting.iter().map(|(root, _)| *root)
     }
 
-    /// `judge` says whether the new root could follow the one of these parties.
+    /// Checks that a new standby root can be queued. `judge` verifies the new root against its predecessor:
+    /// the last queued root, or the current root if the queue is empty.
     pub(super) fn check(
         &self,
         in_force: Parties<'_>,
@@ -90,7 +93,8 @@ impl StandbyRoots {
         self.waiting.clear();
     }
 
-    /// The root with this digest has begun the next epoch; whether it stood by.
+    /// Updates the queue after the root with this digest has started the next epoch, and returns whether it
+    /// was the first queued root. Any other root clears the queue.
     pub(super) fn succeed(&mut self, begun: Digest) -> bool {
         let is_first = self.waiting.first().is_some_and(|(root, _)| root.digest == begun);
         self.waiting.drain(..if is_first { 1 } else { self.waiting.len() });

@@ -1,6 +1,6 @@
-//! What one observer has said of its peers (rules COND-S3 to COND-S5, COND-P6).
+//! The counts that one observer has reported about its peers (rules COND-S3 to COND-S5, COND-P6).
 //!
-//! It believes nothing. Invariant: taking a statement changes only its own signer's testimony.
+//! The counts are stored but not trusted. Invariant: a statement changes only the record of its own signer.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,16 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::conduct::{Fact, SignedConduct};
 use quorate_types::{CommitteeSize, ConductCounter, ConductCounts, ReplicaIndex};
 
-/// One occasion among the recent ones, which are fractions.
+/// The fixed-point value of one incident. Recent counts are fractional because they decay.
 pub(super) const ONE: u64 = 256;
 
-/// For how many judgements a statement is fresh: one or two may be ordered after their windows have closed.
+/// The number of evaluations for which a statement stays fresh. One or two statements may be ordered after
+/// their windows have closed.
 const FRESH_JUDGEMENTS: u8 = 3;
 
-/// The last two statements, as bits of those that counted no message.
+/// The silence bits of a peer from which the last two statements both counted no message.
 const LAST_TWO: u8 = 0b11;
 
-/// COND-S4: what is left of something recent after a judgement.
+/// Returns a recent count after the 25% decay of one evaluation (COND-S4).
 pub(super) const fn faded(recent: u64) -> u64 {
     recent - recent.div_ceil(4)
 }
@@ -26,11 +27,12 @@ pub(super) const fn faded(recent: u64) -> u64 {
 pub(super) struct Testimony {
     newest: Option<SignedConduct>,
     pub(super) totals: ConductCounts,
-    /// In parts of [`ONE`].
+    /// The decaying recent counts, in fixed point with unit [`ONE`].
     pub(super) recent: ConductCounts,
-    /// Of each peer which of the last two statements counted no message, the newest in the lowest bit; absent where both did.
+    /// For each peer, one bit for each of the last two statements that counted no message from it. The lowest
+    /// bit is the newest statement. A peer has no entry if both statements counted messages.
     silences: BTreeMap<ReplicaIndex, u8>,
-    /// For how many more judgements it is fresh.
+    /// The number of further evaluations for which the observer stays fresh.
     fresh_for: u8,
 }
 
@@ -43,17 +45,18 @@ impl Testimony {
         self.fresh_for > 0
     }
 
-    /// COND-S5.
+    /// Returns the peers from which the observer's last two statements counted no message (COND-S5).
     pub(super) fn unheard(&self) -> impl Iterator<Item = ReplicaIndex> {
         self.silences.iter().filter(|(_, silence)| **silence == LAST_TWO).map(|(peer, _)| *peer)
     }
 
-    /// Whether both of its last statements counted messages of the peer.
+    /// Returns whether both of the observer's last two statements counted messages from the peer.
     pub(super) fn hears_steadily(&self, peer: ReplicaIndex) -> bool {
         !self.silences.contains_key(&peer)
     }
 
-    /// Takes its signer's next statement, and gives the links of which that says something new; `None` when it is false.
+    /// Records the observer's next statement. Returns a fact for each link whose status changed, or `None` if
+    /// the totals are invalid or have decreased.
     pub(super) fn take(
         &mut self,
         signed: SignedConduct,
@@ -79,7 +82,8 @@ impl Testimony {
         Some(before.symmetric_difference(&after).map(link).collect())
     }
 
-    /// COND-S5. A replica that reports several windows at once has heard nobody between them.
+    /// Updates the silence bits of each peer (COND-S5). A statement that counts no messages at all is
+    /// ignored, because a replica that reports several windows at once receives nothing between them.
     fn listen(&mut self, risen: &ConductCounts, peers: impl Iterator<Item = ReplicaIndex> + Clone) {
         let is_heard = |peer| {
             [ConductCounter::Messages, ConductCounter::Batches].iter().any(|it| risen.get(peer, *it) > 0)
@@ -92,7 +96,8 @@ impl Testimony {
         }
     }
 
-    /// COND-S4.
+    /// Applies the decay of one evaluation to the recent counts, and counts down the observer's freshness
+    /// (COND-S4).
     pub(super) fn age(&mut self) {
         self.fresh_for = self.fresh_for.saturating_sub(1);
         self.recent =
@@ -100,7 +105,7 @@ impl Testimony {
     }
 }
 
-/// COND-P6: forgets how the ends of bad links were seen to vote and propose.
+/// Discards the recent vote and proposal counts about replicas at either end of a broken link (COND-P6).
 pub(super) fn excuse_bad_links(testimonies: &mut [Testimony], size: CommitteeSize) {
     use ConductCounter::{
         ProposalsAwaited, ProposalsLate, ProposalsWithheld, VotesAwaited, VotesLate, VotesWithheld,

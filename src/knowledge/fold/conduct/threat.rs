@@ -1,25 +1,28 @@
-//! The threat level follows the danger, late enough not to flap (rule COND-T2).
+//! Applies hysteresis to the threat level so that it does not flap (rule COND-T2).
 //!
-//! It does not say what the danger is. Invariant: the level is one that the danger has reached.
+//! The caller computes the *danger*, which is the level that a single evaluation indicates. Invariant: the
+//! threat level is always one that the danger has reached.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::conduct::{Fact, Threat, ThreatChange, ThreatLevel};
 use quorate_types::{Epoch, Protocol, UnixMillis};
 
-/// After so many judgements in a row the level rises: a replica that restarts is back by then.
+/// The number of consecutive evaluations with a higher danger after which the threat level rises. A
+/// restarting replica is back up by then.
 const RISES_AFTER: usize = 3;
 
-/// After so many it falls: an attacker that pauses gains little.
+/// The number of consecutive evaluations with a lower danger after which the threat level falls. It is large
+/// so that an attacker gains little by pausing.
 const FALLS_AFTER: usize = 30;
 
-/// How many changes the state keeps; Postgres has all.
+/// The number of threat level changes kept in the state. Postgres stores the full history.
 const MAX_HISTORY: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ThreatGauge {
     pub(super) threat: Threat,
-    /// The danger at the newest judgements, oldest first.
+    /// The levels that the most recent evaluations indicated, oldest first.
     dangers: Vec<ThreatLevel>,
 }
 
@@ -28,7 +31,7 @@ impl ThreatGauge {
         self.threat.level
     }
 
-    /// Takes the danger at a judgement.
+    /// Records the level that an evaluation indicates. Returns a fact if the threat level changes.
     pub(super) fn weigh(
         &mut self,
         danger: ThreatLevel,
@@ -44,7 +47,7 @@ impl ThreatGauge {
         Some(self.record(ThreatChange { at_ms: now, level: higher.or(lower)?, reasons, switch: None }))
     }
 
-    /// Takes the danger after an offence.
+    /// Raises the threat level immediately after an offence, if `danger` is higher than the current level.
     pub(super) fn alert(
         &mut self,
         danger: ThreatLevel,
@@ -57,7 +60,7 @@ impl ThreatGauge {
         })
     }
 
-    /// A standby root has ended the epoch.
+    /// Records in the history that a standby root has ended the epoch.
     pub(super) fn switched(
         &mut self,
         switch: (Epoch, Protocol),

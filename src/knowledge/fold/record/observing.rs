@@ -1,4 +1,4 @@
-//! Updates one target's record from observations, receipts and plans that nobody answers (rules FOLD-S2 to FOLD-S8).
+//! Updates one target's record from observations, receipts and unanswered plans (rules FOLD-S2 to FOLD-S8).
 
 use super::TargetRecord;
 use crate::{
@@ -18,11 +18,11 @@ use quorate_documents::{
 };
 use quorate_types::UnixMillis;
 
-/// A manual change.
+/// A change to a target's state that no plan caused.
 #[derive(Clone, Debug)]
 pub(in crate::fold) struct ManualChange {
     pub(in crate::fold) fact: TargetFact,
-    /// The policy for which it is a setback (FOLD-S9).
+    /// The policy for which this change counts as a setback, if any (FOLD-S9).
     pub(in crate::fold) setback_for: Option<String>,
 }
 
@@ -39,7 +39,8 @@ impl TargetRecord {
         }
     }
 
-    /// FOLD-S4: a pause that no plan made is a person's, also before an agent has confirmed it.
+    /// Returns the conditions that restrict planning for the target. A pause that no plan caused counts as
+    /// manual, even before an agent has confirmed it (FOLD-S4).
     pub(in crate::fold) fn restraints(&self) -> TargetRestraints {
         let (mut restraints, paused) = (self.tracking.restraints, DesiredState::Paused {});
         restraints.is_paused_by_hand |=
@@ -55,7 +56,8 @@ impl TargetRecord {
         self.reported < self.state.newest_seq
     }
 
-    /// FOLD-S5: a new plan is about to be logged.
+    /// Prepares the record for a new plan: clears the withdrawal and the backoff, and resets the count of
+    /// undone plans if it has expired (FOLD-S5).
     pub(in crate::fold) fn track_plan(&mut self, now: UnixMillis) {
         if self.tracking.undone.is_none_or(|at| now.since(at) >= REMEMBERED) {
             self.tracking.restraints.resets = 0;
@@ -63,7 +65,7 @@ impl TargetRecord {
         (self.tracking.withdrawal, self.tracking.restraints.backoff_until) = (None, None);
     }
 
-    /// FOLD-S2 and FOLD-S8: takes an observation that is news.
+    /// Applies an observation that contains new information (FOLD-S2, FOLD-S8).
     pub(in crate::fold) fn track_observation(
         &mut self,
         observation: &Observation,
@@ -97,7 +99,8 @@ impl TargetRecord {
         }
     }
 
-    /// FOLD-S2, FOLD-S6, FOLD-S8 and FOLD-S11: takes the newest receipt, before the rest of the record does.
+    /// Applies the newest receipt to the tracking state. Call it before the rest of the record is updated
+    /// (FOLD-S2, FOLD-S6, FOLD-S8, FOLD-S11).
     pub(in crate::fold) fn track_receipt(
         &mut self,
         receipt: &Receipt,
@@ -128,12 +131,13 @@ impl TargetRecord {
         manual
     }
 
-    /// FOLD-S11: the newest plan turns out to be applied.
+    /// Moves the time of the newest plan to when it was applied, if that was more than two windows after it
+    /// was logged (FOLD-S11).
     fn date_late_plan(&mut self, when: When, genesis: &Genesis) {
         let Some((plan, newest)) = self.state.recent_plans.last_mut().zip(self.newest.as_ref()) else {
             return;
         };
-        // No agent applies an expired plan, whatever time it states.
+        // No agent applies an expired plan, so cap the time that the agent reported.
         let applied_at = when.latest().min(newest.document().expires_at);
         if !plan.applied && applied_at.since(plan.at) > genesis.parameters.window.times(2) {
             plan.at = applied_at;
@@ -152,7 +156,8 @@ impl TargetRecord {
         }
     }
 
-    /// FOLD-S3 to FOLD-S5: an agent has found the target in this state.
+    /// Records the state in which an agent found the target. Returns the manual change, if the state implies
+    /// one (FOLD-S3 to FOLD-S5).
     fn learn(&mut self, to: DesiredState, when: When, genesis: &Genesis) -> Option<ManualChange> {
         let (from, is_first) = (self.state.state, !self.tracking.is_observed);
         let is_open = self.is_unanswered() && (self.pending.is_some() || self.tracking.withdrawal.is_some());
@@ -186,12 +191,13 @@ impl TargetRecord {
             plan.reason != Reason::Rollback && (is_unjudged || is_soon)
         });
         let setback_for = setback.map(|plan| plan.policy.clone());
-        // What follows is no longer the plan's effect.
+        // Later readings no longer show the plan's effect.
         self.pending.iter_mut().for_each(|pending| pending.applied = false);
         Some(ManualChange { fact: TargetFact::ChangedByHand { from, to }, setback_for })
     }
 
-    /// FOLD-S7: follows an unanswered plan when a window closes. Returns whether it is withdrawn now.
+    /// Updates the withdrawal deadline of an unanswered plan when a window closes (FOLD-S7). Returns whether
+    /// the plan is withdrawn now.
     pub(in crate::fold) fn track_unanswered(
         &mut self,
         permit: Option<&Permit>,

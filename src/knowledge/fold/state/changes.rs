@@ -1,4 +1,5 @@
-//! Other policies, targets, sources and times in force (rules FOLD-F1 to FOLD-F9). Whether they may be, was decided before.
+//! Applies an adopted change of policies, targets, sources or timing parameters (rules FOLD-F1 to FOLD-F9).
+//! The change has already been validated and authorized.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ use quorate_documents::{
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
 impl State {
-    /// FOLD-F5 and FOLD-F6: other targets than these are in force. Which are new or others, and which have other limits or another mode.
+    /// Updates the per-target state after the targets have changed from `before` (FOLD-F5, FOLD-F6). Returns
+    /// the IDs of the new or changed targets, and the indexes of those whose limits or mode changed.
     fn change_targets(&mut self, before: &[Target]) -> (Vec<TargetId>, Vec<usize>) {
         self.operations.add_targets(&self.genesis); // FOLD-F5
         self.targets.add_targets(&self.genesis); // FOLD-F5
@@ -50,7 +52,7 @@ impl State {
         (names, limited)
     }
 
-    /// FOLD-F9: resets the slot of every target that was just added.
+    /// Resets the slot of every target that was just added (FOLD-F9).
     fn admit_targets(&mut self, before: &[Target]) {
         for (place, target) in self.genesis.present_targets() {
             let former = before.get(place);
@@ -62,7 +64,7 @@ impl State {
         }
     }
 
-    /// FOLD-F1 to FOLD-F6: these policies and targets are in force from now on.
+    /// Puts the requested policies and targets into effect (FOLD-F1 to FOLD-F6).
     pub(super) fn change_policies(
         &mut self,
         wanted: Wanted,
@@ -108,7 +110,8 @@ impl State {
     }
 }
 
-/// What each reading is of: its indicator, the span over which that is counted, and how a counter is read.
+/// Returns the key that identifies each reading's history: the indicator, its `over` period, and how its
+/// counter is read.
 fn measures(genesis: &Genesis) -> impl Iterator<Item = (&Indicator, (Option<Millis>, Meaning))> {
     let spans = genesis.policies.iter().map(|policy| policy.over);
     genesis.indicators().zip(spans.chain(std::iter::repeat(None)).zip(meanings(genesis)))

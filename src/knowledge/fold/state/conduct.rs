@@ -1,4 +1,5 @@
-//! Where conduct meets the rest of the state: statements, closed windows, standby roots. The rules stand in [`fold::conduct`](crate::fold::conduct).
+//! Connects conduct tracking to the rest of the state: statements, closed windows and standby roots. The
+//! rules are defined in [`fold::conduct`](crate::fold::conduct).
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ use crate::{
 use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
 
 impl State {
-    /// What the committee holds of its members; `None` under rules 1.
+    /// Returns the conduct state of the committee, or `None` under rules 1.
     #[must_use]
     pub fn conduct(&self) -> Option<&Conduct> {
         self.has_conduct().then_some(&self.conduct)
@@ -44,7 +45,8 @@ impl State {
         CountedReports::new(self.genesis.rules, self.committee.size(), distinct, self.genesis.named_sources())
     }
 
-    /// COND-R4: the reports whose values count.
+    /// Returns the reports whose values are merged. Those of quarantined replicas are excluded, unless too
+    /// few reports would remain (COND-R4).
     pub(super) fn trusted(&self, reports: &Reports) -> Reports {
         let quarantined = self.conduct.in_force(Response::Quarantine);
         let mut trusted = reports.clone();
@@ -54,7 +56,8 @@ impl State {
         if trusted.len() == reports.len() || is_enough() { trusted } else { reports.clone() }
     }
 
-    /// Judges conduct after a window with these reports has closed, and ends the epoch if a standby root is due.
+    /// Evaluates conduct after a window with these reports has closed, and ends the epoch if a standby root
+    /// is due.
     pub(super) fn judge_conduct(&mut self, reports: &Reports, now: UnixMillis, changes: &mut Vec<Change>) {
         if !self.has_conduct() {
             return;
@@ -79,7 +82,7 @@ impl State {
         }
     }
 
-    /// COND-P4.
+    /// Returns the replicas whose reports are outliers (COND-P4).
     fn outlying(&self, reports: &Reports) -> BTreeSet<ReplicaIndex> {
         let first = reports.values().next().map(|held| held.header.body);
         if reports.values().all(|held| Some(held.header.body) == first) {
@@ -95,7 +98,7 @@ impl State {
         outlying.map(|(replica, _)| *replica).collect()
     }
 
-    /// COND-T3.
+    /// Queues a standby root, or refuses it (COND-T3).
     pub(super) fn take_standby(&mut self, envelope: &[u8]) -> Change {
         let parties =
             Parties { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };

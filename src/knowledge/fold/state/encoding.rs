@@ -1,7 +1,7 @@
-//! The state as canonical bytes, and back: what a state root covers and a snapshot carries.
+//! Encodes and decodes the state in its canonical form, which the state root covers and snapshots carry.
 //!
-//! It decides nothing and trusts no bytes. Invariant: bytes that are taken are exactly those that the restored state
-//! gives, so equal states have equal bytes and nothing else is read from them.
+//! The input is untrusted. Invariant: bytes are accepted only if the restored state encodes to exactly the
+//! same bytes. Equal states therefore have equal bytes, and the bytes carry no other data.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeSet;
@@ -14,13 +14,14 @@ use crate::fold::restore_error::RestoreError;
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::{Committee, CycleNumber, Digest, Epoch, PublicKey};
 
-/// The rules by which a state is written.
+/// Returns the rules version under which a state was encoded.
 pub(super) fn rules_of(bytes: &[u8]) -> Option<Rules> {
     let number = u32::from_le_bytes(*bytes.first_chunk()?);
     (1..).map_while(Rules::numbered).find(|rules| rules.state_version() == number)
 }
 
-/// Which states can be restored here.
+/// The header of an encoded state. It identifies the format version, cluster, epoch, committee and genesis,
+/// all of which must match on restore.
 #[derive(PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct Founding {
     version: u32,
@@ -43,7 +44,7 @@ impl Founding {
     }
 }
 
-/// What follows from genesis and root stands by digest.
+/// Data that is derived from the genesis and the root is represented by its digest.
 impl BorshSerialize for State {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         Founding::of(self.founding, self.genesis.rules, &self.committee).serialize(writer)?;
@@ -65,10 +66,10 @@ impl BorshSerialize for State {
 }
 
 impl State {
-    /// Reads another state of this one's cluster from its canonical bytes, and moves past them.
+    /// Decodes another state of the same cluster from its canonical bytes, and advances `bytes` past it.
     ///
     /// # Errors
-    /// [`RestoreError`] says what is wrong with the bytes.
+    /// Returns a [`RestoreError`] if the bytes are malformed, inconsistent or from a different cluster.
     pub fn restored(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
         let Self { founding, genesis, former, committee, operators, next: _, .. } = self;
         let written = *bytes;
@@ -141,7 +142,7 @@ fn read<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
     T::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))
 }
 
-/// Whether the value's canonical bytes are these; it makes no copy of them.
+/// Returns whether the value's canonical encoding equals `bytes`, without allocating a copy.
 fn is_written_as<T: BorshSerialize>(value: &T, bytes: &[u8]) -> bool {
     let mut expected = Expected { rest: bytes };
     value.serialize(&mut expected).is_ok() && expected.rest.is_empty()

@@ -1,4 +1,4 @@
-//! Evidence that is ordered (rules FOLD-V1 to FOLD-V5).
+//! Applies evidence commands to the state (rules FOLD-V1 to FOLD-V5).
 
 use super::State;
 use crate::{
@@ -24,18 +24,19 @@ impl State {
         }
     }
 
-    /// Whether evidence that claims this would be logged, if it verifies.
+    /// Checks that evidence with this claim would be logged if it verifies.
     ///
     /// # Errors
-    /// [`EvidenceRefusal`] when it would prove nothing new (rules FOLD-V2, FOLD-V3).
+    /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new (rules FOLD-V2, FOLD-V3).
     pub fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
         if self.has_conduct() { self.conduct.admits(claim) } else { self.evidence.check(claim) }
     }
 
-    /// Verifies evidence that would be logged. What is refused by its claim alone costs no signature.
+    /// Verifies evidence and checks that it would be logged. No signature is verified if the claim alone is
+    /// enough to refuse it.
     ///
     /// # Errors
-    /// [`EvidenceRefusal`] by the rules FOLD-V1 to FOLD-V4.
+    /// Returns an [`EvidenceRefusal`] if the evidence fails one of the rules FOLD-V1 to FOLD-V4.
     pub fn judge(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
         self.judge_at(evidence, None)
     }

@@ -1,13 +1,14 @@
-//! When heads are derived (rules FOLD-H2 and FOLD-H3). What a head says is the targets' business.
+//! Decides when heads are derived (rules FOLD-H2 and FOLD-H3). The `targets` module builds their content.
 //!
-//! Invariant: no head is owed between two blocks, so a state's bytes need not say which are.
+//! Invariant: no head is pending between two blocks, so the encoded state does not include pending heads.
 
 use super::State;
 use crate::log::change::Change;
 use quorate_types::{HeadNumber, Shard};
 
 impl State {
-    /// FOLD-H2: the shard gets a new head, of this number. Without agreed time there is none.
+    /// Starts a new head for the shard and returns its number (FOLD-H2). Returns `None` if there is no agreed
+    /// time yet.
     pub(super) fn renew_head(
         &mut self,
         shard: usize,
@@ -23,7 +24,8 @@ impl State {
         Some(number)
     }
 
-    /// FOLD-H3: all commands of a block are applied. Gives the newest head of each shard whose number rose in it.
+    /// Finishes a block after all its commands are applied. Returns the newest head of each shard whose head
+    /// number increased in the block (FOLD-H3).
     pub fn end_block(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.owed_heads).into_iter().filter_map(|shard| self.head(shard)).collect()
     }

@@ -1,4 +1,5 @@
-//! Routes state reports and their consequences (rules FOLD-S1 to FOLD-S10, FOLD-H4).
+//! Applies agents' state reports, and handles plan withdrawals, template halts and roster changes (rules
+//! FOLD-S1 to FOLD-S10, FOLD-H4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,19 +17,19 @@ use quorate_documents::{
 use quorate_types::{Digest, TargetId, UnixMillis};
 
 impl State {
-    /// Returns what the cluster believes about the target at this place.
+    /// Returns the cluster's current view of the target at this index.
     #[must_use]
     pub fn belief(&self, place: usize) -> Option<Belief> {
         self.targets.belief(place)
     }
 
-    /// Returns the templates that have stopped, by name.
+    /// Returns the halted templates, by name.
     #[must_use]
     pub const fn halts(&self) -> &BTreeMap<String, Halt> {
         self.targets.halts()
     }
 
-    /// FOLD-S1.
+    /// Verifies an agent's state report and applies its observations (FOLD-S1).
     pub(super) fn state_report(&mut self, envelope: &[u8], changes: &mut Vec<Change>) {
         let permit = |target: &TargetId| self.operations.target(self.genesis.place(target)?);
         let agents = |target: &TargetId| permit(target).map(Permit::agents);
@@ -54,7 +55,7 @@ impl State {
         }
     }
 
-    /// FOLD-S2.
+    /// Applies the state that a receipt reports as an observation of the target (FOLD-S2).
     pub(super) fn observe_receipt(&mut self, place: usize, receipt: &Receipt) -> Option<Change> {
         let now = self.agreed.now().filter(|_| self.genesis.rules.observes_targets())?;
         let fact = self.targets.observe_receipt(place, receipt, &self.genesis, now);
@@ -62,7 +63,8 @@ impl State {
         fact
     }
 
-    /// FOLD-S7: a receipt was logged for a target whose newest plan was withdrawn.
+    /// Handles a receipt for a target whose newest plan was withdrawn. If the plan was applied, makes it
+    /// valid again and starts a new head (FOLD-S7).
     pub(super) fn reinstate(&mut self, place: usize, receipt: &Receipt, changes: &mut Vec<Change>) {
         let is_applied = !self.targets.is_withdrawn(place) && receipt.outcome == (Outcome::Applied {});
         if is_applied && self.operations.reinstate(place, receipt.seq) {
@@ -70,7 +72,7 @@ impl State {
         }
     }
 
-    /// FOLD-S7 and FOLD-S9: a window has closed.
+    /// Withdraws unanswered plans and halts failing templates after a window has closed (FOLD-S7, FOLD-S9).
     pub(super) fn review_targets(&mut self, now: UnixMillis, changes: &mut Vec<Change>) {
         if !self.genesis.rules.withdraws_unanswered_plans() {
             return;
@@ -85,7 +87,8 @@ impl State {
         self.operations.resumable = self.targets.resumable(&self.genesis);
     }
 
-    /// FOLD-E6 and FOLD-S10: an operator has resumed the targets at these places.
+    /// Clears the failures and halts of the targets at these indexes after an operator has resumed them
+    /// (FOLD-E6, FOLD-S10).
     pub(super) fn resume(&mut self, places: &BTreeSet<usize>) {
         for place in places {
             self.targets.forgive(*place);
@@ -94,7 +97,7 @@ impl State {
         self.operations.resumable = self.targets.resumable(&self.genesis);
     }
 
-    /// FOLD-S10: one target may have begun or ceased to wait for a resume.
+    /// Updates whether the target at this index is in the set of targets that need a resume (FOLD-S10).
     pub(super) fn note_resumable(&mut self, place: usize) {
         let is_named =
             || self.halts().values().any(|halt| halt.targets.contains(&self.genesis.targets[place].id));
@@ -105,7 +108,8 @@ impl State {
         }
     }
 
-    /// FOLD-H4: policies, targets, times or agents' keys have changed.
+    /// Invalidates the rosters after policies, targets, timing parameters or agent keys have changed. Under
+    /// rules 3, also starts a new head for every shard (FOLD-H4).
     pub(super) fn renew_rosters(&mut self, changes: &mut Vec<Change>) {
         let shards = self.targets.forget_rosters();
         if self.genesis.rules.heads_carry_rosters() {

@@ -1,4 +1,4 @@
-//! Routes certified plans and their receipts (rules FOLD-P1 to FOLD-P5, FOLD-A1 to FOLD-A4).
+//! Applies certified plans and their receipts to the state (rules FOLD-P1 to FOLD-P5, FOLD-A1 to FOLD-A4).
 
 use super::{State, newest_values};
 use crate::{
@@ -46,7 +46,8 @@ impl State {
         }
     }
 
-    /// FOLD-P2: the digest of a body that is its target's newest logged plan, with any set of signers.
+    /// Returns the plan's digest if the envelope contains a copy of its target's newest logged plan, with any
+    /// set of signers (FOLD-P2).
     fn copy_of_newest(&self, envelope: &Envelope) -> Option<Digest> {
         let body = self.genesis.rules.refuses_duplicate_plans_first().then(|| envelope.unverified_body())?;
         let plan: Plan = serde_json::from_slice(body).ok()?;
@@ -54,7 +55,8 @@ impl State {
         (Digest::of(body) == newest).then_some(newest)
     }
 
-    /// FOLD-P1 to FOLD-P5 and FOLD-O7; the target's place, agreed time, and the effect of the plan before.
+    /// Checks and logs a certified plan (FOLD-P1 to FOLD-P5, FOLD-O7). Returns the target's index, agreed
+    /// time, and the effect of the superseded plan if that plan was not yet judged.
     fn log_plan(
         &mut self,
         certified: &Certified<Plan>,

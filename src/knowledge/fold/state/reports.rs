@@ -1,4 +1,5 @@
-//! Routes reports and ticks, and closes the windows that they complete (rules FOLD-C2 to FOLD-C4).
+//! Applies reports and ticks to the state, and closes the windows that they complete (rules FOLD-C2 to
+//! FOLD-C4).
 
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
@@ -26,7 +27,7 @@ use quorate_documents::{
 };
 use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
 
-/// The protocol number of statements that are not consensus messages.
+/// The protocol number in the signing domain of statements that are not consensus messages.
 const NO_PROTOCOL: u8 = 0;
 
 impl State {
@@ -173,7 +174,8 @@ impl State {
         }
     }
 
-    /// MERGE-8: what each report says of the series that a policy compares.
+    /// Returns the values from each individual report, for every policy that compares several series
+    /// (MERGE-8).
     fn compared(&self, counted: &CountedReports<'_>) -> BTreeMap<usize, ByReport> {
         let policies = self.genesis.policies.iter().enumerate();
         let compared = policies.filter_map(|(place, policy)| match &policy.condition {

@@ -1,4 +1,4 @@
-//! The end of an epoch, and the next epoch's state (rules FOLD-N1 to FOLD-N9).
+//! Ends an epoch and derives the next epoch's initial state (rules FOLD-N1 to FOLD-N9).
 
 use super::{EvidenceLog, Parties, State, encoding::rules_of};
 use crate::{
@@ -13,7 +13,8 @@ use quorate_documents::root::{Before, EpochParameters, Operators, VerifiedRoot};
 use quorate_types::{Committee, CycleNumber, Digest, WindowIndex};
 
 impl State {
-    /// FOLD-N6.
+    /// Applies a `Root` command, which ends the epoch if the root is valid (FOLD-N6). A standby root is
+    /// stored for later instead.
     pub(super) fn take_root(&mut self, envelope: &[u8]) -> Change {
         if self.next.is_some() {
             return Change::RootRefused(RootRefusal::AlreadyEnded);
@@ -33,34 +34,36 @@ impl State {
         }
     }
 
-    /// What the next root is judged by.
+    /// Returns the committee, operators and genesis digest against which the next root is verified.
     #[must_use]
     pub const fn before(&self) -> Before<'_> {
         Before { committee: &self.committee, operators: &self.operators, genesis: self.founding }
     }
 
-    /// The root that has ended the epoch, if one has: no further block changes anything.
+    /// Returns the root that ended the epoch, if any. After that, further blocks do not change the state.
     #[must_use]
     pub fn next_root(&self) -> Option<&VerifiedRoot> {
         self.next.as_deref()
     }
 
-    /// The same state, which this root has ended.
+    /// Returns this state with its epoch marked as ended by the root `next`.
     #[must_use]
     pub fn ended_by(self, next: VerifiedRoot) -> Self {
         Self { next: Some(Box::new(next)), ..self }
     }
 
-    /// The same state in a cluster that was founded with this genesis, and had these committees before, the newest last.
+    /// Returns this state with the cluster's history set: `founding` is the digest of the original genesis,
+    /// and `former` lists the committees of earlier epochs, oldest first.
     #[must_use]
     pub fn after(self, founding: Digest, former: Vec<Committee>) -> Self {
         Self { founding, former, ..self }
     }
 
-    /// Reads the state in which the epoch before ended, from its canonical bytes, and moves past them: what this one begins with.
+    /// Decodes the previous epoch's final state from its canonical bytes and returns this epoch's initial
+    /// state. Advances `bytes` past the decoded state.
     ///
     /// # Errors
-    /// [`RestoreError`] says what is wrong with the bytes.
+    /// Returns [`RestoreError`] if the bytes are not a valid state of the previous epoch.
     pub fn begun(&self, before: &VerifiedRoot, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
         let mut ended = self.clone();
         ended.former.pop();
@@ -85,7 +88,8 @@ impl State {
         }
     }
 
-    /// What the epoch of this committee and these operators begins with, when the one before it ended in this state.
+    /// Converts the final state of an epoch into the initial state of the next epoch, which has the given
+    /// committee and operators.
     #[must_use]
     pub fn succeeded(mut self, committee: Committee, operators: Operators) -> Self {
         self.agreed = self.agreed.succeeded(&self.committee, &committee); // FOLD-N1

@@ -28,7 +28,7 @@ fn change(target: &TargetId, fact: TargetFact) -> Change {
 }
 
 impl Targets {
-    /// Writes what only rules 3 know.
+    /// Encodes the tracking state and the template setbacks, which exist only under rules 3.
     pub(in crate::fold) fn write_tracking<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         self.records.iter().try_for_each(|record| record.tracking.serialize(writer))?;
         self.setbacks.serialize(writer)
@@ -55,7 +55,7 @@ impl Targets {
         &self.setbacks.halts
     }
 
-    /// FOLD-S2: takes one observation out of the report with this digest.
+    /// Applies one observation from the state report whose digest is `report` (FOLD-S2).
     pub(in crate::fold) fn observe(
         &mut self,
         place: usize,
@@ -79,7 +79,8 @@ impl Targets {
         Some(change(&target.id, fact))
     }
 
-    /// FOLD-S2: takes a receipt with the newest counter of its key, before [`Self::log_receipt`] does.
+    /// Treats a receipt as an observation (FOLD-S2). Call it before [`Self::log_receipt`], and only for a
+    /// receipt with the newest counter of its key.
     pub(in crate::fold) fn observe_receipt(
         &mut self,
         place: usize,
@@ -96,7 +97,8 @@ impl Targets {
         Some(change(&receipt.target, fact))
     }
 
-    /// FOLD-S7: withdraws the plans that have been unanswered for too long. Returns their targets' places.
+    /// Withdraws the plans that have had no receipt for too long (FOLD-S7). Returns the index of each
+    /// affected target with its change.
     pub(in crate::fold) fn withdraw_unanswered(
         &mut self,
         genesis: &Genesis,
@@ -115,7 +117,7 @@ impl Targets {
         withdrawn
     }
 
-    /// FOLD-S9.
+    /// Halts the templates whose plans failed or were undone on too many targets (FOLD-S9).
     pub(in crate::fold) fn halt_templates(&mut self, genesis: &Genesis, now: UnixMillis) -> Vec<Change> {
         let changed = |template: &Template| {
             let instances = genesis.policies[template.places.clone()].iter().zip(&template.targets);
@@ -130,29 +132,32 @@ impl Targets {
         halted.map(|(template, target)| change(&target, TargetFact::HaltedTemplate(template))).collect()
     }
 
-    /// FOLD-S10: an operator has resumed this target.
+    /// Clears the template halts that name `target`, after an operator resumes it (FOLD-S10).
     pub(in crate::fold) fn end_halts(&mut self, target: &TargetId) {
         self.setbacks.resume(target);
     }
 
-    /// FOLD-S10: other policies or targets are in force. `before` are the policies as they were declared.
+    /// Updates the template halts after the policies or targets change (FOLD-S10). `before` holds the
+    /// previous policies, as declared.
     pub(in crate::fold) fn follow_templates(&mut self, before: &[Policy], genesis: &Genesis) {
         self.setbacks.follow(before, genesis);
     }
 
-    /// FOLD-S10: returns the places of the targets that can be resumed without a stop.
+    /// Returns the indexes of the targets that can be resumed without being stopped first (FOLD-S10).
     pub(in crate::fold) fn resumable(&self, genesis: &Genesis) -> BTreeSet<usize> {
         let own = self.records.iter().enumerate().filter(|(_, record)| record.tracking.needs_resume());
         let named = self.setbacks.halts.values().flat_map(|halt| &halt.targets);
         own.map(|(place, _)| place).chain(named.filter_map(|target| genesis.place(target))).collect()
     }
 
-    /// FOLD-S10: returns whether the target at this place is contested or backs off.
+    /// Returns whether the target at index `place` is in backoff or contested by repeated manual changes
+    /// (FOLD-S10).
     pub(in crate::fold) fn needs_resume(&self, place: usize) -> bool {
         self.records.get(place).is_some_and(|record| record.tracking.needs_resume())
     }
 
-    /// Returns what holds planning back.
+    /// Returns the conditions that restrict planning: per-target restraints, halted templates, and events
+    /// that were already handled.
     pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &Spans) -> Restraints {
         if !genesis.rules.observes_targets() {
             return Restraints::default();

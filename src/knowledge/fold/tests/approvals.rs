@@ -1,5 +1,5 @@
-//! The rules FOLD-G1 to FOLD-G7: what operators say of a plan that waits for their approvals, and what that does to
-//! heads and judgements.
+//! Tests for approving and rejecting plans, and for the impact on heads and plan evaluation (rules FOLD-G1 to
+//! FOLD-G7).
 
 use super::{
     operators::{ANA, BEA, BOB, plan_refusal, refused, resume, stop},
@@ -14,10 +14,10 @@ use crate::{
 };
 use quorate_documents::policy::{Approvals, OwnersApproval};
 
-/// How long operators have, in seconds.
+/// The time that operators have to approve a plan, in seconds.
 const TIME: u64 = 300;
 
-/// The pool of owner-0 has a first plan, whose policy asks for so many approvals.
+/// Logs a first plan for owner-0's pool, under a policy that requires `needed` approvals.
 fn asking(needed: u32, of_owner: OwnersApproval) -> (Replicas, Plan) {
     let mut genesis = genesis();
     let action = genesis.policies[0].action.as_mut().expect("it acts");
@@ -56,8 +56,9 @@ fn why(refusal: Option<OperatorRefusal>) -> Option<NotAwaited> {
 #[test]
 fn a_plan_acts_once_operators_of_enough_owners_have_approved_it() {
     use OwnersApproval::{Optional, Required};
-    // How many must approve, whether the pool's owner must; who approves in turn, and the mode after each. `None`: it is
-    // refused, because that owner has approved.
+    // Each row: the number of approvals needed, whether the pool's owner must approve, and the approving
+    // operators with the mode after each approval. `None` means that the approval is refused because that
+    // owner has already approved.
     type Steps<'a> = &'a [(usize, Option<Mode>)];
     let rows: [(u32, OwnersApproval, Steps<'_>); 6] = [
         (1, Optional, &[(BEA, Some(Mode::Act))]),
@@ -124,7 +125,7 @@ fn a_word_that_is_late_or_about_another_plan_changes_nothing_and_says_why() {
         assert_eq!(why(refused(&replicas.ask(ANA, counter, request))), expected);
     }
     assert_eq!(replicas.modes()[1], Mode::Waiting);
-    // The time counts from the plan's issue, and its last moment is in it.
+    // The approval period starts when the plan is issued and includes its last instant.
     let end = BEGIN + 12 + TIME;
     let mut in_time = replicas.clone();
     in_time.all_tick(end);
@@ -169,7 +170,7 @@ fn after_a_stop_no_approval_lets_the_plan_through() {
     replicas.order(ANA, 2, resume(&["pool"]));
     assert_eq!(why(refused(&replicas.ask(BEA, 2, approve(&plan)))), Some(NotAwaited::Stopped));
     assert_eq!(replicas.modes()[1], Mode::Hold);
-    // A stop after the approval holds the plan as it holds any.
+    // A stop after the approval puts the plan on hold, like any other plan.
     let (mut replicas, plan) = asking(1, OwnersApproval::Optional);
     replicas.order(BEA, 1, approve(&plan));
     replicas.order(ANA, 1, stop(&["pool"]));
@@ -189,7 +190,7 @@ fn a_plan_whose_policy_is_gone_waits_no_more() {
     assert_eq!(replicas.state.snapshot(&closed).awaiting.len(), 0);
 }
 
-/// The effect of the plan that the window settles, if it does.
+/// Returns the first plan effect that these commands settled, if any.
 fn settled(applied: &[Applied]) -> Option<Effect> {
     applied.iter().flat_map(|applied| &applied.changes).find_map(|change| {
         let Change::EffectSettled { effect, .. } = change else { return None };
@@ -208,13 +209,14 @@ fn an_approved_plan_is_judged_from_its_approval_on() {
             (0..4).map(|replica| replicas.report(replica, window, seconds, &summary)).collect();
         settled(&applied)
     };
-    // While it waits the queue grows from 200 to 500.
+    // While the plan awaits approval, the queue grows from 200 to 500.
     for number in 101..110 {
         assert_eq!(window(&mut replicas, number, 500), None);
     }
     replicas.order(BEA, 1, approve(&plan));
     replicas.answer(&receipt(&plan, 1));
-    // Agreed time is 1102 s, and the policy gives a plan 60 s. By then it is 300: weaker than at the approval.
+    // Agreed time is 1102 s, and the policy gives a plan 60 s to work. By then the queue is 300, which is
+    // lower than at the approval.
     for number in 110..116 {
         assert_eq!(window(&mut replicas, number, 300), None, "{number}");
     }

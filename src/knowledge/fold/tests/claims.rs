@@ -1,4 +1,5 @@
-//! The rules FOLD-D1 to FOLD-D4 and FOLD-E6: what a pool's series say of its agent's claim.
+//! Tests that compare the state an agent reports for a pool with the pool's series (rules FOLD-D1 to FOLD-D4
+//! and FOLD-E6).
 
 use super::{
     operators::{resume, stop},
@@ -10,12 +11,12 @@ use quorate_documents::{
 };
 
 impl Replicas {
-    /// A pool that is seen by two series; its agent says that it has 12 slots.
+    /// Sets up a pool that is measured by two series and whose agent reports 12 slots.
     fn claimed() -> (Self, Plan) {
         Self::claimed_of(None)
     }
 
-    /// The same with series of this source.
+    /// Like [`Self::claimed`], but restricts the series to `source`.
     fn claimed_of(source: Option<&str>) -> (Self, Plan) {
         let mut genesis = genesis();
         let source = source.map(|name| SourceId::new(name).expect("a valid name"));
@@ -29,7 +30,7 @@ impl Replicas {
         (replicas, plan)
     }
 
-    /// What a window with these series finds of the claim.
+    /// Closes a window with these series values and returns the finding about the agent's claim, if any.
     fn see(&mut self, window: u64, values: &[(&str, i64)]) -> Option<Finding> {
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
@@ -49,7 +50,7 @@ const AGREES: &[(&str, i64)] = &[("open", 7), ("busy", 5)];
 #[test]
 fn a_claim_that_is_denied_for_longer_than_the_series_need_is_a_finding() {
     let (mut replicas, plan) = Replicas::claimed();
-    // The longest hold, 90 s, is longer than the cooldown.
+    // The maximum hold time of a series value, 90 s, is longer than the cooldown.
     for window in 100..109 {
         assert_eq!(replicas.see(window, DENIES), None, "{window}");
     }
@@ -75,7 +76,7 @@ fn a_claim_that_is_denied_for_longer_than_the_series_need_is_a_finding() {
     assert_eq!(replicas.see(113, DENIES), None, "it begins anew");
 }
 
-/// FOLD-D1. Series of the source that nobody saw would be lacking in the sum.
+/// FOLD-D1. Series from the missed source would be absent from the sum.
 #[test]
 fn a_sum_over_whatever_source_needs_reports_that_missed_nothing() {
     let missed = |sources| Missed::Of(MissedSources { named: sources, ..MissedSources::default() });
@@ -97,8 +98,8 @@ fn a_sum_over_whatever_source_needs_reports_that_missed_nothing() {
     }
 }
 
-/// FOLD-D2 and FOLD-E6. Each row: what happens in the middle of the time that it takes, and whether the claim is
-/// contradicted at its end.
+/// FOLD-D2 and FOLD-E6. Each row: an event halfway through the detection period, and whether the claim is
+/// contradicted at the end of that period.
 #[test]
 fn what_agrees_a_new_state_and_a_resume_begin_anew_and_a_repetition_does_not() {
     type Step = fn(&mut Replicas, &Plan);

@@ -1,4 +1,5 @@
-//! Conduct: statements and patterns. The harness lets a committee pass through windows in which each observer counts what a test says.
+//! Tests for conduct statements and patterns. The harness runs a committee through windows in which each
+//! observer reports the counts that the test specifies.
 
 mod motions;
 mod responses;
@@ -31,7 +32,7 @@ use quorate_types::{
     ConductCounter, ConductCounts, Digest, Evidence, Sensitivity, SignedStatement, UnixMillis, WindowIndex,
 };
 
-/// What is counted of one peer in one window.
+/// The counts that an observer records for one peer in one window.
 type Seen = &'static [(ConductCounter, u64)];
 
 const GOOD: Seen = &[(Messages, 10), (VotesAwaited, 8), (ProposalsAwaited, 2)];
@@ -44,7 +45,7 @@ struct Watched {
     replicas: Replicas,
     totals: Vec<ConductCounts>,
     window: u64,
-    /// What each replica reports of the queue; nothing at all where it is down.
+    /// The queue length that each replica reports, or `None` if the replica is down.
     values: Vec<Option<i64>>,
     counter: u64,
     facts: Vec<Fact>,
@@ -94,7 +95,8 @@ impl Watched {
         )
     }
 
-    /// So many windows close, in each of which every observer counts this of each peer.
+    /// Closes `windows` windows. In each, `seen(observer, peer)` gives the counts that the observer records
+    /// for the peer.
     fn pass(&mut self, windows: usize, seen: impl Fn(usize, usize) -> Seen) {
         let up: Vec<(usize, i64)> =
             self.values.iter().enumerate().filter_map(|(at, value)| Some((at, (*value)?))).collect();
@@ -133,12 +135,12 @@ impl Watched {
         self.pass(windows, |_, _| GOOD);
     }
 
-    /// All count this of r2.
+    /// Closes `windows` windows in which every observer records `seen` for r2.
     fn r2_does(&mut self, windows: usize, seen: Seen) {
         self.pass(windows, |_, peer| if peer == 2 { seen } else { GOOD });
     }
 
-    /// Evidence of two reports on this window.
+    /// Returns evidence that `offender` signed two different reports for `window`.
     fn double_report(&self, offender: usize, window: u64) -> Evidence {
         let (replica, window) = (place(offender), WindowIndex::new(window));
         let [one, other] = [Missed::Nothing, Missed::Anything].map(|missed| {
@@ -161,7 +163,8 @@ impl Watched {
         self.apply(ControlCommand::Evidence(self.double_report(offender, self.counter)))
     }
 
-    /// Ana acts for the owner of r0; Bea and Bob, 1 and 2, for that of r1.
+    /// Signs a motion and returns the refusal message, if any. Operator 0 (Ana) acts for the owner of r0, and
+    /// operators 1 and 2 (Bea and Bob) for the owner of r1.
     fn sign(&mut self, operator: usize, motion: &Motion) -> Option<String> {
         self.counter += 1;
         let applied =
@@ -390,7 +393,8 @@ fn rules_1_know_nothing_of_it() {
     assert!(matches!(watched.offend(2).changes[..], [Change::EvidenceLogged(_)]));
 }
 
-/// Accusers say this, in turn, of everybody else, while operators sign for every quarantine. Gives the honest replicas' summaries.
+/// Lets the first `accusers` replicas report each of `lies` in turn about all other replicas, while operators
+/// sign every quarantine. Returns the summaries of the honest replicas.
 fn accused(n: u8, accusers: usize, lies: &[Seen]) -> Vec<ReplicaSummary> {
     let mut watched = Watched::new(n);
     watched.set(|settings| (settings.respond, settings.sensitivity) = (true, Sensitivity::High));

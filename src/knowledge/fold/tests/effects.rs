@@ -1,5 +1,5 @@
-//! The rules FOLD-A5 and FOLD-E1 to FOLD-E10: how a logged plan is judged and an advice scored, what the target
-//! remembers of it, and what operators make forgotten.
+//! Tests for how plans are evaluated and advice is scored, what each target records about the results, and
+//! what a resume clears (rules FOLD-A5 and FOLD-E1 to FOLD-E10).
 
 use super::{
     operators::{resume, stop},
@@ -19,7 +19,7 @@ fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-/// The judgements among these changes, with the plans' numbers.
+/// Returns the settled effects among these changes, each with its plan's sequence number.
 fn settled(changes: &[Change]) -> Vec<(CycleNumber, Effect)> {
     let effect = |change: &Change| {
         let Change::EffectSettled { effect, seq, .. } = change else { return None };
@@ -33,8 +33,8 @@ fn queue(value: i64) -> WindowSummary {
 }
 
 impl Replicas {
-    /// Logs the pool's next plan in this window, in which the queue has this length, lets the agent apply it, and gives the
-    /// judgement of the window by which it must have helped, in which the queue has the other length.
+    /// Logs and applies the pool's next plan in `window`, and returns the plan's effect. The queue length is
+    /// `before` until the window in which the plan is evaluated, where it is `after`.
     fn tried(&mut self, window: u64, [before, after]: [i64; 2], alter: impl Fn(Plan) -> Plan) -> Effect {
         let closed = self.full_window(window, &queue(before));
         let known = self.state.snapshot(&closed).targets[&target_id("pool")].clone();
@@ -58,7 +58,7 @@ impl Replicas {
         effect
     }
 
-    /// The digest of a target's newest plan.
+    /// Returns the digest of a target's newest plan.
     fn newest_digest(&self, target: &str) -> Digest {
         let place = self.state.genesis().place(&target_id(target)).expect("it is there");
         self.state.target(place).expect("it is there").newest_plan
@@ -73,8 +73,8 @@ impl Replicas {
 /// FOLD-E2 and FOLD-E3.
 #[test]
 fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
-    // What the four replicas report in the end, what the agents say, the judgement. It was 60 to 70 when the plan was
-    // logged; leave is 50.
+    // Each row: a name, the four replicas' final values, the receipt outcomes, and the expected effect. The
+    // queue was 60 to 70 when the plan was logged, and the `leave` threshold is 50.
     let (applied, noop, reverted) = (Outcome::Applied {}, Outcome::Noop {}, Outcome::Reverted {});
     let refused = Outcome::Refused { why: Refusal::Precondition };
     let cases: [(_, _, &[&Outcome], _); 14] = [
@@ -103,7 +103,7 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
         for (counter, outcome) in (1..).zip(outcomes) {
             replicas.answer(&Receipt { outcome: (*outcome).clone(), ..receipt(&plan, counter) });
         }
-        // Later values are not what it is compared with.
+        // Values reported after the plan do not change the baseline.
         replicas.full_window(101, &queue(500));
         let mut changes = Vec::new();
         for (replica, value) in values.into_iter().enumerate() {
@@ -115,8 +115,8 @@ fn an_effect_is_judged_from_merged_readings_of_an_applied_plan() {
     }
 }
 
-/// FOLD-E7 and FOLD-E8. Each row: what happens after the advice, what the replicas report in the end, and the score. It
-/// was 60 to 70 when the advice was given; leave is 50.
+/// FOLD-E7 and FOLD-E8. Each row: a name, an event after the advice, the final reported value, and the
+/// expected score. The queue was 60 to 70 when the advice was given, and the `leave` threshold is 50.
 #[test]
 fn an_advice_is_scored_once_as_if_nothing_had_been_a_plan() {
     type Step = fn(&mut Replicas, &Plan);
@@ -177,7 +177,8 @@ fn an_advice_is_scored_once_as_if_nothing_had_been_a_plan() {
 /// FOLD-E3.
 #[test]
 fn what_grew_before_the_plan_and_grows_more_slowly_after_it_is_no_failure() {
-    // The queue in the three windows before the plan's own, in which it is 60, and three windows after that.
+    // Each row: the queue length in the three windows before the plan, and three windows after it. In the
+    // plan's window the length is 60.
     let cases = [
         ("it grows half as fast", [30, 40, 50], 75, Effect::Inconclusive),
         ("it grows as fast", [30, 40, 50], 90, Effect::Worse),
@@ -208,7 +209,8 @@ fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
     assert_eq!(replicas.pool(100).records["backlog"], expected);
 }
 
-/// FOLD-E3. A series that is exported every other window: what is held from before the plan is not an effect of it.
+/// FOLD-E3. The series is exported every other window. A value carried over from before the plan is not an
+/// effect of the plan.
 #[test]
 fn a_value_from_before_the_plan_judges_nothing() {
     for (came_since, expected) in [(false, Effect::Inconclusive), (true, Effect::Worse)] {
@@ -243,8 +245,9 @@ fn a_sample_that_is_not_due_yet_is_not_absent() {
 /// FOLD-E10.
 #[test]
 fn a_plan_that_is_applied_late_has_the_whole_time_to_help() {
-    // When its agent comes back, and with which window the plan is judged. Meanwhile the backlog grew. Without any answer it is
-    // judged once it has expired, fifteen minutes after it was issued.
+    // Each row: the window after which the agent applies the plan, the window in which the plan is evaluated,
+    // and the effect. The backlog grows in the meantime. Without a receipt, the plan is evaluated when it
+    // expires, 15 minutes after it was issued.
     for (applied_after, judged_with, expected) in [
         (100, 103, Effect::Worse),
         (102, 105, Effect::Inconclusive),
@@ -288,7 +291,7 @@ fn a_target_remembers_how_each_policys_plans_went_and_which_failed_last() {
         told: None,
     };
     assert_eq!(known.records["backlog"], record(0, 1, 0, 1));
-    // What takes it back is judged, and stands in no record.
+    // The rollback is evaluated too, but does not count in the policy's track record.
     let back = |plan| Plan { desired: start, reason: Reason::Rollback, ..plan };
     assert_eq!(replicas.tried(105, [60, 80], back), Effect::Worse);
     let known = replicas.pool(109);
@@ -318,7 +321,8 @@ fn a_target_remembers_what_people_were_told_of_each_policy() {
         policy: ShortName::new(policy).expect("it is one"),
         since: at(since),
     };
-    // Each row: the policy, since when its symptom lasts, what became of the notice, and what is remembered of both.
+    // Each row: the policy, the start of its symptom, the notification's outcome, and the symptom start then
+    // recorded for each of the two policies.
     let refused = Outcome::Refused { why: Refusal::TargetFailed };
     let rows = [
         ("backlog", 900, refused, [None, None]),
@@ -429,7 +433,7 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
     }
 }
 
-/// A plan for each of two targets.
+/// Returns a harness and one plan for each of its two targets.
 fn two_plans(genesis: Genesis) -> (Replicas, Plan, Plan) {
     let mut replicas = Replicas::with(4, genesis);
     replicas.all_tick(BEGIN);

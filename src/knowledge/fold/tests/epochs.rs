@@ -1,4 +1,5 @@
-//! What goes on in the next epoch, what does not, and which root begins it (rules FOLD-N1 to FOLD-N6).
+//! Tests for which state carries over to the next epoch, and which roots may start that epoch (rules FOLD-N1
+//! to FOLD-N6).
 
 use super::{
     operators::{ANA, BEA, agent_number, bind, refused, resume, stop},
@@ -16,7 +17,7 @@ use quorate_documents::{
 use quorate_types::{Height, KeyId};
 
 impl Replicas {
-    /// The next epoch, with the members of these numbers.
+    /// Returns the harness for the next epoch. `members` lists the key numbers of its committee.
     pub(super) fn next_epoch(&self, members: &[u8], operators: Operators) -> Self {
         let keys: Vec<SecretKey> =
             members.iter().map(|number| SecretKey::from_seed(&[number + 1; 32])).collect();
@@ -42,26 +43,27 @@ fn time_windows_and_plans_go_on_with_another_committee() {
     let late = first.certify(&unlogged, 3);
     first.report(0, 101, 1022, &summary(&[("queue", 200)]));
 
-    // Two stay at other places, and three are new.
+    // Two members stay, at different indexes, and three are new.
     let members = [3, 7, 0, 8, 9];
     let mut second = first.next_epoch(&members, operators());
     assert_eq!((second.state.now(), second.state.cycle()), (first.state.now(), first.state.cycle()));
     assert_eq!(second.state.newest_plans().next().map(|plan| plan.digest()), Some(digest(&old)));
 
-    // Whoever is new restores what the others have, with the plan that the former committee certified.
+    // A new member restores the same state as the others, including the plan that the former committee
+    // certified.
     let written = bytes(&second.state);
     let newcomer = Replicas::new(4).next_epoch(&members, operators());
     let restored = newcomer.state.restored(&mut &written[..]).expect("it was written");
     assert_eq!(restored.root(), second.state.root());
     assert!(first.state.restored(&mut &written[..]).is_err(), "it is another epoch's");
 
-    // FOLD-N1: two of five have a time, so agreed time waits for two more.
+    // FOLD-N1: only two of the five members have a time, so agreed time waits for two more.
     for (replica, moves) in [(1, false), (3, true)] {
         let is_moved = !second.tick(replica, 1040).changes.is_empty();
         assert_eq!(is_moved, moves, "r{replica}");
     }
 
-    // FOLD-N2: the report on window 101 is void.
+    // FOLD-N2: the report for window 101 is discarded.
     let applied = (0..5).map(|replica| second.report(replica, 103, 1042, &summary(&[("queue", 200)])));
     let last = applied.last().expect("there are replicas");
     assert_eq!(gaps(&last), [(101, 102, 2)]);
@@ -96,13 +98,13 @@ fn whoever_leaves_has_signed_for_nothing_that_waits_but_the_stop_stands() {
     let written = bytes(&second.state);
     assert!(second.state.restored(&mut &written[..]).is_ok());
 
-    // The owner's operator lifts it, and an old request does not come back.
+    // The owner's operator lifts the stop. A counter from the previous epoch cannot be reused.
     assert!(refused(&second.ask(ANA, 1, resume(&["pool"]))).is_some());
     second.order(ANA, 2, resume(&["pool"]));
     assert!(!is_stopped(&second));
 }
 
-/// A cluster that four owners founded, and a root that may follow.
+/// Returns a cluster created by four owners, and a valid next root.
 pub(super) fn founded() -> (Replicas, Root) {
     founded_by(Rules::NEWEST)
 }
@@ -131,7 +133,8 @@ fn replica(seed: u8) -> RootReplica {
 }
 
 impl Replicas {
-    /// Why the root does not end the epoch; `None` when it does.
+    /// Submits `next`, signed by `owners` owners and three replicas. Returns the refusal, or `None` if the
+    /// root ends the epoch.
     fn end(&mut self, next: &Root, owners: usize) -> Option<RootRefusal> {
         self.end_by(next, &[&owner_keys()[..owners], &replica_keys()[..3]].concat())
     }
@@ -189,7 +192,7 @@ fn an_epoch_begins_with_a_quorum_that_was_there_before() {
         let refused = refused.map(|(stay, needed)| RootRefusal::TooFewStay { stay, needed });
         assert_eq!(replicas.end(&next, 4), refused, "{what}");
     }
-    // From one replica to two, where both are a quorum.
+    // Growing from one replica to two is allowed, although the quorum is then both.
     let (mut replicas, mut next) = founded();
     next.replicas.truncate(1);
     assert_eq!(replicas.end(&next, 4), None);
@@ -203,7 +206,7 @@ fn an_epoch_begins_with_a_quorum_that_was_there_before() {
 #[test]
 fn a_root_that_does_not_go_with_what_is_in_force_is_refused() {
     let (mut replicas, next) = founded();
-    // Agreed time is when the replicas began.
+    // Agreed time is still the start time.
     let tomorrow = at(BEGIN + 24 * 3600);
     let short = |not_after| Root { not_after, ..next.clone() };
     let soon = UnixMillis::new(tomorrow.as_millis() - 1);
@@ -244,7 +247,7 @@ fn an_epoch_brings_newer_rules_and_never_older_ones() {
     }
     assert_eq!(replicas.end(&with(3), 4), None);
 
-    // The state that ends the epoch is written by the old rules, and read by whoever goes by the new ones.
+    // The epoch's final state is encoded under the old rules and decoded by a replica that runs the new ones.
     let ended = bytes(&replicas.state);
     let root = replicas.state.next_root().expect("it has ended the epoch").clone();
     let first = Root { genesis: next.genesis, ..self::root() };
@@ -328,7 +331,7 @@ fn an_epoch_may_have_other_parameters() {
             ..usual
         }
     );
-    // Window 100 of ten seconds closed at 1010 s; the first new window begins at 1025 s.
+    // With 10 s windows, window 100 closed at 1010 s. The first new window starts at 1025 s.
     assert_eq!(closed.close(WINDOW), at(1010));
     assert_eq!(begun.newest_closed().map(|window| window.close(longer)), Some(at(1025)));
     let written = bytes(&begun);

@@ -1,4 +1,5 @@
-//! Reports that name the sources of which they may have missed samples (MERGE-9), and rules 1, which know no such report.
+//! Tests for reports that list the sources whose samples they may have missed (MERGE-9). Rules 1 do not
+//! support such reports.
 
 use super::*;
 use crate::{evidence::EvidenceError, log::refusal::EvidenceRefusal};
@@ -9,7 +10,7 @@ fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
-/// The fixture's genesis, whose first policy reads the queue of airflow alone.
+/// Returns the fixture's genesis, with its first policy restricted to the queue of the source `airflow`.
 fn named_genesis(rules: Rules) -> Genesis {
     let mut genesis = Genesis { rules, ..genesis() };
     genesis.policies[0].indicator.selector.source = Some(source("airflow"));
@@ -25,7 +26,8 @@ fn unheard(unheard: Unheard) -> Missed {
     Missed::Of(MissedSources { unheard, ..MissedSources::default() })
 }
 
-/// Every replica reports a queue of its own, and those in `by` say that they missed this; the closed window.
+/// Submits a different queue length from each replica and returns the closed window. The replicas in `by`
+/// declare `missed` in their reports.
 fn close_where(replicas: &mut Replicas, window: u64, by: &[usize], missed: &Missed) -> ClosedWindow {
     let applied = [7, 8, 9, 1].into_iter().enumerate().map(|(replica, queue)| {
         let seen = summary(&[("queue", queue), ("heartbeat", 1)]);
@@ -42,7 +44,8 @@ fn close_where(replicas: &mut Replicas, window: u64, by: &[usize], missed: &Miss
 fn a_report_counts_for_the_sources_of_which_it_missed_nothing() {
     let genesis = named_genesis(Rules::Two);
     let named = Digest::of_value(&genesis.named_sources());
-    // Of all four the outer ones are left out; of three none is, because the fourth is the fault.
+    // With four reports, the lowest and highest values are dropped. With three, none is dropped, because the
+    // missing report counts as the fault.
     let (with_it, without_it) = ((7, 8), (7, 9));
     let rows = [
         (Missed::Nothing, with_it, "it counts"),

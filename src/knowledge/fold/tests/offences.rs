@@ -1,4 +1,5 @@
-//! The rules FOLD-V1 to FOLD-V5: which evidence is logged, and what is refused before any signature is looked at.
+//! Tests for which evidence is logged, and which is refused before its signatures are verified (rules FOLD-V1
+//! to FOLD-V5).
 
 use super::*;
 use crate::{
@@ -7,12 +8,12 @@ use crate::{
 };
 use quorate_types::{Evidence, Signature, SignedStatement, StatementKind, statement_bytes};
 
-/// The numbers of the kinds of subjects in an endorsement's statement.
+/// The tags of the subject kinds in an endorsement statement.
 const PLAN: u8 = 0;
 const HEAD: u8 = 1;
 
 impl Replicas {
-    /// Evidence that a replica signed two bodies of this kind.
+    /// Returns evidence that a replica signed two conflicting statements of this kind.
     fn contradiction(
         &self,
         replica: usize,
@@ -27,24 +28,25 @@ impl Replicas {
         Evidence::contradiction(place(replica), one, other)
     }
 
-    /// Evidence of two votes in a view.
+    /// Returns evidence that a replica voted twice in one view.
     pub(super) fn double_vote(&self, replica: usize, view: u64) -> Evidence {
         let bodies = [b"a", b"b"].map(|block| bytes_of(&(view, 7_u64, Digest::of(block))));
         self.contradiction(replica, (StatementKind::Vote, 1), bodies)
     }
 
-    /// Evidence of two endorsements of one subject.
+    /// Returns evidence that a replica signed two conflicting endorsements of one subject.
     pub(super) fn double_endorsement(&self, replica: usize, kind: u8, number: u64, of: &str) -> Evidence {
         let bodies = [b"a", b"b"].map(|digest| bytes_of(&(kind, number, of.to_owned(), Digest::of(digest))));
         self.contradiction(replica, (StatementKind::Endorsement, 0), bodies)
     }
 
-    /// Evidence that replica 2 proposed on a certificate in which the signature at this place is false, if there is such a one.
+    /// Returns evidence that r0 proposed with a certificate whose signature at index `false_at` is invalid.
+    /// If `false_at` is out of range, all signatures are valid.
     fn false_certificate(&self, false_at: usize) -> Evidence {
         self.proposal(0, false_at)
     }
 
-    /// A proposal for view 4, which r0 leads.
+    /// Returns evidence that holds a proposal by replica `by` for view 4, which r0 leads.
     fn proposal(&self, by: usize, false_at: usize) -> Evidence {
         let (domain, block) = (self.state.committee().domain(1), Digest::of(b"block"));
         let vote = statement_bytes(StatementKind::Vote, &domain, &bytes_of(&(3_u64, 1_u64, block)));
@@ -60,7 +62,7 @@ impl Replicas {
         Evidence::InvalidCertificate { offender: place(by), proposal, certificates }
     }
 
-    /// Has evidence ordered; why it was refused, if it was.
+    /// Submits evidence and returns the refusal, if any.
     fn accuse(&mut self, evidence: Evidence) -> Option<EvidenceRefusal> {
         let applied = self.apply(ControlCommand::Evidence(evidence));
         Self::refusal(&applied)
@@ -79,7 +81,7 @@ fn bytes_of(value: &impl borsh::BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("in memory")
 }
 
-/// The same without valid signatures.
+/// Returns the evidence with its signatures replaced by invalid ones.
 fn unsigned(evidence: Evidence) -> Evidence {
     match evidence {
         Evidence::Contradiction { offender, statements } => {
@@ -114,7 +116,7 @@ fn evidence_that_would_prove_nothing_new_is_refused_before_its_signatures_are_lo
     for view in 1..=4 {
         assert_eq!(replicas.accuse(replicas.double_vote(2, view)), None);
     }
-    // Their signatures do not verify, and nobody came as far as that.
+    // The signatures are invalid, but the evidence is refused before they are checked.
     for (view, why) in [(4, EvidenceRefusal::Duplicate), (5, EvidenceRefusal::Enough)] {
         assert_eq!(replicas.accuse(unsigned(replicas.double_vote(2, view))), Some(why));
     }
@@ -146,7 +148,8 @@ fn evidence_about_no_target_and_no_shard_takes_no_place() {
 #[test]
 fn of_a_false_certificate_the_signature_that_the_evidence_names_is_looked_at_and_no_other() {
     let with = |rules| Replicas::with(4, Genesis { rules, ..genesis() });
-    // Whether evidence is logged whose false signature is at the first place, if it names the second one.
+    // Each row: the index of the invalid signature, the index that the evidence names, and whether the
+    // evidence is logged.
     let cases = [(0, 0, true), (1, 0, false), (1, 1, true), (0, 1, false), (1, 7, false), (9, 0, false)];
     for (false_at, named, is_logged) in cases {
         let mut replicas = with(Rules::Two);

@@ -1,5 +1,5 @@
-//! The rules FOLD-O1 to FOLD-O12: what operators may ask for, and what stops, resumes and bindings do to heads, plans
-//! and receipts.
+//! Tests for operator requests: which are permitted, and how stops, resumes and agent key bindings affect
+//! heads, plans and receipts (rules FOLD-O1 to FOLD-O12).
 
 use super::*;
 use crate::{
@@ -26,7 +26,7 @@ pub(super) fn revoke(names: &[&str]) -> OperatorAction {
     OperatorAction::Stop { targets: these(names), mode: StopMode::Revoked }
 }
 
-/// It has seen whatever was ordered before it.
+/// Returns a resume request that acknowledges every earlier stop.
 pub(super) fn resume(names: &[&str]) -> OperatorAction {
     OperatorAction::Resume {
         targets: these(names),
@@ -80,7 +80,7 @@ impl Replicas {
         self.apply(ControlCommand::OperatorRequest { envelope })
     }
 
-    /// The request takes effect.
+    /// Submits a request and asserts that it is accepted.
     pub(super) fn order(&mut self, operator: usize, counter: u64, request: OperatorAction) -> Applied {
         let applied = self.ask(operator, counter, request);
         assert_eq!(refused(&applied), None);
@@ -91,7 +91,7 @@ impl Replicas {
         [0, 1].map(|place| self.state.operations().target(place).expect("it is in the genesis").mode())
     }
 
-    /// Windows close until the cycle has this number.
+    /// Closes windows until the cycle number reaches `cycle`.
     pub(super) fn cycles_until(&mut self, cycle: u64) {
         while self.state.cycle().number() < cycle {
             let window = 100 + self.state.cycle().number();
@@ -156,7 +156,8 @@ fn a_counter_that_is_not_above_the_last_one_is_refused_and_a_failed_request_is_n
     let duplicate = |took_effect| Some(OperatorRefusal::Duplicate { took_effect });
     assert_eq!(refused(&replicas.ask(ANA, 5, stop(&["pool"]))), duplicate(true));
     replicas.order(ANA, 6, resume(&["pool"]));
-    // A resume that fails because nothing is stopped counts: it does not wait for the next stop.
+    // A resume that fails because nothing is stopped still consumes its counter, so it cannot lift a later
+    // stop.
     let not_stopped = Some(OperatorRefusal::NotStopped(target_id("pool")));
     assert_eq!(refused(&replicas.ask(ANA, 7, resume(&["pool"]))), not_stopped);
     replicas.order(BEA, 1, stop(&["pool"]));
@@ -205,7 +206,7 @@ fn a_request_takes_effect_for_all_its_targets_or_for_none() {
     assert_eq!(replicas.modes(), [Mode::Act, Mode::Act]);
     replicas.order(BEA, 1, OperatorAction::Stop { targets: Selection::All(All::All), mode: StopMode::Hold });
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
-    // Ana may resume the pool of her owner, not the dag: the one that is named holds up the other.
+    // Ana may resume her owner's pool but not the dag. The request names both, so neither is resumed.
     let both = refused(&replicas.ask(ANA, 2, resume(&["dag", "pool"])));
     assert!(matches!(both, Some(OperatorRefusal::NotPermitted { .. })), "{both:?}");
     assert_eq!(replicas.modes(), [Mode::Hold, Mode::Hold]);
@@ -218,7 +219,8 @@ fn a_request_takes_effect_for_all_its_targets_or_for_none() {
 /// FOLD-O4 and FOLD-O5.
 #[test]
 fn each_operators_stop_stands_until_it_or_the_owner_lifts_it() {
-    // Whose stops, who resumes, whether that passes, and whether the pool of owner-0 is stopped after it.
+    // Each row: the operators who stop owner-0's pool, the operator who resumes it, whether the resume is
+    // accepted, and whether the pool is still stopped.
     let cases: [(&[usize], usize, bool, bool); 8] = [
         (&[ANA], ANA, true, false),
         (&[BEA], BEA, true, false),
@@ -247,21 +249,21 @@ fn each_operators_stop_stands_until_it_or_the_owner_lifts_it() {
 /// FOLD-O5.
 #[test]
 fn a_resume_lifts_no_stop_that_its_signer_has_not_seen() {
-    // The pool of owner-0 is stopped in this order. Who resumes it, having seen what; whose stops stand then, or none
-    // when the resume is refused.
+    // Each row: the stops of owner-0's pool in order, the operator who resumes it, the stops that the resume
+    // acknowledges, and the operators whose stops remain (`None` if the resume is refused).
     type Stops<'a> = &'a [(usize, u64)];
     let cases: [(Stops<'_>, usize, Stops<'_>, Option<&[usize]>); 9] = [
         (&[(ANA, 3), (BEA, 5)], ANA, &[(ANA, 3), (BEA, 5)], Some(&[])),
-        // Bea's stop came later than what was seen, or was given anew.
+        // Bea's stop is newer than the acknowledged one, or was issued again.
         (&[(ANA, 3), (BEA, 5)], ANA, &[(ANA, 3)], Some(&[BEA])),
         (&[(ANA, 3), (BEA, 5)], ANA, &[(ANA, 3), (BEA, 4)], Some(&[BEA])),
         (&[(BEA, 5), (ANA, 3), (BEA, 6)], ANA, &[(ANA, 3), (BEA, 5)], Some(&[BEA])),
         (&[(BEA, 5)], ANA, &[(BEA, 4)], None),
         (&[(BEA, 5)], ANA, &[(ANA, 9), (BOB, 9)], None),
-        // Her own later stop, too: another machine with her key may have sent it.
+        // Bea's own later stop also remains, because another machine with her key may have sent it.
         (&[(BEA, 5), (BEA, 7)], BEA, &[(BEA, 5)], None),
         (&[(BEA, 5), (BOB, 1)], BEA, &[(BEA, 5)], Some(&[BOB])),
-        // To have seen a stop gives no right to lift it.
+        // Acknowledging a stop does not grant permission to lift it.
         (&[(BEA, 5), (BOB, 1)], BEA, &[(BEA, 5), (BOB, 1)], Some(&[BOB])),
     ];
     for (stops, operator, saw, expected) in cases {
@@ -342,7 +344,7 @@ fn a_resume_leaves_the_earlier_plan_on_hold_and_the_next_one_acts() {
         let line = &heads(&applied)[0].targets[1];
         assert_eq!((line.mode, line.plan), (Mode::Act, digest(&second)));
     }
-    // Without a plan nothing is left to hold.
+    // Without a plan, there is nothing to keep on hold.
     let mut replicas = Replicas::begun(4);
     replicas.order(ANA, 1, revoke(&["pool"]));
     replicas.order(ANA, 2, resume(&["pool"]));
@@ -393,7 +395,7 @@ fn a_head_follows_an_accepted_stop_or_resume_at_once() {
     let modes: Vec<Mode> = heads(&applied)[0].targets.iter().map(|line| line.mode).collect();
     assert_eq!(modes, [Mode::Act, Mode::Hold]);
     assert_ne!(replicas.state.root(), before);
-    // Stopping again and resuming change no mode or not every one; the head comes all the same.
+    // A repeated stop or a partial resume may leave the modes unchanged, but still produces a head.
     assert_eq!(numbers(&replicas.order(BEA, 1, stop(&["pool"]))), [first + 1]);
     assert_eq!(numbers(&replicas.order(BEA, 2, resume(&["pool"]))), [first + 2]);
     assert_eq!(
@@ -423,7 +425,7 @@ fn receipts_count_from_the_keys_that_are_bound_and_from_no_other() {
     replicas.log(&plan);
     let (first, second) = (agent(), agent_number(1));
     let answer = |replicas: &mut Replicas, key: &SecretKey, counter| {
-        // Two agents never say the very same.
+        // Two agents never send identical receipts.
         let is_first = key.public() == first.public();
         let at = UnixMillis::new(BEGIN + u64::from(is_first));
         let envelope = signed_receipt(&Receipt { at, ..receipt(&plan, counter) }, key);
@@ -438,7 +440,7 @@ fn receipts_count_from_the_keys_that_are_bound_and_from_no_other() {
     replicas.order(ANA, 2, unbind("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 2), unbound(&first));
     assert_eq!(answer(&mut replicas, &second, 2), None);
-    // A key that is bound again does not bring its old receipts back.
+    // Binding a key again does not allow its old receipts to be replayed.
     replicas.order(ANA, 3, bind("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 1), Some(ReceiptRefusal::Replayed));
     assert_eq!(answer(&mut replicas, &first, 2), None);
@@ -556,7 +558,7 @@ fn bindings_of_a_target_are_bounded_at_a_time_and_ever() {
     let one_more = OperatorAction::BindAgent { target, ed25519: raw(&agent_number(256)), replaces };
     let full = refused(&replicas.ask(ANA, 1000, one_more));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 256, .. })), "{full:?}");
-    // One that was bound before may come back.
+    // A key that was bound before can be bound again.
     let replaces = Some(agent_number(255).public().id());
     let back =
         OperatorAction::BindAgent { target: target_id("pool"), ed25519: raw(&agent_number(20)), replaces };

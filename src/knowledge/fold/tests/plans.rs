@@ -1,4 +1,4 @@
-//! The rules FOLD-P1 to FOLD-P5, FOLD-H1, FOLD-H2 and FOLD-A1 to FOLD-A4: plans, heads and receipts.
+//! Tests for plans, heads and receipts (rules FOLD-P1 to FOLD-P5, FOLD-H1, FOLD-H2 and FOLD-A1 to FOLD-A4).
 
 use super::*;
 
@@ -154,7 +154,8 @@ fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
         let closed = replicas.full_window(window, &summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].state
     };
-    // The newer plan's receipt, the older one's by an agent that was away, and one more of the newer one.
+    // The rows are the newer plan's receipt, the older plan's receipt from an agent that was down, and
+    // another receipt for the newer plan.
     let rows = [
         (receipt(&second, 1), agent(), slots(16)),
         (receipt(&first, 1), second_agent.clone(), slots(16)),
@@ -279,7 +280,7 @@ fn a_receipt_that_two_keys_signed_is_logged_once_whichever_comes_last() {
     assert_eq!(logged, [true, true, false, false]);
     let closed = replicas.full_window(100, &summary(&[]));
     assert_eq!(replicas.state.snapshot(&closed).targets[&target_id("pool")].state, slots(3));
-    // The older key's next one counts as before.
+    // The older key's next receipt is still accepted.
     let envelope = signed_receipt(&receipt(&plan, 3), &agent());
     let changes = replicas.apply(ControlCommand::Receipt { envelope }).changes;
     assert!(matches!(changes[..], [Change::ReceiptLogged { .. }]), "{changes:?}");

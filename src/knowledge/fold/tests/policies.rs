@@ -1,4 +1,5 @@
-//! The rules FOLD-O13 to FOLD-O16 and FOLD-F1 to FOLD-F4: who changes policies, and what goes on with those that stay.
+//! Tests for who may change the policies, and which state is preserved for unchanged policies (rules FOLD-O13
+//! to FOLD-O16 and FOLD-F1 to FOLD-F4).
 
 use super::{
     operators::{agent_number, bind, refused, stop},
@@ -24,7 +25,7 @@ const ANA: usize = 0;
 const BEA: usize = 1;
 const BOB: usize = 2;
 
-/// What changes the policies in force to these.
+/// Returns a request that replaces the current policies with `wanted`.
 pub(super) fn change(state: &State, wanted: &[Policy]) -> OperatorAction {
     let in_force = &state.genesis().policies;
     OperatorAction::ChangePolicies {
@@ -43,7 +44,7 @@ fn changed(applied: &Applied) -> Option<&PolicyChange> {
     })
 }
 
-/// The genesis' policies, the second one first, and one more about another series.
+/// Returns the genesis policies in reverse order, with a new policy for another series between them.
 fn others() -> Vec<Policy> {
     let [backlog, silence] = <[Policy; 2]>::try_from(genesis().policies).expect("there are two");
     let new =
@@ -66,7 +67,7 @@ impl Replicas {
         self.state.operations().policies().waiting().map(|(key, _)| key).collect()
     }
 
-    /// Operators of both owners ask for these policies.
+    /// Changes the policies to `wanted`, with requests from operators of both owners.
     pub(super) fn change_policies(&mut self, counter: u64, wanted: &[Policy]) -> Applied {
         let request = change(&self.state, wanted);
         assert_eq!(refused(&self.ask(ANA, counter, request.clone())), None);
@@ -166,7 +167,7 @@ fn policies_are_in_force_once_operators_of_enough_owners_want_the_same_ones() {
     let (wanted, before) = (others(), genesis().policies);
     let swapped: Vec<Policy> = wanted.iter().rev().cloned().collect();
     let request = |replicas: &Replicas| change(&replicas.state, &wanted);
-    // Who, what, and whether it is in force then.
+    // The change takes effect only when operators of two owners request the same list.
     let asked = request(&replicas);
     assert!(changed(&replicas.ask(BEA, 1, asked.clone())).is_none());
     assert!(changed(&replicas.ask(BOB, 1, asked.clone())).is_none(), "both act for one owner");
@@ -262,7 +263,7 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
     replicas.log(&first);
     replicas.answer(&receipt(&first, 1));
     let next = Plan { prev: digest(&first), seq: CycleNumber::new(2), ..first.clone() };
-    // The policy stays, at another place: its plan waits to be judged.
+    // The policy only moves to another index, so its plan still awaits evaluation.
     let applied = replicas.change_policies(1, &others());
     assert!(
         matches!(applied.changes[..], [_, Change::PoliciesChanged(_), Change::HeadDerived(_)]),
@@ -281,7 +282,7 @@ fn a_plan_of_a_policy_that_is_gone_is_refused_and_nobody_judges_an_earlier_one()
         TrackRecord { worse: 1, failures_in_a_row: 1, ..TrackRecord::default() }
     );
     assert!(known.failed.is_some());
-    // Another plan of it waits when it changes in one number.
+    // One setting of the policy changes while a second plan awaits evaluation.
     let second = Plan { issued_at: at(1042), verify: Verify { by: at(1100), ..next.verify.clone() }, ..next };
     assert_eq!(plan_refusal(&replicas.log(&second)), None);
     let mut wanted = others();

@@ -25,7 +25,7 @@ impl Reported {
     }
 }
 
-/// Every replica's report on each of some windows from 100 on, by window.
+/// Generates a report from each of `n` replicas for `windows` windows starting at 100, grouped by window.
 fn reports(n: usize, windows: usize) -> impl Strategy<Value = Vec<Vec<Reported>>> {
     let one = (proptest::option::weighted(0.8, -20_i64..20), proptest::bool::weighted(0.1));
     proptest::collection::vec(proptest::collection::vec(one, n), windows).prop_map(|windows| {

@@ -1,10 +1,11 @@
-//! The rules FOLD-R1 to FOLD-R5: what a window says of an indicator.
+//! Tests for the reading of an indicator in each window (rules FOLD-R1 to FOLD-R5).
 
 use super::*;
 
 // R: readings
 
-/// What the second policy's indicator reads in windows 100.. : `Some` with samples, `None` without.
+/// Returns the readings of the second policy's indicator for the windows from 100 on. A `None` in `samples`
+/// is a window without samples.
 fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<Reading> {
     let mut replicas = Replicas::begun(1);
     let windows = samples.iter().enumerate().map(|(offset, sample)| {
@@ -14,7 +15,8 @@ fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<Reading> {
     windows.collect()
 }
 
-/// A reading as one word: the value when fresh, `h` and the age of a held one, `n` and the learned interval.
+/// Formats a reading compactly: the value if it is fresh, `h` plus the age if it is held, or `n` plus the
+/// learned interval if there are no samples.
 fn word(offset: usize, reading: &Reading) -> String {
     let close = at((100 + offset as u64 + 1) * 10);
     match reading {
@@ -88,7 +90,7 @@ fn only_the_newest_eight_distances_count() {
 #[test]
 fn unconfirmed_windows_and_gaps_teach_nothing() {
     let beat = summary(&[("heartbeat", 1)]);
-    // n = 5: quorum 4, and 3 of 5 reports have a value although the window is unconfirmed.
+    // n = 5, so the quorum is 4. Three reports are enough for a value, although the window is unconfirmed.
     let mut replicas = Replicas::begun(5);
     replicas.full_window(100, &beat);
     for replica in 0..3 {

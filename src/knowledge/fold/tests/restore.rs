@@ -1,4 +1,4 @@
-//! States that are written down and read back.
+//! Tests that encode a state and restore it.
 
 #[path = "../../../../tests/support/outline.rs"]
 mod outline;
@@ -16,7 +16,7 @@ use quorate_types::{Evidence, SignedStatement};
 /// One step of a generated history.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A replica reports a window some way above the newest closed one.
+    /// A replica reports a window, skipping `ahead` windows after the newest closed one.
     Report {
         replica: usize,
         ahead: u64,
@@ -62,7 +62,7 @@ fn steps(most: usize) -> impl Strategy<Value = Vec<Step>> {
 }
 
 impl Replicas {
-    /// Takes a step; which command it is follows from the state alone.
+    /// Applies one step. The resulting command depends only on the step and the current state.
     fn step(&mut self, step: &Step) -> Applied {
         let now = self.state.now().map_or(BEGIN, |now| now.as_millis() / 1000);
         match step {
@@ -95,7 +95,7 @@ impl Replicas {
                     3 => bind("pool", &agent_number(*counter)),
                     4 => unbind("pool", &agent_number(*counter)),
                     5 => OperatorAction::WithdrawPolicies {},
-                    // Few enough that two operators often want the same.
+                    // There are only two policy lists, so that two operators often request the same one.
                     _ => change(&self.state, &genesis().policies[..=usize::from(*what == 6)]),
                 };
                 self.ask(*operator, *counter, request)
@@ -115,7 +115,7 @@ impl Replicas {
         self.state.newest_plans().next().map(|newest| newest.document().clone())
     }
 
-    /// The same keys behind a state that was read back.
+    /// Returns a harness with the same keys and a state that was encoded and restored.
     fn restored(&self) -> Self {
         let state = restore(&written(&self.state)).expect("what was written is read");
         Self { keys: self.keys.clone(), state }
@@ -132,7 +132,7 @@ fn restore(mut bytes: &[u8]) -> Result<State, RestoreError> {
     Ok(state)
 }
 
-/// A state with something in each of its parts.
+/// Returns a harness whose state has data in every part.
 fn lived() -> Replicas {
     lived_under(Rules::NEWEST)
 }
@@ -206,8 +206,9 @@ fn a_state_with_something_in_each_part_is_read_back_as_it_was() {
     assert_eq!(again.state.evidence().iter().count(), 2);
 }
 
-/// Whoever changes the form of a state raises its `version` in `encoding.rs` and pins here what it is then: a replica of another form
-/// must refuse it, not misread it. What the state was founded on stands by digest before it and is not a matter of form.
+/// If you change the state's encoding, increase its `version` in `encoding.rs` and pin the new digest here. A
+/// replica with a different encoding must refuse the state instead of misreading it. The leading digests that
+/// identify the cluster's initial configuration are not part of the format and are skipped.
 #[test]
 fn the_form_of_a_state_has_its_own_version() {
     let pinned = [

@@ -1,8 +1,8 @@
-//! Reports that were made by another selection than the one in force (MERGE-12).
+//! Tests for reports that were built with an earlier series selection than the current one (MERGE-12).
 
 use super::*;
 
-/// The genesis' policies, and one about another series.
+/// Returns the genesis policies plus one policy for `series`.
 fn with(series: &str) -> Vec<Policy> {
     let mut policies = genesis().policies;
     policies.push(Policy {
@@ -14,7 +14,8 @@ fn with(series: &str) -> Vec<Policy> {
     policies
 }
 
-/// Each replica reports a queue by its selection, and `idle` if that is the one in force.
+/// Closes a window in which each replica reports with its entry of `selections`. All report `queue`, and
+/// those with the current selection also report `idle`.
 fn close_by(replicas: &mut Replicas, window: u64, selections: [Digest; 4]) -> ClosedWindow {
     let in_force = replicas.state.selection().digest();
     let mut last = Applied::default();

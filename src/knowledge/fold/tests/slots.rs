@@ -1,4 +1,4 @@
-//! Targets that are removed and added (rules FOLD-F8 and FOLD-F9).
+//! Tests for removing and adding targets (rules FOLD-F8 and FOLD-F9).
 
 use super::{
     operators::{ANA, BEA, stop},
@@ -15,7 +15,8 @@ impl Replicas {
         self.order(operator, counter, request)
     }
 
-    /// Both owners sign that the targets are `dag` and these pools. The policy for `pool` exists while that target does.
+    /// Sets the targets to `dag` and the named pools, with signatures from both owners. The policy for `pool`
+    /// exists only while that target does.
     fn set_pools(&mut self, names: &[impl AsRef<str>]) {
         let Genesis { targets, policies, .. } = genesis();
         let pools = names.iter().map(|name| Target { id: target_id(name.as_ref()), ..targets[1].clone() });
@@ -64,7 +65,7 @@ fn rules_2_never_reuse_a_slot() {
 
 #[test]
 fn no_plan_or_receipt_of_a_removed_target_counts_after_it_returns() {
-    // It returns to its own slot, to a new one, and to that of another target.
+    // The target returns to its old slot, to a new slot, and to another target's slot.
     let rows: [(&[&[&str]], usize, u64); 3] = [
         (&[&[], &["pool"]], 1, 5),
         (&[&[], &["a"], &["a", "pool"]], 2, 0),

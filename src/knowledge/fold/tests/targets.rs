@@ -1,4 +1,4 @@
-//! Targets that get other limits, and new ones (rules FOLD-O17, FOLD-O18 and FOLD-F5).
+//! Tests for changing the limits of targets and for adding targets (rules FOLD-O17, FOLD-O18 and FOLD-F5).
 
 use super::{
     operators::{BOB, refused},
@@ -20,7 +20,7 @@ use quorate_documents::{
 const ANA: usize = 0;
 const BEA: usize = 1;
 
-/// What makes the targets in force these, and leaves the policies.
+/// Returns a request that applies `edit` to the current targets and leaves the policies unchanged.
 pub(super) fn change_targets(state: &State, edit: impl FnOnce(&mut Vec<Target>)) -> OperatorAction {
     let Genesis { targets: before, policies, .. } = state.genesis();
     let mut wanted = before.clone();
@@ -251,7 +251,7 @@ fn a_new_target_stands_behind_the_others_and_is_planned_for_from_the_next_window
     });
     let lines: Vec<&str> = head.expect("a stop makes one").iter().map(|line| line.target.as_str()).collect();
     assert_eq!(lines, ["dag", "pool", "another"]);
-    // And a replica that takes the state from others knows it.
+    // A replica that restores the state from its peers also has the new target.
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
     let restored = Replicas::new(4).state.restored(&mut &bytes[..]).expect("it was written");
     assert_eq!((restored.root(), restored.genesis()), (replicas.state.root(), replicas.state.genesis()));

@@ -1,4 +1,4 @@
-//! The rules FOLD-W1 to FOLD-W10: which reports a window takes, and when it is final.
+//! Tests for which reports a window accepts and when it becomes final (rules FOLD-W1 to FOLD-W10).
 
 use super::*;
 

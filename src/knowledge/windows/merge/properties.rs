@@ -1,7 +1,7 @@
-//! What the merge promises of whole reports, whatever f of them hold: means, quantiles and combinations too.
+//! Property tests of the merge with up to f arbitrary reports, including means, quantiles and combinations.
 //!
-//! The honest reports' own numbers are computed here from what the replicas saw, without the merge's helpers; a quantile
-//! is held against the values themselves. Nothing here looks at single rules: the tables are in `tests`.
+//! The expected values are computed from the raw samples, without the merge's helpers, and quantiles are
+//! checked against the raw values. The table tests for individual rules are in `tests`.
 
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,24 +15,24 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, Quantity, SourceId};
 
-/// Committees with their fault bound and quorum, written down.
+/// Committee sizes with their hard-coded fault bound and quorum size.
 const SIZES: [(usize, usize, usize); 3] = [(4, 1, 3), (5, 1, 4), (7, 2, 5)];
 
-/// The bounds of the histograms that replicas see; values lie below the last.
+/// The bucket bounds of the test histograms. All values are below the last bound.
 const BOUNDS: [f64; 5] = [1.0, 10.0, 100.0, 1_000.0, 10_000.0];
 
-/// What a replica saw of one series.
+/// The samples that a replica received for one series.
 #[derive(Clone, Debug, PartialEq)]
 enum Seen {
-    /// The values of a level, oldest first.
+    /// The values of a gauge, oldest first.
     Level(Vec<i64>),
-    /// By how much a sum rose.
+    /// The increase of a counter.
     Rise(i64),
-    /// The values that a histogram gained.
+    /// The values added to a histogram.
     Values(Vec<u32>),
 }
 
-/// What a replica saw of the series `m`, by the name of its task.
+/// The samples that a replica received for the metric `m`, keyed by the `task` attribute.
 type View = BTreeMap<u8, Seen>;
 
 fn key(task: u8) -> SeriesKey {
@@ -77,8 +77,8 @@ fn report(view: &View) -> WindowSummary {
     WindowSummary { series: view.iter().map(|(task, seen)| (key(*task), summary(seen))).collect() }
 }
 
-/// The smallest and the largest that a replica's own number may be: one value, but for a quantile, which is an upper
-/// bound of the true one. `None` where it saw nothing of the kind.
+/// Returns the range in which one replica's value must lie, or `None` if it has no samples for the statistic.
+/// The range is a single value, except for a quantile, where it is the bucket that contains the true value.
 fn own(statistic: Statistic, combine: Combine, view: &View) -> Option<(Quantity, Quantity)> {
     let each: Vec<(Quantity, Quantity)> =
         view.values().filter_map(|seen| own_of(statistic, std::slice::from_ref(seen))).collect();
@@ -99,7 +99,7 @@ fn own(statistic: Statistic, combine: Combine, view: &View) -> Option<(Quantity,
     }
 }
 
-/// A statistic over the values of some series together.
+/// Computes a statistic over the pooled values of several series.
 fn own_of(statistic: Statistic, seen: &[Seen]) -> Option<(Quantity, Quantity)> {
     let levels = seen.iter().filter_map(|seen| match seen {
         Seen::Level(values) => Some(values),
@@ -115,10 +115,10 @@ fn own_of(statistic: Statistic, seen: &[Seen]) -> Option<(Quantity, Quantity)> {
     values.sort_unstable();
     let exact = |value: Option<i64>| value.map(|value| (number(value), number(value)));
     let quantile = |hundredths: usize| {
-        // The smallest value that so many hundredths of the values do not exceed.
+        // Find the smallest value that this percentage of the values does not exceed.
         let rank = (values.len() * hundredths).div_ceil(100).max(1);
         let value = values.get(rank - 1).copied()?;
-        // The bucket that holds it. The first one has no lower bound.
+        // Find the bucket that contains the value. The first bucket has no lower bound.
         let bucket =
             BOUNDS.iter().position(|bound| f64::from(value) <= *bound).expect("values lie below the last");
         let bound = |place: usize| Quantity::from_f64(BOUNDS[place]).expect("it is small");
@@ -182,7 +182,7 @@ fn view() -> impl Strategy<Value = View> {
     proptest::collection::btree_map(0_u8..3, seen(), 0..3)
 }
 
-/// What any process with a key can sign: numbers of any size, that need not even fit together.
+/// Generates a report that a faulty replica could sign, with arbitrary and possibly inconsistent numbers.
 fn arbitrary_report() -> impl Strategy<Value = WindowSummary> {
     let quantity =
         || prop_oneof![any::<i128>(), -100_000_000_000_i128..100_000_000_000].prop_map(Quantity::from_nanos);
@@ -201,8 +201,8 @@ fn arbitrary_report() -> impl Strategy<Value = WindowSummary> {
         .prop_map(|series| WindowSummary { series })
 }
 
-/// A committee, and reports of a quorum or more: what the honest ones saw, and what at most f others made up. Honest
-/// replicas mostly saw the same.
+/// A committee with at least a quorum of reports: the honest replicas' samples, which are mostly identical,
+/// and up to f arbitrary reports.
 #[derive(Clone, Debug)]
 struct Case {
     n: usize,
@@ -216,7 +216,7 @@ impl Case {
         self.honest.iter().map(report).chain(self.wrong.iter().cloned()).collect()
     }
 
-    /// Whether those who are wrong and those who are missing are together no more than may be.
+    /// Returns whether at most f reports are wrong or missing in total.
     fn is_within_the_fault_bound(&self) -> bool {
         self.n - self.honest.len() <= self.faults
     }
@@ -262,7 +262,7 @@ proptest! {
                 prop_assert!(least <= low && high <= most, "{indicator:?}: {low}..{high} is not in {least}..{most}");
             }
         }
-        // The series that dashboards show, each by itself.
+        // Check the individual series, which dashboards show.
         for (shown, statistics) in merged.all_series() {
             let of_one = |view: &View| -> View {
                 view.iter().filter(|(task, _)| key(**task) == shown).map(|(task, seen)| (*task, seen.clone())).collect()
@@ -286,7 +286,7 @@ proptest! {
         let (merged, alone) = (merge(case.n, &reports), [report(&shared)]);
         for indicator in indicators() {
             let own = own(indicator.statistic, indicator.combine, &shared);
-            // A committee of one says what its one report does.
+            // In a committee of one, the merged value is that of the only report.
             let expected = merge(1, &alone).indicator(&indicator);
             match (expected, own) {
                 (Merged::NoSamples, None) => {}
@@ -302,15 +302,17 @@ proptest! {
             match (merged.indicator(&indicator), expected) {
                 (got, expected) if case.is_within_the_fault_bound() => prop_assert_eq!(got, expected),
                 (Merged::Value(got), Merged::Value(expected)) => prop_assert_eq!(got.median, expected.median),
-                // More than f are missing or wrong: it may be that nothing can be said, but nothing false is.
+                // More than f reports are missing or wrong, so the result may be unknown, but it must not be
+                // false.
                 (Merged::Unknown, _) => {}
                 (got, expected) => prop_assert_eq!(got, expected),
             }
         }
     }
 
-    /// At n = 4 with three reports no threshold between two honest values has all of the interval on one side, whatever
-    /// the third report says: analysis calls that disputed.
+    /// With three reports at n = 4, the interval contains every honest value, regardless of the third report.
+    /// A threshold between two honest values therefore falls inside the interval, and analysis reports it as
+    /// disputed.
     #[test]
     fn three_of_four_reports_hide_no_disagreement(
         honest in proptest::collection::vec(-50_i64..50, 2..=3),
@@ -330,7 +332,7 @@ proptest! {
 
     #[test]
     fn absence_is_agreed_on(case in cases(), shared in view()) {
-        // Nobody honest has samples: that is what is said, or nothing.
+        // If no honest replica has samples, the result is "no samples" or unknown.
         let silent = Case { honest: vec![View::new(); case.honest.len()], ..case.clone() };
         let reports = silent.reports();
         for indicator in indicators() {
@@ -339,7 +341,7 @@ proptest! {
             prop_assert!(said, "{indicator:?}: {merged:?}");
         }
         prop_assert!(merge(silent.n, &reports).all_series().is_empty());
-        // All honest ones have samples: f others cannot say that there are none.
+        // If all honest replicas have samples, f other reports cannot make the result "no samples".
         let heard = Case { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = heard.reports();
         for indicator in indicators().filter(|one| own(one.statistic, one.combine, &shared).is_some()) {

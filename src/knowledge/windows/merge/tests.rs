@@ -1,4 +1,4 @@
-//! Tables for the merge's rules, and its properties against arbitrary wrong reports.
+//! Table tests of the merge rules, and property tests with arbitrary wrong reports.
 
 mod partial;
 
@@ -126,8 +126,8 @@ fn equal_summaries_weigh_as_much_as_separate_ones() {
     assert_eq!(merged, value(7, 7, 7));
 }
 
-/// MERGE-8. Three of four replicas missed another source each, so only one report tells of all three together. It may
-/// be the wrong one.
+/// MERGE-8. Three of four replicas each missed a different source, so only one report covers all three
+/// sources. That report may be the faulty one.
 #[test]
 fn a_report_does_not_stand_for_a_source_that_it_missed() {
     let sources = ["a", "b", "c"].map(|name| SourceId::new(name).expect("a valid name"));
@@ -273,8 +273,8 @@ fn series_of_different_reports_are_joined_by_key() {
     assert_eq!(merged[&key("airflow", "a", "a")].len(), 4, "a level has four statistics");
 }
 
-/// n, how many reports count (a quorum at least), how many of those are wrong, and all values: honest ones
-/// that differ a little, wrong ones without bound, both perhaps without samples.
+/// Generates the committee size, the honest values and up to f wrong values, with at least a quorum in total.
+/// Honest values differ slightly, wrong values are unbounded, and either may be `None` (no samples).
 fn cases() -> impl Strategy<Value = (usize, Vec<Option<i64>>, Vec<Option<i64>>)> {
     (4_usize..=7)
         .prop_flat_map(|n| {
@@ -308,7 +308,8 @@ proptest! {
             let (least, most) = (number(*least), number(*most));
             prop_assert!(least <= interval.median && interval.median <= most);
             prop_assert!(interval.low <= interval.median && interval.median <= interval.high);
-            // Wrong and missing replicas together within the fault bound: the whole interval is honest.
+            // If at most f reports are wrong or missing in total, the whole interval is inside the honest
+            // range.
             if n - values.len() + wrong.len() <= size(n).faults() {
                 prop_assert!(least <= interval.low && interval.high <= most);
             }
@@ -326,7 +327,7 @@ proptest! {
         match merge(n, &[honest, wrong].concat()) {
             Merged::Value(interval) if within => prop_assert_eq!(Merged::Value(interval), value(seen, seen, seen)),
             Merged::Value(interval) => prop_assert_eq!(interval.median, number(seen)),
-            // Only when more than f replicas are missing, wrong or without samples.
+            // This happens only if more than f reports are missing, wrong or without samples.
             Merged::NoSamples | Merged::Unknown => prop_assert!(!within),
         }
     }

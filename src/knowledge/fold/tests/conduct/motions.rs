@@ -1,4 +1,4 @@
-//! Motions and drills: whose signatures count, and when a drill may begin and must end.
+//! Tests for motions and drills: which signatures count, when a drill may start, and when it must stop.
 
 use super::{GOOD, NO_VOTES, NOTHING, Watched, place};
 use crate::conduct::{ConductSettings, Drill, DrillEnd, Motion, Response, ThreatLevel, Trouble};
@@ -9,7 +9,7 @@ fn drill(replicas: &[usize], seconds: u64) -> Motion {
     Motion::Drill { drill: Drill { replicas, trouble: Trouble::StopLeader {}, lasts_ms } }
 }
 
-/// A calm committee in which Ana's owner runs r0, and Bea's r1.
+/// Returns a healthy committee in which Ana's owner runs r0 and Bea's owner runs r1.
 fn calm(n: u8) -> Watched {
     let mut watched = Watched::new(n);
     watched.calm(2);

@@ -1,4 +1,5 @@
-//! Standing and responses: what offences and patterns cost, what a quarantine does, and what goes on in the next epoch.
+//! Tests for standing and responses: the penalties for offences and patterns, the effect of a quarantine, and
+//! what carries over to the next epoch.
 
 use super::{NO_VOTES, Watched, place};
 use crate::{
@@ -12,7 +13,7 @@ use quorate_types::{
 };
 
 impl Watched {
-    /// The merged interval of the queue in the newest window.
+    /// Returns the merged interval of the queue length in the newest window.
     fn queue(&self) -> Option<[i64; 2]> {
         let Reading::Fresh(interval) = self.closed.as_ref()?.readings[0] else { return None };
         Some([interval.low, interval.high].map(|value| Quantity::to_i64(value).expect("a whole number")))
@@ -146,7 +147,7 @@ fn standing_passes_to_the_owners_new_key_and_the_retired_key_changes_nothing() {
     first.offend(1);
     first.offend(2);
     let late = first.double_report(2, 99);
-    // r1 moves, the owner of r2 brings a new key, and a new owner joins.
+    // r1 moves to another index, the owner of r2 switches to a new key, and a new owner joins.
     let owners = [1, 0, 4, 3, 2].map(|owner| format!("owner-{owner}"));
     let mut second =
         Watched::of(first.replicas.next_epoch(&[1, 0, 8, 3, 9], operators().with_replicas_of(owners)));

@@ -1,4 +1,4 @@
-//! The threat level, and the roots that wait for it.
+//! Tests for the threat level and for the standby roots that it activates.
 
 use super::{GOOD, LATE_PROPOSALS, NO_VOTES, Replicas, Watched};
 use crate::{
@@ -35,7 +35,7 @@ fn the_level_follows_the_suspects_soon_upwards_and_late_downwards() {
     );
 }
 
-/// A cluster, the root that takes it to PBFT, and the one that takes it back.
+/// Returns a cluster, a standby root that switches it to PBFT, and a standby root that switches it back.
 fn with_roots() -> (Watched, Root, Root) {
     let (replicas, next) = founded();
     let there = Root { protocol: Protocol::Pbft, standby: true, ..next };
