@@ -1,5 +1,5 @@
-//! The absence detector: a series that was there and has fallen silent (rules ANA-A1 to ANA-A5). The reading carries how long the
-//! silence lasts, and how long it may is known there.
+//! The absence detector: reports a series that used to have samples and has gone silent (rules ANA-A1 to
+//! ANA-A5). The reading itself tracks the length of the silence and computes the allowed length.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -7,11 +7,11 @@ use crate::sight::{Moment, Sighting};
 use quorate_documents::{finding::Symptom, reading::Reading};
 use quorate_types::Quantity;
 
-/// The detector.
+/// The absence detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Absence {
     after_milli_intervals: u32,
-    /// The absence that lasts. Windows that nobody saw do not end it (ANA-W5).
+    /// The active absence, if any. Windows with unknown content do not end it (ANA-W5).
     found: Option<Sighting>,
 }
 
@@ -29,19 +29,20 @@ impl Absence {
             Reading::NoSamples { .. } => {
                 let proven = self.look_at_silence(moment, reading);
                 self.found = self.found.or(proven);
-                // ANA-A5. The source may have recovered in a window of which nothing is known.
+                // ANA-A5. The source may have recovered during a window with unknown content.
                 if proven.is_none() && moment.rules.absence_is_proven_again() {
                     return None;
                 }
             }
             Reading::Fresh(_) | Reading::Held { .. } => self.found = None, // ANA-A4
-            // What is unknown is not silent.
+            // An unknown reading does not count as silence.
             Reading::Unknown => return None,
         }
         self.found
     }
 
-    /// Returns false while an earlier absence is being proved again (ANA-A5): having no finding then does not show a recovery.
+    /// Returns false while an earlier absence is being confirmed again (ANA-A5). During that time, the lack
+    /// of a finding does not mean that the series has recovered.
     pub(crate) fn is_decided(&self, moment: Moment, reading: Reading) -> bool {
         let is_pending = self.found.is_some() && matches!(reading, Reading::NoSamples { .. });
         !(is_pending
@@ -49,7 +50,7 @@ impl Absence {
             && self.look_at_silence(moment, reading).is_none())
     }
 
-    /// ANA-A1 to ANA-A3.
+    /// Returns an absence if the series has been silent for longer than allowed (ANA-A1 to ANA-A3).
     fn look_at_silence(&self, moment: Moment, reading: Reading) -> Option<Sighting> {
         let close = moment.close();
         let (since, allowed_us) = reading.absent_after(close, self.after_milli_intervals)?;

@@ -1,5 +1,5 @@
-//! [`Analyzer`]: the detectors of all policies and what they find in each closed window. It decides what a
-//! window is worth (rules ANA-W1 to ANA-W7); what a value means is left to the detectors.
+//! [`Analyzer`] runs the detectors of all policies on each closed window and collects their findings. It
+//! decides whether a window can be trusted (rules ANA-W1 to ANA-W7). The detectors interpret the values.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{
@@ -29,8 +29,8 @@ use quorate_documents::{
 use quorate_knowledge::{log::change::ClosedWindow, windows::snapshot::Finality};
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// The running state of analysis: part of the replicated state, so its canonical bytes are equal wherever the
-/// closed windows were.
+/// The state of all policies' detectors. It is part of the replicated state, so replicas that processed the
+/// same closed windows have the same canonical bytes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Analyzer {
     rules: Rules,
@@ -39,7 +39,8 @@ pub struct Analyzer {
     budgets: Budgets,
 }
 
-/// The rules' number stands first as in a genesis: a window's length is never zero.
+/// The rules version is encoded first, as in a genesis. This is unambiguous because a window length is never
+/// zero.
 impl BorshSerialize for Analyzer {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         (self.rules, self.window, &self.watches).serialize(writer)?;
@@ -56,26 +57,26 @@ impl BorshDeserialize for Analyzer {
     }
 }
 
-/// One policy's detector.
+/// The detector and analysis state of one policy.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Watch {
     policy: String,
     detector: Detector,
-    /// How many readings it looks at beside the policy's own.
+    /// The number of readings that the detector uses in addition to the policy's own.
     further_readings: u8,
     events: Events,
-    /// Of a policy with a fallback.
+    /// Tracks how long the policy has been blind. Set only for a policy with a fallback.
     blindness: Option<Blindness>,
 }
 
-/// What is remembered of a policy's indicator (ANA-W6).
+/// The finding that is remembered for a policy whose indicator counts events (ANA-W6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum Events {
-    /// It counts none: what it shows now is all that it says.
+    /// The indicator does not count events, so only its current value matters.
     NotCounted,
-    /// It counts events.
+    /// The indicator counts events.
     Counted {
-        /// The newest finding of new ones.
+        /// The newest finding that came from new events.
         newest: Option<Finding>,
     },
 }
@@ -91,7 +92,7 @@ enum Detector {
 }
 
 impl Detector {
-    /// In the place of one that has learned what this one would have (ANA-W7).
+    /// Takes over the learned state of `before`, the compatible detector that this one replaces (ANA-W7).
     fn after(mut self, before: &Self) -> Self {
         match (&mut self, before) {
             (Self::Capacity(new), Self::Capacity(old)) => {
@@ -102,7 +103,7 @@ impl Detector {
         }
     }
 
-    /// Whether it looks at what other detectors find.
+    /// Returns whether the detector reads other policies' findings.
     const fn asks_others(&self) -> bool {
         match self {
             Self::Threshold(_)
@@ -116,7 +117,7 @@ impl Detector {
 }
 
 impl Analyzer {
-    /// Analysis before the first window.
+    /// Creates an analyzer that has not processed any window yet.
     #[must_use]
     pub fn new(genesis: &Genesis) -> Self {
         Self {
@@ -127,13 +128,14 @@ impl Analyzer {
         }
     }
 
-    /// Whether it looks by other rules than this genesis has, or at windows of another length.
+    /// Returns whether the analyzer uses older rules than `genesis`, or a different window length.
     #[must_use]
     pub fn is_outdated(&self, genesis: &Genesis) -> bool {
         self.rules < genesis.rules || self.window != genesis.parameters.window
     }
 
-    /// Goes on with the policies of this genesis in the place of those before (ANA-W7, FOLD-F2).
+    /// Replaces the policies in `before` with those of `genesis`, keeping the state of unchanged detectors
+    /// (ANA-W7, FOLD-F2).
     pub fn change_policies(&mut self, before: &[Policy], genesis: &Genesis) {
         let looks_alike = |old: &Policy, new: &Policy| {
             (&old.indicator, old.over) == (&new.indicator, new.over)
@@ -155,7 +157,7 @@ impl Analyzer {
         self.budgets.change_policies(genesis.rules, &genesis.policies);
     }
 
-    /// Whether it is analysis by this genesis, whatever it has seen.
+    /// Returns whether the analyzer is configured as `genesis` specifies and its learned state is valid.
     #[must_use]
     pub fn fits(&self, genesis: &Genesis) -> bool {
         let mut fresh = self.clone();
@@ -164,12 +166,12 @@ impl Analyzer {
         fresh == Self::new(genesis) && self.budgets.is_sound() && self.watches.iter().all(Watch::is_sound)
     }
 
-    /// The newest finding of each policy that counts events, in the policies' order (ANA-W6).
+    /// Returns the newest finding of each policy that counts events, in policy order (ANA-W6).
     pub fn remembered(&self) -> impl Iterator<Item = &Finding> {
         self.watches.iter().filter_map(Watch::remembered)
     }
 
-    /// The policies whose detectors cannot find anything yet, and why.
+    /// Returns the policies whose detectors cannot produce findings yet, each with the reason.
     pub fn hindered(&self) -> impl Iterator<Item = (&str, Hindrance)> {
         self.watches.iter().filter_map(|watch| match &watch.detector {
             Detector::Detection(detection) => Some((watch.policy.as_str(), detection.hindrance()?)),
@@ -181,10 +183,10 @@ impl Analyzer {
         })
     }
 
-    /// Looks at the next closed window, at agreed time `now`.
+    /// Processes the next closed window at agreed time `now` and returns its findings.
     ///
-    /// At most one finding is about the loop itself; it comes first. The others come in the policies' order,
-    /// at most one for each.
+    /// At most one finding is about the control loop itself, and it comes first. The others follow in policy
+    /// order, at most one per policy.
     pub fn advance(&mut self, closed: &ClosedWindow, now: UnixMillis) -> Vec<Finding> {
         let moment = Moment { rules: self.rules, window: closed.window, length: self.window, now };
         let (mut found, mut undecided) = (BTreeMap::new(), BTreeSet::new());
@@ -217,8 +219,9 @@ impl Analyzer {
             .collect()
     }
 
-    /// The places of the policies in the order in which their detectors look, those that ask others last (ANA-X1), each with
-    /// where the readings stand that it reads besides its own: behind those of all policies, in the policies' order.
+    /// Returns the policy indexes in evaluation order, with expressions last (ANA-X1). Each index comes with
+    /// the range of the policy's extra readings. A window stores these after the main readings of all
+    /// policies, in policy order.
     fn in_turn(&self) -> Vec<(usize, Range<usize>)> {
         let mut end = self.watches.len();
         let mut turns: Vec<(usize, Range<usize>)> = Vec::with_capacity(end);
@@ -231,7 +234,8 @@ impl Analyzer {
         turns
     }
 
-    /// Passes over windows that nobody reported, the last of which is `last`, at agreed time `now`.
+    /// Skips a run of windows that no replica reported, ending with `last`, at agreed time `now`. Returns the
+    /// finding for the gap.
     #[must_use = "the gap is a finding"]
     pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
         // ANA-W5.
@@ -242,7 +246,7 @@ impl Analyzer {
     }
 }
 
-/// ANA-W7: whether what was learned by one condition is what the other one would have learned.
+/// Returns whether a detector's state for the `old` condition is also valid for the `new` one (ANA-W7).
 fn learns_alike(rules: Rules, old: &Condition, new: &Condition) -> bool {
     let is_capacity = |condition: &Condition| matches!(condition, Condition::Capacity(_));
     old == new
@@ -293,9 +297,8 @@ impl Watch {
                 Statistic::Increase,
                 Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
             ) => Events::Counted { newest: None },
-            // What does not add up is not an event: it is so or not.
-            // A load and an expression are judged in each window by themselves.
-            // What is unusual now is usual later.
+            // A conservation imbalance is a state, not an event. Capacity and expressions are evaluated
+            // separately in each window. A value that is anomalous now may be normal later.
             (
                 Statistic::Increase,
                 Condition::Conservation { .. }
@@ -345,18 +348,20 @@ impl Watch {
         remembers_its_own && self.detector.is_sound()
     }
 
-    /// What a confirmed window gives: what it shows, or that the policy has been blind for long (ANA-F2).
+    /// Processes a confirmed window. Returns the detector's finding, or a `Blind` finding if the policy has
+    /// been blind for too long (ANA-F2).
     fn look(&mut self, moment: Moment, sight: Sight<'_>, budget: &mut Budget) -> Option<Finding> {
         let finding = self.learn(moment, sight, budget);
         self.blind(moment, sight, finding.as_ref()).or(finding)
     }
 
-    /// ANA-F1 and ANA-F2.
+    /// Updates how long the policy has been blind, and returns a `Blind` finding once that is too long
+    /// (ANA-F1, ANA-F2).
     fn blind(&mut self, moment: Moment, sight: Sight<'_>, finding: Option<&Finding>) -> Option<Finding> {
         let is_blind = match finding.map(|finding| finding.symptom.certainty()) {
             Some(Certainty::Disputed | Certainty::Unseen) => true,
             Some(Certainty::Proven | Certainty::Doubtful) => false,
-            // Where events are counted, none is the usual.
+            // Having no samples is normal for an event count.
             None => {
                 self.events == Events::NotCounted
                     && self.detector.lacks_samples(sight, usize::from(self.further_readings))
@@ -371,10 +376,10 @@ impl Watch {
         })
     }
 
-    /// Looks at a confirmed window's reading and learns from it.
+    /// Runs the detector on a confirmed window and updates its state.
     fn learn(&mut self, moment: Moment, sight: Sight<'_>, budget: &mut Budget) -> Option<Finding> {
         let reading = sight.own;
-        // An expression may be decided without it.
+        // An expression may be decidable without the policy's own reading.
         if reading == Reading::Unknown && !self.detector.asks_others() {
             // ANA-W4, ANA-W5.
             self.detector.lose_sight();
@@ -385,7 +390,7 @@ impl Watch {
         }
         let sighting = self.detector.look(moment, sight, budget);
         let finding = sighting.map(|sighting| self.finding(moment, sighting));
-        // ANA-W6. A held value repeats events that were found before.
+        // ANA-W6. A held value only repeats events that were already reported.
         if let (Events::Counted { newest }, Reading::Fresh(_), Some(found)) =
             (&mut self.events, reading, &finding)
             && found.symptom == Symptom::Threshold
@@ -395,7 +400,7 @@ impl Watch {
         finding
     }
 
-    /// Looks at an unconfirmed window's reading without learning from it (ANA-W3).
+    /// Runs the detector on an unconfirmed window without learning from it (ANA-W3).
     fn glance(&mut self, moment: Moment, sight: Sight<'_>, mut budget: Budget) -> Option<Finding> {
         let sighting = self.detector.clone().look(moment, sight, &mut budget);
         // ANA-W5.
@@ -413,7 +418,7 @@ impl Watch {
             window: moment.window,
             since: sighting.since,
             observed: sighting.observed,
-            // An expression is against no one number.
+            // An expression has no single reference value.
             against: (!self.detector.asks_others()).then_some(sighting.against),
         }
     }
@@ -434,24 +439,26 @@ impl Detector {
         }
     }
 
-    /// ANA-F1: whether a series that it hangs on is missing, which once had samples. It reads so many besides its own.
+    /// Returns whether a series that the detector depends on had samples before but has none now (ANA-F1).
+    /// `further` is the number of extra readings.
     fn lacks_samples(&self, sight: Sight<'_>, further: usize) -> bool {
         let is_missing =
             |place: usize| matches!(sight.reading(place), Reading::NoSamples { since: Some(_), .. });
         match self {
             Self::Threshold(_) | Self::Capacity(_) => (0..=further).any(is_missing),
-            // Where events are counted beside another series, none is the usual.
+            // Having no samples is normal for the event count, so check only the other series.
             Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
             Self::Detection(_) => (0..=further).any(is_missing),
             Self::Expression(expression) => expression.hangs_on(sight).is_some_and(is_missing),
-            // Silence is what it looks for.
+            // Missing samples are what this detector reports.
             Self::Absence(_) => false,
-            // It has no action.
+            // A conservation policy has no action, so it has no fallback.
             Self::Conservation(_) => false,
         }
     }
 
-    /// ANA-X1: whether what it finds, or that it finds nothing, says something of its condition.
+    /// Returns whether the detector's result, including the lack of a finding, is conclusive about its
+    /// condition (ANA-X1).
     fn is_decided(&self, moment: Moment, sight: Sight<'_>) -> bool {
         let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
         match self {
@@ -474,7 +481,8 @@ impl Detector {
         }
     }
 
-    /// Whether windows could have led to its state, as far as something rests on it.
+    /// Returns whether the state could have resulted from real windows. Checks only the properties that other
+    /// code relies on.
     fn is_sound(&self) -> bool {
         match self {
             Self::Detection(detection) => detection.is_sound(),
@@ -491,9 +499,9 @@ impl Detector {
             Self::Threshold(threshold) => threshold.lose_sight(),
             Self::Capacity(capacity) => capacity.lose_sight(),
             Self::Expression(expression) => expression.lose_sight(),
-            // An absence goes on, and silence is counted by the reading itself.
+            // An absence stays active, and the reading itself tracks the length of the silence.
             Self::Absence(_) => {}
-            // What was not seen may have flowed.
+            // The missed windows may have contained flows.
             Self::Conservation(conservation) => conservation.begin_anew(),
             Self::Detection(detection) => detection.lose_sight(),
         }

@@ -1,12 +1,12 @@
-//! For how long a policy with a fallback has seen nothing that it can judge by (rules ANA-F1 and ANA-F2). What blinds it is the
-//! detectors' to say.
+//! Tracks how long a policy with a fallback has been blind, that is, without usable readings (rules ANA-F1
+//! and ANA-F2). The detectors decide whether the policy is blind in a given window.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{lasting::Lasting, sight::Moment};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The running state of one policy.
+/// A timer for how long one policy has been without usable readings.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Blindness {
     after: Millis,
@@ -18,7 +18,8 @@ impl Blindness {
         Self { after, lasting: None }
     }
 
-    /// Once the policy has been blind for long enough: since when, and how many seconds are enough.
+    /// Records whether the policy is blind in this window. Once it has been blind for `after`, returns the
+    /// time at which it became blind and `after` in seconds.
     pub(crate) fn look(&mut self, moment: Moment, is_blind: bool) -> Option<(UnixMillis, Quantity)> {
         self.lasting = is_blind.then(|| Lasting::until(self.lasting, moment, self.after, moment.close()));
         let lasting = self.lasting.filter(|lasting| lasting.held)?;
@@ -26,7 +27,7 @@ impl Blindness {
         Some((lasting.since, seconds))
     }
 
-    /// As it was before the first window.
+    /// Resets the timer to its initial state.
     pub(crate) const fn begin_anew(&mut self) {
         self.lasting = None;
     }

@@ -1,5 +1,6 @@
-//! How many findings of a kind may begin within an hour (rule ANA-U7). It counts them and judges nothing. Invariant: what the
-//! series of one source show uses up no other source's budget, except under rules 1, where all policies share one.
+//! Limits how many findings of each kind may start per hour (rule ANA-U7). This module only counts findings
+//! and does not evaluate them. Invariant: findings from one source never use another source's budget, except
+//! under rules 1, where all policies share one budget.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,18 +12,18 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// How many findings of one kind may begin within [`BUDGET_SPAN`]: one in five minutes is what people can follow, and a detector
-/// that says more is wrong about what is usual.
+/// The maximum number of findings of one kind that may start within [`BUDGET_SPAN`]. Operators can follow
+/// about one finding every five minutes, and a detector that reports more has a wrong idea of what is normal.
 pub(crate) const BUDGET: usize = 12;
-/// The span of the budget.
+/// The period over which findings count against a budget.
 const BUDGET_SPAN: Millis = Millis::from_secs(60 * 60);
 
-/// When findings of each kind began within the last hour.
+/// The start times of the findings in the last hour, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Budget(BTreeMap<Symptom, Vec<UnixMillis>>);
 
 impl Budget {
-    /// Whether one more of this kind may begin now.
+    /// Counts a new finding of this kind and returns true, or returns false if the budget is exhausted.
     pub(crate) fn spend(&mut self, kind: Symptom, now: UnixMillis) -> bool {
         let begun = self.0.entry(kind).or_default();
         begun.retain(|at| now.since(*at) < BUDGET_SPAN);
@@ -38,11 +39,11 @@ impl Budget {
     }
 }
 
-/// The budgets of all policies.
+/// The finding budgets of all policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Budgets {
-    /// Whose budget the findings of each policy count for: an instance's own, that of the source which it reads, or that of all
-    /// policies which name none.
+    /// The budget key of each policy: the instance name for a template instance, otherwise the name of the
+    /// source that the policy reads. Policies that name no source share the key `None`.
     payers: Vec<Option<String>>,
     spent: BTreeMap<Option<String>, Budget>,
 }
@@ -52,13 +53,13 @@ impl Budgets {
         Self { payers: payers(rules, policies), spent: BTreeMap::new() }
     }
 
-    /// The budget of the policy at this place.
+    /// Returns the budget of the policy with this index.
     pub(crate) fn of(&mut self, policy: usize) -> &mut Budget {
         let payer = self.payers.get(policy).cloned().flatten();
         self.spent.entry(payer).or_default()
     }
 
-    /// Goes on with these policies; what was spent stays spent.
+    /// Switches to a new list of policies. Budgets that are still in use keep their counts.
     pub(crate) fn change_policies(&mut self, rules: Rules, policies: &[Policy]) {
         self.payers = payers(rules, policies);
         let payers: BTreeSet<_> = self.payers.iter().collect();
@@ -69,14 +70,14 @@ impl Budgets {
         self.spent.clear();
     }
 
-    /// Whether policies could have spent this.
+    /// Returns whether every budget belongs to a policy and is within its limit.
     pub(crate) fn is_sound(&self) -> bool {
         let payers: BTreeSet<_> = self.payers.iter().collect();
         let has_payer = |payer: &Option<String>| payer.is_none() || payers.contains(payer);
         self.spent.iter().all(|(payer, budget)| has_payer(payer) && budget.is_sound())
     }
 
-    /// Writes them as these rules do.
+    /// Serializes the budgets in the format of the given rules.
     pub(crate) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
         if rules.budgets_findings_per_source() {
             (&self.payers, &self.spent).serialize(writer)
@@ -85,7 +86,7 @@ impl Budgets {
         }
     }
 
-    /// Reads what [`Self::write`] wrote for so many policies.
+    /// Deserializes the output of [`Self::write`]. `policies` is the number of policies.
     pub(crate) fn read<R: io::Read>(rules: Rules, policies: usize, reader: &mut R) -> io::Result<Self> {
         let (payers, spent) = if rules.budgets_findings_per_source() {
             BorshDeserialize::deserialize_reader(reader)?
@@ -97,7 +98,7 @@ impl Budgets {
 }
 
 fn payers(rules: Rules, policies: &[Policy]) -> Vec<Option<String>> {
-    // Only detectors that learn spend anything.
+    // Only series detectors use a budget.
     let has_its_own = |policy: &Policy| {
         matches!(policy.condition, Condition::Detection { .. }) && split_instance_name(&policy.name).is_some()
     };

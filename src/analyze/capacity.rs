@@ -1,8 +1,9 @@
-//! The capacity model: how many slots a load asks for (rules ANA-C1 to ANA-C9). It knows no target and does not know how many
-//! slots there are; what follows from its answer is planning's business.
+//! The capacity model: computes how many slots a load needs (rules ANA-C1 to ANA-C9). It has no access to the
+//! target or its current number of slots. Planning decides how to act on the recommendation.
 //!
-//! Invariant: the answer's ends are computed from the ends of the readings, so that every choice of points in them
-//! asks for a number of slots between the two; only the forecast adds to all of it, and never takes away.
+//! Invariant: the bounds of the recommendation are computed from the bounds of the readings, so every choice
+//! of points in the readings needs a number of slots between the two. The forecast can raise both bounds but
+//! never lowers them.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -19,32 +20,35 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The longest export interval that the loop learns by default, unless nine windows are longer.
+/// The longest export interval that the control loop learns by default, unless nine windows are longer.
 const LONG_SILENCE: Millis = Millis::from_secs(90);
-/// Calculations are in whole millionths, so that products of two values of up to 10^12 fit in 128 bits.
+/// The fixed-point scale. Calculations use millionths, so that the product of two values of up to 10^12 fits
+/// in 128 bits.
 const MICROS: i128 = 1_000_000;
-/// The largest value that is told apart: 10^12.
+/// The cap on values: 10^12.
 const MOST: i128 = 1_000_000_000_000 * MICROS;
-/// Rates are in billionths of a job in a second: of jobs that take an hour, few arrive in one.
+/// The fixed-point scale for rates, which are in billionths of a job per second. Jobs that take an hour have
+/// very low arrival rates.
 const NANOS: i128 = 1_000 * MICROS;
-/// The largest rate that is told apart: 10^9 jobs in a second.
+/// The cap on rates: 10^9 jobs per second.
 const MOST_RATE: i128 = 1_000_000_000 * NANOS;
-/// A trend is kept in parts of a billionth, so that what each window changes is not lost in rounding.
+/// The additional scale factor for the trend, so that the small change in each window is not lost to
+/// rounding.
 const FINE: i128 = 1_000_000;
-/// No recommendation asks for more slots.
+/// The maximum number of slots in a recommendation.
 const MOST_SLOTS: i128 = 1_000_000;
-/// How much of the older jobs' time counts still in each window: 15 sixteenths, so that some sixteen windows tell how
-/// long a job takes.
+/// The weight that older jobs keep with each window: 15/16, so the job duration is averaged over about
+/// sixteen windows.
 const OLD_SHARE: (i128, i128) = (15, 16);
-/// A trend takes up a quarter of each new change; less where jobs last for more windows than that.
+/// The trend absorbs 1/4 of each change, or less if jobs last longer than four windows.
 const TREND_SHARE: i128 = 4;
-/// After how many times the time that a change takes to be believed no arrival is no load (ANA-C9).
+/// The rate drops to zero after this many smoothing periods without an arrival (ANA-C9).
 const QUIET: i128 = 2;
 
-/// The lowest, the middle and the highest of what may be true.
+/// The lower bound, median and upper bound of a value.
 type Ends = [i128; 3];
 
-/// The detector with its running state.
+/// The capacity model's settings and learned state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Capacity {
     utilization_milli: u32,
@@ -55,36 +59,37 @@ pub(crate) struct Capacity {
     memory: Memory,
 }
 
-/// What it remembers, in millionths but for the rate and its trend.
+/// The learned state of the capacity model. Values are in millionths, except for the rate and its trend.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct Memory {
-    /// Jobs that arrive in a second, in billionths; nothing before the first window.
+    /// The arrival rate, in billionths of a job per second. `None` before the first window.
     rate: Option<Ends>,
-    /// By how much the middle rate rises in a second, in billionths and [`FINE`] parts of them.
+    /// The rise of the median rate per second, in billionths multiplied by [`FINE`].
     trend: i128,
     last: Last,
-    /// How long finished jobs were worked on, older ones counted less, in seconds.
+    /// The total processing time of finished jobs in seconds, with older jobs weighted less.
     work: Ends,
-    /// How many they were.
+    /// The number of finished jobs, with older jobs weighted less.
     completions: Ends,
-    /// When each recommendation that still counts was made, and its highest number of slots.
+    /// The time and upper bound of each recommendation within the last `keep`.
     recommended: VecDeque<(UnixMillis, i128)>,
 }
 
-/// The last window with samples. Rules 1 remember no arrival, and write an option.
+/// The last window with arrival samples. Rules 1 do not track the last arrival and encode this type as an
+/// `Option`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum Last {
-    /// There was none, or nobody knows what came since.
+    /// There was no such window, or there has been a gap since.
     #[default]
     Unknown,
-    /// It closed then.
+    /// The time at which the window closed.
     Closed(UnixMillis),
-    /// The same, and when jobs arrived last.
+    /// The time at which the window closed, and the time of the last arrival.
     Arrived { closed: UnixMillis, arrival: UnixMillis },
 }
 
 impl Last {
-    /// The next window with samples.
+    /// Returns the state after the next window with samples, which closed at `closed`.
     const fn then(self, rules: Rules, closed: UnixMillis, has_arrivals: bool) -> Self {
         match (rules.tracks_last_arrival(), self) {
             (false, _) => Self::Closed(closed),
@@ -101,14 +106,14 @@ impl Last {
     }
 }
 
-/// The readings of one window beside the arrivals.
+/// The readings that the capacity model needs in addition to the arrivals, for one window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Side {
-    /// How long the jobs that were finished in it were worked on.
+    /// The total processing time of the jobs that finished in the window.
     pub(crate) work: Reading,
-    /// How many these were.
+    /// The number of jobs that finished in the window.
     pub(crate) completions: Reading,
-    /// How many jobs wait at its end.
+    /// The number of jobs waiting at the end of the window.
     pub(crate) backlog: Reading,
 }
 
@@ -118,7 +123,8 @@ impl Capacity {
         Self { utilization_milli, drain, lead, smooth, keep, memory: Memory::default() }
     }
 
-    /// Returns why it recommends nothing although it knows the load: it needs a finished job first (ANA-C1).
+    /// Returns a reason if the load is known but the model cannot recommend anything until a job has finished
+    /// (ANA-C1).
     pub(crate) fn hindrance(&self) -> Option<Hindrance> {
         (self.memory.rate.is_some() && self.job(1).is_none()).then_some(Hindrance::NoFinishedJob)
     }
@@ -127,12 +133,13 @@ impl Capacity {
         self.memory = Memory::default();
     }
 
-    /// Goes on with what another one of the same series has learned (ANA-W7).
+    /// Copies the learned state from another model that reads the same series (ANA-W7).
     pub(crate) fn remember(&mut self, other: &Self) {
         self.memory = other.memory.clone();
     }
 
-    /// ANA-C7: a window about which nothing is known ends the trend, and nobody knows when the next jobs arrived (ANA-C2).
+    /// Handles a window with unknown content. Resets the trend (ANA-C7), and marks the arrival time of the
+    /// next jobs as unknown (ANA-C2).
     pub(crate) const fn lose_sight(&mut self) {
         self.memory.trend = 0;
         self.memory.last = Last::Unknown;
@@ -157,7 +164,8 @@ impl Capacity {
         })
     }
 
-    /// Learns from a window with arrivals, and says how many slots the load asks for if all else is known.
+    /// Learns from a window with arrival samples. Returns the number of slots needed if all other inputs are
+    /// known.
     fn learn(&mut self, moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
         let readings = [arrivals, side.work, side.completions, side.backlog];
         // ANA-C10.
@@ -167,7 +175,7 @@ impl Capacity {
                 || readings.iter().filter_map(Reading::value).any(Interval::is_open));
         let ends = |reading| ends(moment.rules, reading);
         let arrivals = ends(arrivals)?;
-        // The ratio of two bounds bounds nothing.
+        // The ratio of two lower bounds is neither a lower nor an upper bound.
         let exact = |reading: Reading| {
             ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_open))
         };
@@ -175,14 +183,14 @@ impl Capacity {
             self.learn_work(work, completions);
         }
         let has_rate = self.memory.rate.is_some();
-        // A rate from before a gap is no reason to add slots to an engine that shows no work.
+        // A rate from before a gap must not add slots to an engine that is idle.
         let is_idle = arrivals[0] == 0 && side.backlog.value().is_some_and(|it| it.low <= Quantity::ZERO);
         if is_partial && is_idle && self.memory.last == Last::Unknown {
             self.memory.rate = self.memory.rate.map(|[_, median, high]| [0, median, high]);
         }
         self.learn_arrivals(moment, arrivals);
         let wanted = side.backlog.value().and_then(|it| self.wanted(moment.rules, ends_of(moment.rules, it)));
-        // The rate has learned from a partial count even if this window recommends nothing.
+        // A partial count affects the rate even if this window produces no recommendation.
         let is_open = is_partial && (has_rate || wanted.is_some());
         let upper = if is_open { MOST_SLOTS } else { wanted?[2] };
         let (recommended, now) = (&mut self.memory.recommended, moment.close());
@@ -195,13 +203,14 @@ impl Capacity {
         wanted.map(|[low, median, _]| [low, median, highest])
     }
 
-    /// ANA-C10: before an export interval is known, a long silence may be a slow exporter or an engine that was down.
+    /// Returns whether the first rate would be measured over a long silence. Before the export interval is
+    /// known, that may mean either a slow exporter or an engine that was down (ANA-C10).
     fn is_first_rate_of_a_long_silence(&self, moment: Moment) -> bool {
         let is_long = |since| moment.close().since(since) > LONG_SILENCE.max(moment.length.times(9));
         self.memory.rate.is_none() && self.memory.last.closed().is_some_and(is_long)
     }
 
-    /// ANA-C1.
+    /// Updates the job duration estimate (ANA-C1).
     fn learn_work(&mut self, work: Ends, completions: Ends) {
         let has_finished = completions[2] > 0;
         let aged = |old: i128, new: i128| {
@@ -213,14 +222,14 @@ impl Capacity {
         }
     }
 
-    /// ANA-C2 and ANA-C9.
+    /// Updates the arrival rate, and sets it to zero after a long time without arrivals (ANA-C2, ANA-C9).
     fn learn_arrivals(&mut self, moment: Moment, arrivals: Ends) {
         let now = moment.close();
         let last = self.memory.last.then(moment.rules, now, arrivals[2] > 0);
         match (std::mem::replace(&mut self.memory.last, last).closed(), self.memory.rate) {
             (Some(since), _) => self.learn_rate(arrivals, now.since(since)),
             (None, None) if !moment.rules.tracks_last_arrival() => self.learn_rate(arrivals, moment.length),
-            // Nobody knows over which time these have arrived.
+            // The period over which these jobs arrived is unknown.
             (None, _) => {}
         }
         let believed_ms = i128::from(self.smooth.as_millis()).max(self.job(2).unwrap_or(0) / 1000);
@@ -231,7 +240,7 @@ impl Capacity {
         }
     }
 
-    /// ANA-C3.
+    /// Updates the smoothed rate and its trend (ANA-C3).
     fn learn_rate(&mut self, arrivals: Ends, passed: Millis) {
         let passed_ms = i128::from(passed.as_millis().max(1));
         let new = arrivals.map(|number| (number * 1_000_000 / passed_ms).min(MOST_RATE));
@@ -239,10 +248,10 @@ impl Capacity {
             self.memory.rate = Some(new);
             return;
         };
-        // Jobs that are done within the time itself have arrived at that rate.
+        // Jobs that are shorter than the elapsed time need no extra smoothing.
         let longer_ms = self.job(1).unwrap_or(0) / 1000 - passed_ms;
         let smooth_ms = i128::from(self.smooth.as_millis()).max(longer_ms);
-        // Rounded down, so that a rate of nothing is reached.
+        // Round down, so that the rate can reach zero.
         let moved = |old: i128, new: i128| old + ((new - old) * passed_ms).div_euclid(passed_ms + smooth_ms);
         let rate = [moved(old[0], new[0]), moved(old[1], new[1]), moved(old[2], new[2])];
         let risen = (rate[1] - old[1]) * 1000 * FINE / passed_ms;
@@ -250,14 +259,15 @@ impl Capacity {
         self.memory.rate = Some(rate);
     }
 
-    /// How long a job takes, in millionths of a second: the least, the middle or the most of what may be true. `None` while
-    /// nobody knows.
+    /// Returns the job duration in microseconds, or `None` if it is not known yet. `end` selects the lower
+    /// bound (0), the median (1) or the upper bound (2).
     fn job(&self, end: usize) -> Option<i128> {
         let completions = self.memory.completions[2 - end];
         (completions > 0).then(|| (self.memory.work[end] * MICROS / completions).min(MOST))
     }
 
-    /// ANA-C3 to ANA-C5: for each end, the slots for the load and for the backlog.
+    /// Returns the slots needed for the load plus the backlog, as lower bound, median and upper bound (ANA-C3
+    /// to ANA-C5).
     fn wanted(&self, rules: Rules, backlog: Ends) -> Option<Ends> {
         let rate = self.memory.rate?;
         let lead_ms = i128::from(self.lead.as_millis());
@@ -277,7 +287,8 @@ impl Capacity {
     }
 }
 
-/// ANA-C8: where jobs wait and nobody knows yet how many slots they ask for, at least one, and no fewer than there are.
+/// Recommends at least one slot, with no upper bound, if jobs are waiting and the slots needed are not known
+/// yet (ANA-C8).
 fn first_slot(moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
     let may_be_first = match arrivals {
         Reading::Fresh(_) | Reading::NoSamples { since: None, .. } => moment.rules.keeps_a_slot_for_backlog(),
@@ -287,13 +298,13 @@ fn first_slot(moment: Moment, arrivals: Reading, side: Side) -> Option<Ends> {
     (may_be_first && waits).then_some([1, 1, MOST_SLOTS])
 }
 
-/// The product of two values in millionths; it is at most 10^12.
+/// Multiplies two values in millionths, capping the result at 10^12.
 const fn product(one: i128, other: i128) -> i128 {
     let product = one * other / MICROS;
     if product > MOST { MOST } else { product }
 }
 
-/// The ends of what was counted since the last samples, in millionths; `None` where there are none.
+/// Returns the bounds of a fresh reading in millionths, or `None` if the reading has no new samples.
 fn ends(rules: Rules, reading: Reading) -> Option<Ends> {
     match reading {
         Reading::Fresh(value) => Some(ends_of(rules, value)),
@@ -301,7 +312,8 @@ fn ends(rules: Rules, reading: Reading) -> Option<Ends> {
     }
 }
 
-/// An open end would distort what the model learns for hours, so the median takes its place (ANA-C10).
+/// Converts an interval to millionths. A missing upper bound is replaced by the median, because it would
+/// distort the learned state for hours (ANA-C10).
 fn ends_of(rules: Rules, value: Interval) -> Ends {
     let Interval { low, median, high } = value;
     let high = if rules.partial_values_are_bounds() && value.is_open_above() { median } else { high };

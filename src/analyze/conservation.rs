@@ -1,8 +1,8 @@
-//! The conservation detector: what flowed into a stock, less what flowed out of it, is by how much the stock changed
-//! (rules ANA-B1 to ANA-B5). One source posts all three, so if they do not add up, it loses or invents something.
+//! The conservation detector: checks that inflow minus outflow equals the change in a stock (rules ANA-B1 to
+//! ANA-B5). One source reports all three, so an imbalance means that the source loses or invents something.
 //!
-//! It works on merged intervals, by interval arithmetic, and cannot say which of the three is wrong. Invariant: it
-//! remembers no more windows than its span holds, and two.
+//! The detector applies interval arithmetic to the merged intervals and cannot determine which of the three
+//! terms is wrong. Invariant: it stores at most the windows in its period plus two.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -15,7 +15,7 @@ use quorate_documents::{
 use quorate_knowledge::windows::merge::selects;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// Which series must add up, and how exactly.
+/// The series that must balance, with the tolerance and the period of the check.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Books {
     pub(crate) inflow: Selector,
@@ -25,24 +25,24 @@ pub(crate) struct Books {
     pub(crate) over: Millis,
 }
 
-/// The detector with its running state.
+/// The conservation detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Conservation {
     books: Books,
-    /// The windows of the span, oldest first; of the first, only the stock counts.
+    /// The windows in the period, oldest first. Only the stock of the first window counts.
     points: Vec<Point>,
-    /// Since when, in agreed time, it does not add up.
+    /// The agreed time at which the current imbalance started.
     since: Option<UnixMillis>,
 }
 
-/// What a window says.
+/// The net flow and the stock in one window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 struct Point {
     window: WindowIndex,
-    /// What flowed in less what flowed out.
+    /// Inflow minus outflow.
     net: Interval,
     stock: Interval,
-    /// How many series each of the three terms had.
+    /// The number of series in each of the three terms.
     series: [u32; 3],
 }
 
@@ -72,13 +72,14 @@ impl Conservation {
         self.judge(moment)
     }
 
-    /// As it was before the first window, and after one of which nothing is known (ANA-B3).
+    /// Resets the detector to its initial state. Also called after a window with unknown content (ANA-B3).
     pub(crate) fn begin_anew(&mut self) {
         self.points.clear();
         self.since = None;
     }
 
-    /// ANA-B4: the span begins at the newest window that is old enough, or at the oldest there is.
+    /// Drops the windows before the period. The period starts at the newest window that is old enough, or
+    /// else at the oldest stored one (ANA-B4).
     fn forget_before_the_span(&mut self, moment: Moment) {
         let now = moment.close();
         let over = self.books.over;
@@ -87,7 +88,7 @@ impl Conservation {
         self.points.drain(..old.saturating_sub(1));
     }
 
-    /// ANA-B5.
+    /// Compares the imbalance over the period with the tolerance (ANA-B5).
     fn judge(&mut self, moment: Moment) -> Option<Sighting> {
         let (first, rest) = self.points.split_first()?;
         let last = rest.last()?;
@@ -110,14 +111,14 @@ impl Conservation {
 
 const NOTHING: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
-/// A term of the balance: how many series it has, and their sum.
+/// One term of the balance: the number of its series and their sum.
 #[derive(Clone, Copy)]
 struct Term {
     series: u32,
     sum: Interval,
 }
 
-/// ANA-B1: `None` when no series has the statistic.
+/// Sums the statistic over the selected series, or returns `None` if no series has it (ANA-B1).
 fn total(rules: Rules, selector: &Selector, statistic: Statistic, merged: &Merged) -> Option<Term> {
     let values = merged.iter().filter(|(key, _)| selects(rules, selector, key));
     let values = values.filter_map(|(_, statistics)| statistics.get(&statistic));
@@ -129,7 +130,7 @@ fn total(rules: Rules, selector: &Selector, statistic: Statistic, merged: &Merge
     (term.series > 0).then_some(term)
 }
 
-/// All differences of a point of each.
+/// Subtracts two intervals. The result contains the difference of every pair of their points.
 const fn less(one: Interval, other: Interval) -> Interval {
     Interval {
         low: one.low.minus(other.high),

@@ -1,6 +1,7 @@
-//! A policy's detector over a series: it brings closed windows to the detectors of [`series`](crate::series), and what they
-//! say of the ends of an interval together (rules ANA-U1 to ANA-U8). What is unusual is theirs to say. Invariant: between two
-//! windows it keeps their state and the newest finding, no values.
+//! Connects a policy to a detector from [`series`](crate::series). Feeds it closed windows and combines its
+//! verdicts on the bounds of each interval (rules ANA-U1 to ANA-U8). The series detector decides what is
+//! anomalous. Invariant: between windows, this module keeps the detector's state and the newest finding, but
+//! no values.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -20,28 +21,28 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
-/// No event.
+/// An event count of zero.
 const NOTHING: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
-/// The detector of one policy with its running state.
+/// The series detector of one policy, with its current finding.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Detection {
     hold: Millis,
     detector: Detector,
     shown: Option<Shown>,
-    /// Errors that came since the newest number of all events (ANA-U8).
+    /// The errors that arrived since the last total number of events (ANA-U8).
     waiting: Option<Interval>,
 }
 
-/// What the newest value showed.
+/// The anomaly that was detected in the newest value.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Shown {
     sighting: Sighting,
-    /// Whether its kind's budget had room for it (ANA-U7).
+    /// Whether the finding fit into the budget for its kind (ANA-U7).
     raised: bool,
 }
 
-/// One choice of a point in the interval of each series.
+/// One point from the interval of each series that the detector reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Choice {
     own: Quantity,
@@ -72,7 +73,8 @@ impl Detection {
         Self { hold, detector, shown: None, waiting: None }
     }
 
-    /// Looks at the readings of a window: the policy's own and the one that the detector reads besides.
+    /// Processes the readings of one window. `own` is the policy's reading, and `beside` is the second series
+    /// of a detector that reads two.
     pub(crate) fn look(
         &mut self,
         moment: Moment,
@@ -102,13 +104,14 @@ impl Detection {
         self.tell(moment, moment.measured(own), budget)
     }
 
-    /// Returns whether a value that it would learn from is open-ended. A stall needs only a lower bound of the backlog.
+    /// Returns whether a value that the detector would learn from is unbounded on one side. The stall
+    /// detector needs only a lower bound of the backlog.
     fn has_only_a_bound(&self, own: Reading, beside: Reading) -> bool {
         let is_open = |reading: Reading| reading.value().is_some_and(Interval::is_open);
         is_open(own) || matches!(self.detector, Detector::BurnRate(_)) && is_open(beside)
     }
 
-    /// ANA-U9.
+    /// Tests a reading that is only a lower bound, without learning from it (ANA-U9).
     fn look_at_bound(&mut self, moment: Moment, own: Reading) {
         let is_of_one_value = matches!(self.detector, Detector::Incidents(_) | Detector::Outlier(_));
         let value = match own {
@@ -124,7 +127,7 @@ impl Detection {
             Choice { own: value.low, beside: Quantity::ZERO },
         );
         let found = found.map(|explanation| (explanation.since, quantity(explanation.seen.against())));
-        // The detector's own state does not advance, so it cannot know for how long this has lasted.
+        // The detector's state does not advance here, so keep the start time from the previous finding.
         let began = self.shown.map(|shown| shown.sighting.since);
         self.shown = found.filter(|(_, usual)| *usual < value.low).map(|(since, against)| Shown {
             sighting: Sighting {
@@ -137,7 +140,8 @@ impl Detection {
         });
     }
 
-    /// ANA-U8: errors may be posted at other moments than the number of all events, and count with the next one.
+    /// Defers new errors until the next total number of events, because the two may be sent at different
+    /// times (ANA-U8). Returns whether it deferred them.
     fn waits(&mut self, own: Reading, beside: Reading) -> bool {
         match (&self.detector, own, beside) {
             (Detector::BurnRate(_), Reading::Fresh(errors), Reading::Held { .. }) => {
@@ -148,13 +152,14 @@ impl Detection {
         }
     }
 
-    /// Whether it counts events beside another series, where none is the usual.
+    /// Returns whether the detector counts events alongside a second series. Having no samples is normal for
+    /// such a count.
     pub(crate) const fn counts_events(&self) -> bool {
         matches!(self.detector, Detector::BurnRate(_) | Detector::Stall(_))
     }
 
-    /// ANA-U8: what the policy's own reading says of events that it counts. An engine may post a counter of errors only
-    /// once there is one, and the completions of a pool less often than what waits for it.
+    /// Returns the event count implied by the policy's own reading (ANA-U8). An engine may send an error
+    /// counter only once there is an error, and may send a pool's completions less often than its backlog.
     fn counted(&mut self, own: Reading, beside: Reading) -> Reading {
         match (&self.detector, own, beside) {
             (Detector::BurnRate(_), Reading::Fresh(errors), Reading::Fresh(_)) => {
@@ -172,30 +177,31 @@ impl Detection {
         }
     }
 
-    /// ANA-U5.
+    /// Clears the current finding after a gap or a window with unknown content (ANA-U5).
     pub(crate) const fn lose_sight(&mut self) {
         (self.shown, self.waiting) = (None, None);
         self.detector.lose_sight();
     }
 
-    /// Why it cannot find anything yet.
+    /// Returns the reason why the detector cannot produce findings yet, if any.
     pub(crate) fn hindrance(&self) -> Option<Hindrance> {
         self.detector.hindrance()
     }
 
-    /// As it was before the first window.
+    /// Resets the detector to its initial state.
     pub(crate) fn begin_anew(&mut self) {
         (self.shown, self.waiting) = (None, None);
         self.detector.begin_anew();
     }
 
-    /// Whether windows could have led to its state.
+    /// Returns whether the state could have resulted from real windows.
     pub(crate) fn is_sound(&self) -> bool {
         self.detector.is_sound()
     }
 
-    /// The choices that speak least for a finding, the middle, and those that speak most for it, where a detector has such;
-    /// `None` where a value is missing.
+    /// Returns three choices of points: one extreme, the medians and the other extreme. For a detector with
+    /// two series, they run from least to most likely to produce a finding. Returns `None` if a value is
+    /// missing.
     fn choices(&self, own: Interval, beside: Reading) -> Option<[Choice; 3]> {
         let choices = |own: [Quantity; 3], beside: [Quantity; 3]| {
             [0, 1, 2].map(|end| Choice { own: own[end], beside: beside[end] })
@@ -212,11 +218,12 @@ impl Detection {
                 | Detector::Frozen(_),
                 _,
             ) => Some(choices([own.low, own.median, own.high], [Quantity::ZERO; 3])),
-            // Few errors of many events.
+            // The least alarming choice is the fewest errors out of the most events.
             (Detector::BurnRate(_), Reading::Fresh(all)) => {
                 Some(choices([own.low, own.median, own.high], [all.high, all.median, all.low]))
             }
-            // Much that is completed of little that waits. What waits may be told less often than what is completed.
+            // The least alarming choice is the most completions with the smallest backlog. The backlog may be
+            // reported less often than the completions.
             (Detector::Stall(_), Reading::Fresh(backlog) | Reading::Held { value: backlog, .. }) => {
                 Some(choices([own.high, own.median, own.low], [backlog.low, backlog.median, backlog.high]))
             }
@@ -225,7 +232,7 @@ impl Detection {
         }
     }
 
-    /// ANA-U1 and ANA-U2.
+    /// Advances the detector on the median and tests both bounds against its previous state (ANA-U1, ANA-U2).
     fn judge(&mut self, moment: Moment, value: Interval, choices: [Choice; 3]) {
         let at = moment.close();
         let [least, middle, most] = choices;
@@ -246,12 +253,13 @@ impl Detection {
                 observed: Some(observed(value, found)),
                 against: quantity(explanation.seen.against()),
             },
-            // ANA-U7: what has been raised goes on.
+            // ANA-U7: a finding that was raised stays raised.
             raised: self.shown.is_some_and(|shown| shown.raised),
         });
     }
 
-    /// ANA-U4 and ANA-U7: what is found in this window of the newest value, which was measured at this point of event time.
+    /// Returns the symptom to report for this window, after applying the hold time (ANA-U4) and the budget
+    /// (ANA-U7). `measured` is the event time at which the newest value was measured.
     fn tell(&mut self, moment: Moment, measured: UnixMillis, budget: &mut Budget) -> Option<Sighting> {
         let shown = self.shown.as_mut().filter(|shown| measured.since(shown.sighting.since) >= self.hold)?;
         let sighting = shown.sighting;
@@ -297,11 +305,12 @@ fn look(detector: &mut Detector, at: UnixMillis, choice: Choice) -> Option<Expla
     verdict.finding
 }
 
-/// ANA-U2: whether all three are found, and no value between them is as usual as can be. Each is at least `apart` from
-/// the nearest such value, so there is none between neighbours that are nearer to each other than both of these
-/// together.
+/// Returns whether all three choices are anomalous and no completely normal value lies between them (ANA-U2).
+/// Each choice is at least `apart` from the nearest normal value. So no normal value fits between two
+/// neighbours that are closer together than the sum of their distances.
 fn holds_between(choices: [Choice; 3], found: [Option<Explanation>; 3]) -> bool {
-    /// A usual value right between two others is as far from both as they are from each other: rounding must not hide it.
+    /// A safety margin. If a normal value lies exactly between two choices, their distances add up to exactly
+    /// the gap, and rounding must not hide that.
     const ROUNDING: f64 = 1.0 - 1e-9;
     let [Some(low), Some(middle), Some(high)] = found else { return false };
     let near = |one: usize, other: usize, apart: f64| {
@@ -311,7 +320,8 @@ fn holds_between(choices: [Choice; 3], found: [Option<Explanation>; 3]) -> bool 
     near(0, 1, low.seen.apart() + middle.seen.apart()) && near(1, 2, middle.seen.apart() + high.seen.apart())
 }
 
-/// ANA-U6: the values themselves, or what a detector makes of those that it finds something in.
+/// Returns the interval to report as observed (ANA-U6): the value itself, or the rates or times that the
+/// detector measured for the anomalous choices.
 fn observed(value: Interval, found: [Option<Explanation>; 3]) -> Interval {
     let mut measured = found.into_iter().flatten().filter_map(|explanation| explanation.seen.measured());
     let Some(first) = measured.next() else { return value };
@@ -320,7 +330,7 @@ fn observed(value: Interval, found: [Option<Explanation>; 3]) -> Interval {
     Interval { low: quantity(low), median: quantity(median), high: quantity(high) }
 }
 
-/// The nearest quantity.
+/// Converts a float to the nearest quantity.
 fn quantity(number: f64) -> Quantity {
     Quantity::from_f64(number.clamp(-1e29, 1e29)).unwrap_or(Quantity::ZERO)
 }

@@ -1,5 +1,6 @@
-//! The detector of expressions: a condition over several series and other policies' findings, with a hold time (rules ANA-X1 to
-//! ANA-X5). What an expression is worth over intervals is the model's to say. It sees one window at a time.
+//! The expression detector: a condition over several series and other policies' findings, with a hold time
+//! (rules ANA-X1 to ANA-X5). It processes one window at a time. The policy model defines how an expression is
+//! evaluated over intervals.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -14,10 +15,10 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The detector with its running state.
+/// The expression detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Expression {
-    /// Its policy's name: by that it may ask for its own finding.
+    /// The name of the policy, by which the expression can refer to its own finding.
     policy: String,
     expression: expression::Expression,
     hold: Millis,
@@ -47,7 +48,7 @@ impl Expression {
         let is_whole = moment.rules.symptoms_follow_the_whole_interval();
         match if is_whole { everywhere } else { in_the_middle } {
             Value::Condition(Truth::Some) if is_whole => self.lose_sight(),
-            // Findings of others may be disputed at the medians too.
+            // Other policies' findings may be disputed even at the medians.
             Value::Condition(Truth::Every | Truth::Some) => self.lasting = Some(lasting),
             Value::Condition(Truth::None) => self.lasting = None,
             Value::Number(_) => {}
@@ -71,15 +72,16 @@ impl Expression {
         })
     }
 
-    /// ANA-X3: up to when what shows the symptom has been measured. A value that was new when it began may have begun it, so it is
-    /// to be measured again.
+    /// Returns the event time up to which the symptom has been measured (ANA-X3). A value that was new when
+    /// the symptom started may have caused it, so that series must be measured again.
     fn measured(&self, moment: Moment, readings: &[Reading]) -> UnixMillis {
         let began = self.lasting.map(|lasting| lasting.began(moment));
         let is_new = |began: &UnixMillis| readings.iter().any(|reading| moment.measured(*reading) == *began);
         began.filter(is_new).unwrap_or(moment.close())
     }
 
-    /// The series that keeps it from being decided, if one does: 0 for the policy's own.
+    /// Returns the index of the series that leaves the expression undecided, if any. Index 0 is the policy's
+    /// own series.
     pub(crate) fn hangs_on(&self, sight: Sight<'_>) -> Option<usize> {
         match self.expression.steps().get(self.undecided(sight)?) {
             Some(Step::Input(input)) => Some(usize::from(*input)),
@@ -87,7 +89,7 @@ impl Expression {
         }
     }
 
-    /// Returns whether the lack of a finding shows that its symptom is not there.
+    /// Returns whether the lack of a finding means that the symptom is absent.
     pub(crate) fn is_decided(&self, moment: Moment, sight: Sight<'_>) -> bool {
         match self.value(sight) {
             Value::Unknown(_) => false,
@@ -102,7 +104,7 @@ impl Expression {
         self.expression.value(&ranges, |policy| self.found(policy, sight))
     }
 
-    /// The step without a value that keeps it from being decided, if one does.
+    /// Returns the index of the step whose missing value leaves the expression undecided, if any.
     fn undecided(&self, sight: Sight<'_>) -> Option<usize> {
         match self.value(sight) {
             Value::Unknown(step) => Some(step),
@@ -110,7 +112,8 @@ impl Expression {
         }
     }
 
-    /// ANA-X1: whether a policy's symptom is there; of its own, whether that lasts since an earlier window.
+    /// Returns whether a policy's symptom is present (ANA-X1). For the expression's own policy, returns
+    /// whether the symptom is active from an earlier window.
     fn found(&self, policy: &str, sight: Sight<'_>) -> Option<Truth> {
         if policy == self.policy {
             return Some(if self.lasting.is_some() { Truth::Every } else { Truth::None });
@@ -122,7 +125,8 @@ impl Expression {
         (0..self.expression.names().len()).map(|input| sight.reading(input)).collect()
     }
 
-    /// Whether the step without a value lacks reports. One that lacks samples, or cannot be computed, says nothing of the loop.
+    /// Returns whether the step is unknown because reports are missing. Missing samples or a failed
+    /// computation do not indicate a problem with the control loop.
     fn lacks_reports(&self, step: usize, readings: &[Reading], sight: Sight<'_>) -> bool {
         match self.expression.steps().get(step) {
             Some(Step::Input(input)) => readings.get(usize::from(*input)) == Some(&Reading::Unknown),
@@ -131,12 +135,12 @@ impl Expression {
         }
     }
 
-    /// As it was before the first window.
+    /// Resets the detector to its initial state.
     pub(crate) const fn begin_anew(&mut self) {
         self.lasting = None;
     }
 
-    /// Forgets what has not lasted for the hold time (ANA-W5).
+    /// Discards a symptom that has not yet reached its hold time (ANA-W5).
     pub(crate) fn lose_sight(&mut self) {
         self.lasting = self.lasting.filter(|lasting| lasting.held);
     }

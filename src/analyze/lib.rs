@@ -1,166 +1,197 @@
-//! Analysis: what the closed windows say about each policy's condition.
+//! Analysis: evaluates each policy's condition against the closed windows and produces findings.
 //!
-//! It is a pure, replicated computation: every replica feeds it the same closed windows in the same order
-//! and holds the same state. It proposes nothing and knows no target; that is planning's business.
-//! Invariant: a [`Threshold`] or [`Absence`] finding holds for every value in the merged interval, so f replicas alone can neither
-//! make one nor hide one that all others see.
+//! Analysis is a pure, replicated computation. Every replica feeds it the same closed windows in the same
+//! order and holds the same state. It proposes no changes and has no access to targets; planning does that.
+//! Invariant: a [`Threshold`] or [`Absence`] finding holds for every value in the merged interval, so f
+//! replicas alone can neither fabricate a finding nor hide one that all other replicas observe.
 //!
 //! [`Threshold`]: quorate_documents::finding::Symptom::Threshold
 //! [`Absence`]: quorate_documents::finding::Symptom::Absence
 //!
-//! The detectors in [`series`] look at samples of one series; a policy's condition shows them the values of closed windows.
+//! The detectors in [`series`] process the samples of one series. A policy's condition feeds them the values
+//! of closed windows.
 //!
-//! # The rules
+//! # Rules
+//!
+//! A *held* value is the last value of a series, repeated in a window that has no new samples. A *gap* is a
+//! run of windows that no replica reported. "Rules 2" and "rules 3" name the version of the decision logic
+//! that introduced a behaviour.
 //!
 //! For every window:
 //!
-//! - **ANA-W1** Each policy has one detector, which looks once at each closed window, in the windows' order.
-//! - **ANA-W2** Findings are level-triggered: a symptom is found again in every window in which it lasts, with
-//!   the agreed time `since` which it lasts. Nothing is found for a symptom that has ended.
-//! - **ANA-W3** A window that closed unconfirmed is a finding about the loop itself. A symptom that its readings
-//!   would show is found as `Unconfirmed`. No detector learns from such a window.
-//! - **ANA-W4** A reading of which too little is known, in a confirmed window, is an `Unconfirmed` finding of its
-//!   policy. So is every reading that the window does not have at all.
-//! - **ANA-W5** After a window of which a detector learns nothing, and after a gap, a symptom that has not yet
-//!   lasted for its hold time begins anew: the hold time must be seen whole. One that has, goes on.
-//! - **ANA-W6** Of a policy whose indicator counts events (an increase), the newest `Threshold` finding of new samples is
-//!   remembered: what has happened stays true when it happens no longer. What it is still worth is planning's to say.
-//! - **ANA-W7** When other policies are in force, the detector of a policy goes on if its name, indicator and condition
-//!   are as they were, wherever it stands; otherwise it begins anew. A capacity model goes on while its series are the same, whatever
-//!   its other settings (rules 2). What is remembered for a fallback (ANA-F1) begins
-//!   anew only when that differs.
+//! - **ANA-W1** Each policy has one detector, which processes each closed window once, in window order.
+//! - **ANA-W2** Findings are level-triggered. A symptom is reported in every window in which it is active,
+//!   and `since` is the agreed time at which it started. A symptom that has ended produces no finding.
+//! - **ANA-W3** A window that closed unconfirmed produces a finding about the control loop itself. Any
+//!   symptom in its readings is reported as `Unconfirmed`. No detector learns from such a window.
+//! - **ANA-W4** In a confirmed window, a reading with too few reports produces an `Unconfirmed` finding for
+//!   its policy. So does a reading that is missing from the window.
+//! - **ANA-W5** After a gap, or a window that a detector cannot learn from, a symptom that has not yet
+//!   reached its hold time starts over, because the whole hold time must be observed. A symptom that has
+//!   reached it stays active.
+//! - **ANA-W6** If a policy's indicator counts events (an increase), the analyzer remembers the newest
+//!   `Threshold` finding that came from new samples, because past events still matter after they stop.
+//!   Planning decides whether that finding is still relevant.
+//! - **ANA-W7** When the policies change, a policy's detector keeps its state if the name, indicator and
+//!   condition are unchanged, even if the policy moved in the list. Otherwise the detector is reset. A
+//!   capacity model keeps its state as long as its series are unchanged, regardless of its other settings
+//!   (rules 2). The state for a fallback (ANA-F1) is reset only if the fallback changes.
 //!
-//! For thresholds, where a value *shows* the symptom if it is at or past `enter`, or, while the symptom lasts,
-//! if it has not come back to `leave`:
+//! For thresholds, a value *shows* the symptom if it is at or past `enter`, or if the symptom is active and
+//! the value has not returned to `leave`:
 //!
-//! - **ANA-T1** The running state advances on the median: a median that shows the symptom begins it or lets it
-//!   last, one that does not ends it. The median lies between two honest values, so no faulty replica moves it
-//!   where no honest one is.
-//! - **ANA-T2** The hold time is counted in event time, from the close of the window in which the symptom began,
-//!   so that late closings neither shorten nor stretch it, to that of the window in which the value was measured: one that is held
-//!   has not been measured again (rules 2).
-//! - **ANA-T3** Once the hold time has passed, the test is made over the interval, in each window anew: if every
-//!   point shows the symptom, it is a `Threshold` finding; if only some do, it is `Disputed`; otherwise nothing.
-//!   A held value counts as the value that it repeats.
-//! - **ANA-T4** No samples end the symptom: there is no value that could show it. Their absence is for another
-//!   policy to find.
-//! - **ANA-T5** Under rules 3, an interval of which only part shows the symptom neither starts nor ends it, whatever the median.
-//!   A hold time that is still running starts again. The finding is `Disputed` if the symptom lasts or the median shows it, or
-//!   if there is no hold time and both ends are known. For expressions that ask, the policy is undecided.
+//! - **ANA-T1** The detector's state follows the median. A median that shows the symptom starts it or keeps
+//!   it active, and any other median ends it. The median lies between two honest values, so a faulty replica
+//!   cannot move it outside the honest range.
+//! - **ANA-T2** The hold time is measured in event time, so that a window that closes late neither shortens
+//!   nor extends it. It runs from the close of the window in which the symptom started to the close of the
+//!   window in which the value was measured. A held value does not count as a new measurement (rules 2).
+//! - **ANA-T3** Once the hold time has passed, the whole interval is tested in every window. If every point
+//!   shows the symptom, the finding is `Threshold`. If only some do, it is `Disputed`. Otherwise there is no
+//!   finding. A held value counts as the value that it repeats.
+//! - **ANA-T4** A reading without samples ends the symptom, because no value shows it. Detecting the missing
+//!   samples is left to another policy.
+//! - **ANA-T5** Under rules 3, an interval of which only a part shows the symptom neither starts nor ends it,
+//!   regardless of the median. A hold time that is still running restarts. The finding is `Disputed` if the
+//!   symptom is active, if the median shows it, or if there is no hold time and both bounds are known.
+//!   Expressions that refer to the policy treat it as undecided.
 //!
 //! For absence:
 //!
-//! - **ANA-A1** A series that was never seen is not absent: it may not exist yet, or its name may be misspelt.
-//!   Planning's report says so.
-//! - **ANA-A2** A series whose interval is not learned yet is not absent.
-//! - **ANA-A3** Silence is counted in event time, from the close of the last window with samples, or of a later one about which
-//!   nothing is sure (FOLD-R5), to the close of this one: it is at least as long as that, wherever in its
-//!   window the last sample lay. Silence of at least the allowed number of learned intervals is an `Absence` finding, since that
-//!   earlier close.
-//! - **ANA-A4** A value, fresh or held, ends it at once, and nothing else does.
-//! - **ANA-A5** Under rules 3, an absence is not found after a window about which nothing is sure until the silence since that window is
-//!   long enough by itself. It then keeps its earlier `since`, so that people are not notified twice.
+//! - **ANA-A1** A series that was never seen is not absent: it may not exist yet, or its name may be
+//!   misspelt. The planning report points this out.
+//! - **ANA-A2** A series whose sampling interval has not been learned yet is not absent.
+//! - **ANA-A3** Silence is measured in event time. It runs from the close of the last window with samples, or
+//!   of a later window whose content is uncertain (FOLD-R5), to the close of the current window. The real
+//!   silence is at least that long, wherever in its window the last sample was. Silence of at least the
+//!   allowed number of learned intervals is an `Absence` finding, and `since` is that earlier close.
+//! - **ANA-A4** Only a value, fresh or held, ends an absence, and it does so immediately.
+//! - **ANA-A5** Under rules 3, after a window whose content is uncertain, an absence is not reported until
+//!   the silence since that window is long enough by itself. The finding then keeps its earlier `since`, so
+//!   that operators are not notified twice.
 //!
-//! For conservation, where one source says what flowed in, what flowed out, and what is there:
+//! For conservation, where one source reports an inflow, an outflow and a stock:
 //!
-//! - **ANA-B1** Each of the three terms is the sum of its series' merged intervals in the window: of the flows, by how much
-//!   they rose; of the stock, its last value. A sum or a difference of intervals holds those of all their points.
-//! - **ANA-B2** A window in which no term has a series says nothing: what flowed shows in the next one that has.
-//! - **ANA-B3** After a window in which only some terms have series, or another number of them than before, after one of
-//!   which nothing is learned (ANA-W3, ANA-W4), and after a gap, it begins anew: what was not seen may have flowed.
-//! - **ANA-B4** Flows are added up from the first window after the span's beginning, which is the newest window at least
-//!   `over` ago, in event time, or the oldest since it began anew. Of that window only the stock counts.
-//! - **ANA-B5** If for every choice of points more than the tolerance is missing, or for every choice more than that is too
-//!   much, it is a `Threshold` finding, about what is missing and against the tolerance, since agreed time of the
-//!   window that showed it first; if so only for some, it is `Disputed`; otherwise nothing.
+//! - **ANA-B1** Each of the three terms is the sum of the merged intervals of its series in the window. The
+//!   flows use the increase, and the stock uses the last value. A sum or difference of intervals contains the
+//!   results for all their points.
+//! - **ANA-B2** A window in which no term has a series is skipped. Its flows appear in the next window that
+//!   has series.
+//! - **ANA-B3** The detector is reset whenever it may have missed a flow: after a window in which only some
+//!   terms have series or the number of series changed, after a window that it cannot learn from (ANA-W3,
+//!   ANA-W4), and after a gap.
+//! - **ANA-B4** The period starts at the newest window that is at least `over` old in event time, or else at
+//!   the oldest window since the last reset. Only the stock of that window counts. Flows are summed from the
+//!   next window on.
+//! - **ANA-B5** If every choice of points gives a shortfall above the tolerance, or every choice gives a
+//!   surplus above it, the finding is `Threshold`. It reports the shortfall against the tolerance, and
+//!   `since` is the agreed time of the first window that showed it. If only some choices exceed the
+//!   tolerance, the finding is `Disputed`. Otherwise there is no finding.
 //!
-//! For capacity, where a policy's indicator counts the jobs that arrive, and the model reads three more: how long the
-//! finished jobs were worked on, how many they were, and how many jobs wait:
+//! For capacity, the policy's indicator counts arriving jobs, and the model reads three more: the processing
+//! time of the finished jobs, the number of finished jobs, and the number of waiting jobs:
 //!
-//! - **ANA-C1** A job takes the time that the finished jobs took, divided by their number, older windows counted less: the
-//!   share of each window in which jobs were finished is 15 sixteenths of the next such one's, so that a quiet night does not make
-//!   it forget. Nothing is found before a job was finished.
-//! - **ANA-C2** The rate of arrivals is an increase over the time since the last window with samples, for engines that
-//!   export less often than windows close. After a window of which nothing is learned, and after a gap, the next samples only
-//!   begin that time anew: nobody knows when their jobs arrived. So do the very first ones (rules 2; by rules 1 their jobs arrived in
-//!   one window).
-//! - **ANA-C3** It is smoothed: what is new counts by its share of itself and `smooth`, or by how much longer a job
-//!   takes than that time: one job of an hour is not a rate of jobs. The trend is by how much the middle rate rose, a
-//!   quarter of each change taken up, and less where a job lasts for more than four windows; the forecast is the rate
-//!   and what a rising trend adds to it within `lead`, at most as much again (rules 2). A falling trend takes nothing away: the
-//!   forecast only raises.
-//! - **ANA-C4** The load asks for the forecast, times the job's time, divided by the utilization.
-//! - **ANA-C5** The backlog asks for what works it off within `drain`, beside that, and for no more slots than there
-//!   are jobs in it.
-//! - **ANA-C6** Both are computed for the lowest, the middle and the highest of what may be true: quotients take their
-//!   divisors from the other end. The lower end is that of the window; the upper end is the highest of the last `keep`.
-//!   So there are more slots as soon as every choice asks for more, and fewer once every choice of that whole time was
-//!   content with fewer.
-//! - **ANA-C7** It is found in every window with new arrivals in which all else is known; in others nothing is. A
-//!   window about which nothing is known ends a trend.
-//! - **ANA-C8** Where jobs wait, at least one slot is asked for. So it is where nobody knows yet how long a job takes, or how many
-//!   arrive: without a slot none would ever be finished (rules 2).
-//! - **ANA-C9** When no job has arrived for more than twice `smooth`, or twice as long as a job takes, the rate is nothing: what is left
-//!   of a smoothed rate would cost a whole slot for hours (rules 2).
-//! - **ANA-C10** Under rules 3, if a reading is only a lower bound, or the rate is from before a gap, the upper end is open. So the
-//!   model can add slots, but removes none until `keep` has passed. A time without samples of both arrivals and backlog is such a gap.
-//!   A rate from before a gap adds no slots while no job arrives or waits. A first rate over more than 90 s and nine windows is open too.
+//! - **ANA-C1** The job duration is the processing time of the finished jobs divided by their number, with
+//!   older windows weighted less. Each window with finished jobs has 15/16 of the weight of the next such
+//!   window, so the estimate survives a quiet night. There is no finding until a job has finished.
+//! - **ANA-C2** The arrival rate is the increase divided by the time since the last window with samples,
+//!   because an engine may export less often than windows close. After a gap, or a window that the model
+//!   cannot learn from, the next samples only restart that timer, because the arrival time of their jobs is
+//!   unknown. The same applies to the very first samples (rules 2; rules 1 assume that their jobs arrived
+//!   within one window).
+//! - **ANA-C3** The rate is smoothed. A new rate that was measured over a time t has the weight t / (t + s),
+//!   where s is the larger of `smooth` and the job duration minus t. This keeps a single one-hour job from
+//!   being read as a steady rate. The trend is the rise of the median rate. It absorbs a quarter of each
+//!   change, or less if a job lasts more than four windows. The forecast is the rate plus what a rising trend
+//!   adds within `lead`, and at most twice the rate (rules 2). A falling trend is ignored, so the forecast is
+//!   never below the rate.
+//! - **ANA-C4** The slots needed for the load are the forecast times the job duration, divided by the
+//!   utilization.
+//! - **ANA-C5** The backlog additionally needs enough slots to clear it within `drain`, but at most one slot
+//!   per waiting job.
+//! - **ANA-C6** Both are computed for the lower bound, the median and the upper bound. Quotients take their
+//!   divisor from the opposite bound. The lower bound comes from the current window, and the upper bound is
+//!   the highest within the last `keep`. As a result, slots are added as soon as every choice of points needs
+//!   more, and removed only after every choice needed fewer for that whole period.
+//! - **ANA-C7** There is a finding in every window that has new arrival samples and in which all other inputs
+//!   are known, and in no other window. A window with unknown content resets the trend.
+//! - **ANA-C8** While jobs are waiting, at least one slot is recommended. This also applies while the job
+//!   duration or the arrival rate is unknown, because no job could ever finish without a slot (rules 2).
+//! - **ANA-C9** The rate drops to zero once no job has arrived for more than twice the larger of `smooth` and
+//!   the job duration. Otherwise the tail of the smoothed rate would cost a whole slot for hours (rules 2).
+//! - **ANA-C10** Under rules 3, the recommendation has no upper bound if a reading is only a lower bound or
+//!   the rate is from before a gap. The model can then add slots, but removes none until `keep` has passed. A
+//!   period without samples of both arrivals and backlog counts as such a gap. A rate from before a gap adds
+//!   no slots while no job arrives or waits. There is also no upper bound if the first rate was measured over
+//!   more than both 90 s and nine windows.
 //!
-//! For the detectors over a series, which learn what is usual:
+//! For the series detectors, which learn what is normal:
 //!
-//! - **ANA-U1** The detector's running state advances on the median of each new value. Held values and absent ones teach nothing,
-//!   nor does a window that lacks one of the series that the detector reads.
-//! - **ANA-U2** The test is made over the interval: the state before is shown the lower end, the median and the upper
-//!   end. If it finds something in all three, and no value between them is as usual as can be, that is a finding of the
-//!   detector's kind; if only in some, it is `Disputed`; otherwise nothing. Where a detector reads two series, an end
-//!   is the choice of a point in each that speaks most for a finding, or most against it.
-//! - **ANA-U3** What is found in a value lasts as long as the value holds, and ends when there are no samples.
-//! - **ANA-U4** `since` is what the detector says, in event time. With a hold time it is found once a value was measured that long
-//!   after it.
-//! - **ANA-U5** After a window of which nothing is learned (ANA-W3, ANA-W4), and after a gap, what lasts begins anew:
-//!   errors may have ended, or work been completed, where nobody looked. What the detector has learned stays.
-//! - **ANA-U6** A finding says what was seen, against what: the value against the one that was expected, or the rate or
-//!   the time that was measured against the one that is allowed.
-//! - **ANA-U7** Each kind of finding has a budget of its own: 12 may begin within an hour in what one source shows, by
-//!   the source that the policies' own indicators name; those that name none share one. (Under rules 1 all policies
-//!   do.) What begins beyond them is `Withheld`: people see it, and no plan acts on it. It is raised once there is
-//!   room, if it still lasts. Each instance of a template has budgets of its own.
-//! - **ANA-U8** Where events are counted beside another series, that series shows that none has happened when their own has no
-//!   samples though it once had some: errors of all events also when it only has no new ones. Errors that come in a window in which the number
-//!   of all events is held count with the next one: two engines may post both at different moments.
-//! - **ANA-U9** Under rules 3, no detector learns from a value with an open end. `outlier` and `novelty` test a lower bound, and
-//!   find it if it is unusually high. The other detectors treat it as unknown (ANA-U5).
+//! - **ANA-U1** The detector's state follows the median of each new value. It does not learn from held or
+//!   absent values, or from a window that lacks one of its series.
+//! - **ANA-U2** The whole interval is tested: the lower bound, the median and the upper bound are each
+//!   evaluated against the previous state. If all three are anomalous and no completely normal value lies
+//!   between them, the finding is of the detector's kind. If only some are anomalous, it is `Disputed`.
+//!   Otherwise there is no finding. For a detector that reads two series, the bounds are the combinations of
+//!   points that are the most and the least likely to produce a finding.
+//! - **ANA-U3** A finding stays active while its value is held, and ends when there are no samples.
+//! - **ANA-U4** The detector supplies `since`, in event time. With a hold time, the finding is reported once
+//!   a value has been measured at least that long after `since`.
+//! - **ANA-U5** After a gap, or a window that the detector cannot learn from (ANA-W3, ANA-W4), an active
+//!   symptom starts over, because errors may have stopped or work may have completed unobserved. The detector
+//!   keeps what it has learned.
+//! - **ANA-U6** A finding contains an observation and a reference: the value and the expected value, or the
+//!   measured rate or time and the allowed one.
+//! - **ANA-U7** Each kind of finding has a separate budget: at most 12 may start per hour and source. The
+//!   source is the one named by the policy's own indicator, and policies that name none share one budget.
+//!   (Under rules 1 all policies share one.) Further findings are `Withheld`: operators see them, but no plan
+//!   acts on them. A withheld finding that is still active is raised once the budget allows it. Each instance
+//!   of a template has separate budgets.
+//! - **ANA-U8** If a detector counts events alongside a second series, a new value of the second series means
+//!   zero events when the event series had samples before but has none now. For an error rate, this also
+//!   applies when the error series merely has no new samples. Errors that arrive while the total number of
+//!   events is held are counted with the next total, because two engines may send the two series at different
+//!   times.
+//! - **ANA-U9** Under rules 3, no detector learns from a value that is unbounded on one side. `outlier` and
+//!   `novelty` test a lower bound and report it if it is unusually high. The other detectors treat it as
+//!   unknown (ANA-U5).
 //!
 //! For expressions over several series and other policies' findings:
 //!
-//! - **ANA-X1** A series is what its reading says, a held value that it repeats; without samples, or with too few reports, it is
-//!   unknown. Another policy's symptom is there for every choice of points, for some, or for none, as its finding in this very
-//!   window says; it is unknown where that is `Unconfirmed`, or where the other is
-//!   an expression that is itself unknown. So expressions look last, in the policies' order. One that asks for its own policy's finding learns whether its symptom lasts
-//!   since an earlier window: so it can end at another bound than that at which it begins.
-//! - **ANA-X2** Numbers are intervals, rounded outwards. A series that stands twice may take another point each time, so what is
-//!   always true may show as disputed, and never the other way round. A division by what may be zero is unknown, and so is a
-//!   number past the range. What is unknown makes unknown what depends on it: not `a && b` where `b` holds for no choice, nor `a || b`
-//!   where it holds for every.
-//! - **ANA-X3** The running state advances on the medians, for which other policies' findings may still be disputed,
-//!   and the hold time is counted, as ANA-T1 and ANA-T2 say; a series that had a new value when the symptom began must have been
-//!   measured again. Under rules 3 it advances only if the expression holds for every choice of points or for none.
-//! - **ANA-X4** Once the hold time has passed, an expression that holds for every choice of points is an `Expression`
-//!   finding; one that holds only for some is `Disputed`; otherwise there is nothing.
-//! - **ANA-X5** An unknown expression is `Unconfirmed` where it lacks reports, its own or another policy's, and nothing
-//!   where it lacks samples or cannot be computed: planning's report names what it lacks. Either way ANA-W5 holds.
-//! - **ANA-X6** What holds for every choice of points must also hold within f + 1 of the counted reports, each with its
-//!   own values where they are new; otherwise it is `Disputed`. Each series by itself lies between honest values, and yet
-//!   one wrong report can bring several to where no honest replica saw them together.
+//! - **ANA-X1** A series evaluates to its reading, or to the held value. It is unknown without samples or
+//!   with too few reports. Another policy's symptom holds for every choice of points, for some or for none,
+//!   according to its finding in the same window. It is unknown if that finding is `Unconfirmed`, or if the
+//!   other policy is an expression that is itself unknown. Expressions are therefore evaluated last, in
+//!   policy order. An expression that refers to its own policy's finding gets whether its symptom is active
+//!   from an earlier window. This lets it start at one bound and end at another.
+//! - **ANA-X2** Numbers are intervals, rounded outwards. A series that appears twice may take a different
+//!   point each time, so an expression that is always true may be reported as disputed, but never the
+//!   reverse. Division by an interval that contains zero is unknown, and so is a number out of range.
+//!   Anything that depends on an unknown value is unknown, except `a && b` where `b` holds for no choice, and
+//!   `a || b` where `b` holds for every choice.
+//! - **ANA-X3** The detector's state follows the medians, although other policies' findings may be disputed
+//!   even there. The hold time is measured as in ANA-T1 and ANA-T2, and a series that had a new value when
+//!   the symptom started must have been measured again. Under rules 3, the state advances only if the
+//!   expression holds for every choice of points or for none.
+//! - **ANA-X4** Once the hold time has passed, an expression that holds for every choice of points is an
+//!   `Expression` finding. If it holds only for some, it is `Disputed`. Otherwise there is no finding.
+//! - **ANA-X5** An unknown expression is `Unconfirmed` if reports are missing, for its own series or for
+//!   another policy. It produces no finding if samples are missing or it cannot be computed; the planning
+//!   report names what is missing. ANA-W5 applies in both cases.
+//! - **ANA-X6** An expression that holds for every choice of points must also hold within f + 1 of the
+//!   counted reports, each evaluated with its own values where those are new. Otherwise it is `Disputed`.
+//!   Each series lies between honest values, but one wrong report can still produce a combination of values
+//!   that no honest replica observed.
 //!
 //! For policies with a fallback:
 //!
-//! - **ANA-F1** A policy is blind in a window in which its symptom is disputed or unconfirmed, or in which a series
-//!   that it hangs on has no samples though it once had some (ANA-A1); but of counted events (ANA-W6, ANA-U8) no
-//!   samples are the usual, and silence is for another policy to find. So is every policy in an unconfirmed window. A
-//!   gap is passed over.
-//! - **ANA-F2** In each confirmed window in which it has been blind for `after`, counted as in ANA-T2, it is a `Blind`
-//!   finding, since it began, in the place of whatever else it would find. Sight ends it at once.
+//! - **ANA-F1** A policy is *blind* in a window if its symptom is disputed or unconfirmed, or if a series
+//!   that it depends on had samples before (ANA-A1) but has none now. Event counts (ANA-W6, ANA-U8) are
+//!   exempt, because having no samples is normal for them, and detecting their silence is left to another
+//!   policy. Every policy is blind in an unconfirmed window. A gap is skipped.
+//! - **ANA-F2** Once a policy has been blind for `after`, measured as in ANA-T2, each confirmed window
+//!   produces a `Blind` finding instead of any other. `since` is the time at which the policy became blind.
+//!   The finding ends as soon as the policy is no longer blind.
 
 mod absence;
 mod analyzer;

@@ -1,6 +1,7 @@
-//! What a detector is shown of a closed window, and what it may see there.
+//! The input that a detector receives for a closed window, and the symptom that it returns.
 //!
-//! It judges nothing by a policy's condition. Invariant: what the window does not have is unknown (ANA-W4).
+//! This module does not evaluate policy conditions. Invariant: a reading that is missing from the window is
+//! unknown (ANA-W4).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,34 +19,35 @@ use quorate_documents::{
 use quorate_knowledge::windows::merge::ByReport;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// Every series of a closed window, each statistic merged by itself.
+/// Every series of a closed window, with each statistic merged separately.
 pub(crate) type Merged = BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>;
 
-/// What one policy's detector looks at.
+/// The input of one policy's detector for one window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sight<'a> {
     pub(crate) own: Reading,
-    /// What it reads besides; nothing where the window does not have it.
+    /// The readings that the detector uses in addition to the policy's own. Empty if the window lacks them.
     pub(crate) further: &'a [Reading],
     pub(crate) merged: &'a Merged,
-    /// What each report says of these series, where reports differ and the policy compares several.
+    /// The values of these series in each report. Set only if the reports differ and the policy compares
+    /// several series.
     pub(crate) by_report: Option<&'a ByReport>,
-    /// What the detectors that looked before have found in the window, by the policies' names.
+    /// The findings of the detectors that have already run on this window, by policy name.
     pub(crate) found: &'a BTreeMap<String, Finding>,
-    /// The policies whose expression could not be decided.
+    /// The policies whose condition could not be decided in this window.
     pub(crate) undecided: &'a BTreeSet<String>,
 }
 
 impl Sight<'_> {
-    /// The policy's own reading, or one that it reads besides.
+    /// Returns the policy's own reading for index 0, and one of the extra readings for a higher index.
     pub(crate) fn reading(&self, place: usize) -> Reading {
         let further = |place: usize| self.further.get(place).copied();
-        // ANA-W4: a window that lacks a reading says nothing of it.
+        // ANA-W4: a missing reading is unknown.
         place.checked_sub(1).map_or(Some(self.own), further).unwrap_or(Reading::Unknown)
     }
 
-    /// ANA-X6: whether a condition holds within enough reports, each with its own values where they are new, that an
-    /// honest one is among them.
+    /// Returns whether a condition holds in enough reports to include an honest one (ANA-X6). Each report is
+    /// evaluated with its own values where those are new.
     pub(crate) fn is_seen_by_one(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(ByReport { reports, one_honest }) = self.by_report else { return true };
         let own = |(place, said): (usize, &Option<Quantity>)| match self.reading(place) {
@@ -59,12 +61,13 @@ impl Sight<'_> {
         seen >= *one_honest
     }
 
-    /// Whether a policy's expression lacks samples, or cannot be computed.
+    /// Returns whether a policy is undecided, for example because its expression lacks samples or cannot be
+    /// computed.
     pub(crate) fn is_undecided(&self, policy: &str) -> bool {
         self.undecided.contains(policy)
     }
 
-    /// Whether a policy's symptom is there (ANA-X1).
+    /// Returns whether a policy's symptom is present, or `None` if that is unknown (ANA-X1).
     pub(crate) fn found(&self, policy: &str) -> Option<Truth> {
         if self.is_undecided(policy) {
             return None;
@@ -73,26 +76,27 @@ impl Sight<'_> {
     }
 }
 
-/// Which window a detector looks at.
+/// The window that a detector is processing, with its timing and the rules in force.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
-    /// The rules in force.
+    /// The version of the decision logic in force.
     pub(crate) rules: Rules,
-    /// The window.
+    /// The index of the window.
     pub(crate) window: WindowIndex,
-    /// The length of all windows.
+    /// The length of every window.
     pub(crate) length: Millis,
-    /// Agreed time of its closing.
+    /// The agreed time at which the window closed.
     pub(crate) now: UnixMillis,
 }
 
 impl Moment {
-    /// The window's close, in event time.
+    /// Returns the end of the window, in event time.
     pub(crate) fn close(self) -> UnixMillis {
         self.window.close(self.length)
     }
 
-    /// Up to when, in event time, a reading has been measured. Under rules 1 a held value counts as measured again.
+    /// Returns the event time up to which a reading has been measured. Under rules 1, a held value counts as
+    /// a new measurement.
     pub(crate) fn measured(self, reading: Reading) -> UnixMillis {
         match reading {
             Reading::Held { since, .. } if self.rules.holds_by_measured_time() => since,
@@ -103,15 +107,15 @@ impl Moment {
     }
 }
 
-/// What a detector sees in a window.
+/// A symptom that a detector found in a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Sighting {
-    /// What it is.
+    /// The kind of symptom.
     pub(crate) symptom: Symptom,
-    /// Since when.
+    /// The time at which the symptom started.
     pub(crate) since: UnixMillis,
-    /// What was seen.
+    /// The observed value, if there is one.
     pub(crate) observed: Option<Interval>,
-    /// Against what.
+    /// The threshold or expected value that the observation was compared with.
     pub(crate) against: Quantity,
 }

@@ -1,5 +1,5 @@
-//! The threshold detector: a value past a bound, with hysteresis and a hold time (rules ANA-T1 to ANA-T4). It sees one
-//! reading a window and does not judge whether the window itself can be trusted.
+//! The threshold detector: reports a value past a bound, with hysteresis and a hold time (rules ANA-T1 to
+//! ANA-T4). It processes one reading per window. The analyzer decides whether the window can be trusted.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -14,7 +14,7 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The detector with its running state.
+/// The threshold detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Threshold {
     side: Side,
@@ -46,12 +46,12 @@ impl Threshold {
         }
     }
 
-    /// As it was before the first window.
+    /// Resets the detector to its initial state.
     pub(crate) const fn begin_anew(&mut self) {
         self.lasting = None;
     }
 
-    /// Forgets a symptom whose hold time has not been seen whole (ANA-W5).
+    /// Discards a symptom that has not yet been observed for its whole hold time (ANA-W5).
     pub(crate) fn lose_sight(&mut self) {
         self.lasting = self.lasting.filter(|lasting| lasting.held);
     }
@@ -66,13 +66,14 @@ impl Threshold {
         let lasting = Lasting::until(before, moment, self.hold, measured); // ANA-T2
         // ANA-T1.
         self.lasting = shows(value.median).then_some(lasting);
-        // ANA-T3. The shown points lie on one side of a bound, so the interval's ends speak for all of it.
+        // ANA-T3. The test is monotonic, so the result for the interval's bounds applies to the whole
+        // interval.
         let symptom = match points {
             [true, true, true] => Symptom::Threshold,
             [false, false, false] => return None,
             [_, _, _] => Symptom::Disputed,
         };
-        // ANA-W2: again in each window, since the same time.
+        // ANA-W2: report the symptom in every window, with the same start time.
         lasting.held.then_some(Sighting {
             symptom,
             since: lasting.since,
@@ -81,10 +82,11 @@ impl Threshold {
         })
     }
 
-    /// ANA-T5: an interval on both sides of the bound neither starts nor ends the symptom.
+    /// Handles an interval that lies on both sides of the threshold. It neither starts nor ends the symptom
+    /// (ANA-T5).
     fn look_at_undecided(&mut self, moment: Moment, value: Interval) -> Option<Sighting> {
         self.lose_sight();
-        // An open end reaches every bound, so it is no sign of the symptom.
+        // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
         let is_notable = self.shows(false, value.median)
             || !value.is_open() && self.hold == Millis::ZERO && self.straddles(value);
         (self.lasting.is_some() || is_notable).then(|| Sighting {

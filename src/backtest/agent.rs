@@ -1,7 +1,8 @@
-//! An agent of a backtest: the production rules of [`quorate_execute::agent`] over the feeds of the committee, with
-//! the plant as its target (rules BACKTEST-L5 and BACKTEST-L6).
+//! The agent in a backtest. It runs the production logic of [`quorate_execute::agent`] against the
+//! committee's feeds, with the plant as its target (rules BACKTEST-L5 and BACKTEST-L6).
 //!
-//! It has no network and no state file. Invariant: the target's state changes only by a step that the rules gave.
+//! It uses no network and no state file. Invariant: the target's state changes only through a step that the
+//! production logic returned.
 
 use crate::keys::agent_key;
 use quorate_documents::{
@@ -22,13 +23,14 @@ use quorate_execute::{
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
 use quorate_types::{CycleNumber, Millis, SecretKey, Shard, TargetId, UnixMillis};
 
-/// The agent's own bound for its clock, as `quorate agent run` has it.
+/// The clock skew that the agent tolerates, the same as in `quorate agent run`.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 
-/// A fetch, a reading and a change, and one more round for what they show.
+/// The maximum number of steps per poll: two rounds of fetching a plan, reading the target and applying a
+/// change.
 const STEPS_PER_PULL: usize = 6;
 
-/// The agent of one target.
+/// The simulated agent of one target.
 #[derive(Debug)]
 pub(crate) struct Agent {
     trust: Trust,
@@ -40,7 +42,7 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// The agents of all targets, each with its target as the genesis declares it.
+    /// Creates an agent for each target, in the initial state that the genesis declares.
     pub(crate) fn of_all(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
         let of_target = |(place, target): (usize, &Target)| {
             let shard = u16::try_from(place / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
@@ -62,22 +64,23 @@ impl Agent {
         genesis.targets.iter().enumerate().map(of_target).collect()
     }
 
-    /// Whose agent it is.
+    /// Returns the target that this agent manages.
     pub(crate) const fn target(&self) -> &TargetId {
         &self.trust.target
     }
 
-    /// The shard whose heads it asks for.
+    /// Returns the shard whose heads this agent polls.
     pub(crate) const fn shard(&self) -> Shard {
         self.trust.shard
     }
 
-    /// The state that it has set.
+    /// Returns the state that this agent has applied to its target.
     pub(crate) const fn state(&self) -> DesiredState {
         self.state
     }
 
-    /// BACKTEST-L5: asks the replicas for the newest head, follows the rules, and gives the receipts that are due.
+    /// Polls the replicas for the newest head, runs the agent logic, and returns the receipts to submit
+    /// (BACKTEST-L5).
     pub(crate) fn pull<'a>(
         &mut self,
         feeds: &(impl Iterator<Item = &'a Feed> + Clone),
@@ -138,7 +141,7 @@ impl Agent {
         })
     }
 
-    /// The plant takes what it is told, so the target is where it was to go as soon as it was set.
+    /// Applies a plan. The plant accepts every order, so the target reaches the new state immediately.
     fn apply(&mut self, plan: Certified<Plan>, before: DesiredState, aim: Aim, now: UnixMillis) {
         self.memory.begin(plan.clone(), before, aim);
         self.state = aim.of(plan.document());
@@ -161,7 +164,8 @@ impl Agent {
         self.memory.conclude(plan, Progress::Done { outcome }, account, &self.key);
     }
 
-    /// BACKTEST-L6: what is in the outbox is ordered; the replicas are there.
+    /// Drains the outbox into commands to be ordered (BACKTEST-L6). The replicas are always reachable in a
+    /// backtest.
     fn receipts(&mut self) -> Vec<EncodedCommand> {
         let mut receipts = Vec::new();
         while let Some(envelope) = self.memory.outbox().first() {

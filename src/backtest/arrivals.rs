@@ -1,39 +1,39 @@
-//! Arrivals: jobs with their times and sizes, read from a table.
+//! Parses a table of job arrivals into jobs with arrival times and durations.
 //!
-//! It opens no file. Rules: times never fall; a row is one job, or as many as its column `count` says, spread evenly up to
-//! the next row; without a header the columns are the time and the count. Invariant: jobs are in the order of their times,
-//! which begin at zero.
+//! This module opens no files. Times must not decrease. A row is one job, or the number of jobs in its
+//! `count` column, spread evenly until the next row. Without a header, the columns are the time and the
+//! count. Invariant: jobs are sorted by time, and the first row is at time zero.
 
 use quorate_tables::{Row as Cells, Table, TableError};
 
-/// The most jobs of one file: at 16 bytes each, 80 MB.
+/// The maximum number of jobs in one file. At 16 bytes each, they take 80 MB.
 pub const MAX_JOBS: usize = 5_000_000;
 
-/// One job.
+/// One job in a backtest's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// When it arrives, in milliseconds after the first.
+    /// The arrival time, in milliseconds after the first row.
     pub at_ms: u64,
-    /// How long a worker works on it, in milliseconds; at least one.
+    /// The processing time in milliseconds, at least 1.
     pub work_ms: u64,
 }
 
-/// How long a job takes: a fixed part, and parts in proportion to numbers in its row.
+/// The formula for a job's duration: a fixed part, plus parts proportional to numbers in its row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Work {
-    /// The fixed part, in microseconds.
+    /// The fixed part of the duration, in microseconds.
     pub base_us: u64,
-    /// Columns, and microseconds for each of what they count.
+    /// The proportional parts: a column name and the microseconds per unit of that column.
     pub per: Vec<(String, u64)>,
 }
 
 const TIME: &str = "timestamp";
 const COUNT: &str = "count";
 
-/// Reads a file's bytes.
+/// Parses the contents of an arrivals file into jobs.
 ///
 /// # Errors
-/// [`TableError`] names the first thing that is wrong.
+/// Returns a [`TableError`] that describes the first problem in the file.
 pub fn parse(bytes: &[u8], work: &Work) -> Result<Vec<Job>, TableError> {
     let wanted: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
     let table = Table::parse(bytes, &wanted, &[TIME, COUNT])?;
@@ -103,7 +103,7 @@ impl Columns {
         let Ok(work_ms) = u64::try_from((work_us / 1000).max(1)) else {
             return Err(cells.refuse(None, "the job takes longer than can be counted"));
         };
-        // A column of counts may be left out where no header names it.
+        // A file without a header may omit the count column.
         let count = match self.count {
             Some(column) if cells.cell(column).is_some() => whole(cells, column)?,
             Some(_) | None => 1,
@@ -113,7 +113,7 @@ impl Columns {
     }
 }
 
-/// A whole number, which some programs write with a fraction of zeros.
+/// Parses a cell as an integer. Accepts a fraction of zeros, which some programs write.
 fn whole(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     let number = cells.number(column)?.unwrap_or_default();
     let digits = number.split_once('.').map_or(number.as_str(), |(whole, fraction)| {
@@ -126,7 +126,7 @@ fn whole(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
     })
 }
 
-/// Jobs of all rows; `None` when there are none, or too many.
+/// Expands the rows into jobs. Returns `None` if there are no jobs or too many.
 fn spread(rows: &[Row]) -> Option<Vec<Job>> {
     let begin = rows.first()?.at_ms;
     let last = rows.len() - 1;
@@ -188,7 +188,7 @@ mod tests {
         assert!(refused.starts_with("line 1: the column requests is not used"), "{refused}");
     }
 
-    /// Each row: the text, and what is said of it.
+    /// Each row has the input and the expected start of the error message.
     #[test]
     fn what_is_wrong_is_named_with_its_place() {
         let rows = [

@@ -1,21 +1,25 @@
-//! What the loop is compared with: rules that look straight into the queue, without a committee, delays or agents.
+//! Baselines to compare the control loop with: scaling rules that read the queue directly, without a
+//! committee, delays or agents.
 //!
-//! They are measured by the same queue in the same steps, and each gets what quorate does not have: its numbers at
-//! once and exactly. Rules:
+//! They run against the same queue with the same steps. Unlike quorate, they get exact numbers without delay.
+//! The baselines are:
 //!
-//! - **BACKTEST-B1** *Static*: always so many workers.
-//! - **BACKTEST-B2** *Target tracking*, after the Kubernetes horizontal pod autoscaler with its defaults: every 15 s,
-//!   with the mean utilisation u of the ready workers since the last time and the target t, ceil(ready u / t) workers;
-//!   nothing while u is within a tenth of t; workers that start count as unused when u is above t. At once at most
-//!   twice as many or four more; fewer only when every recommendation of the last 300 s is lower.
-//! - **BACKTEST-B3** *Foresight*: knows all arrivals and sizes. It begins with greedy schedules and with the smallest
-//!   static pool: jobs are given out in their order, to a worker that is still busy and free before the job has waited
-//!   too long, or to the one that was idle for the shortest time, otherwise to a new one, which is asked for the start-up
-//!   time before; a worker that would be idle for longer than a start takes is given back. Then workers are taken away from ever
-//!   shorter parts of the schedule, as long as nothing is violated and it costs less. It is a schedule that can be had,
-//!   not a proven optimum; the work alone is what no schedule can be below.
+//! - **BACKTEST-B1** *Static*: a fixed number of workers.
+//! - **BACKTEST-B2** *Target tracking*, modelled on the Kubernetes horizontal pod autoscaler with its default
+//!   settings. Every 15 s it recommends ceil(ready * u / t) workers, where u is the mean utilisation of the
+//!   ready workers since the last run and t is the target. It changes nothing while u is within 10% of t.
+//!   When u is above t, starting workers count as unused. One step at most doubles the workers or adds four.
+//!   It scales down only when every recommendation in the last 300 s is lower.
+//! - **BACKTEST-B3** *Foresight*: has all arrivals and durations in advance. It starts from greedy schedules
+//!   and from the smallest static pool. A greedy schedule assigns each job, in order, to a busy worker that
+//!   becomes free before the job has waited too long, or to the worker that has been idle for the shortest
+//!   time. Otherwise it uses a new worker, requested one start-up time in advance. It releases a worker that
+//!   would be idle for longer than the start-up time. Workers are then removed from ever shorter parts of the
+//!   schedule, as long as that causes no violation and lowers the cost. The result is a feasible schedule,
+//!   not a proven optimum. The total work is the lower bound for any schedule.
 //!
-//! Invariant: a rule never sees what happens after the moment it is asked at, except foresight.
+//! Invariant: except for foresight, a rule has no access to anything that happens after the time at which it
+//! is called.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -26,42 +30,43 @@ use crate::{
 };
 use quorate_types::{Millis, TargetId};
 
-/// How many workers there shall be from now on.
+/// A scaling rule that decides the number of workers.
 pub trait Rule {
-    /// Asked at the end of each step, so many milliseconds after the beginning.
+    /// Returns the number of workers to run from now on. Called at the end of each step, `now_ms`
+    /// milliseconds after the start.
     fn workers(&mut self, now_ms: u64, queue: &Queue) -> u32;
 }
 
-/// What a rule came to.
+/// The result of running a scaling rule against the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measured {
-    /// Cost and service.
+    /// The cost and the service level violations.
     pub account: Account,
-    /// What the pool did.
+    /// The cumulative counters of the worker pool.
     pub totals: Totals,
-    /// Whether every job was done when it ended.
+    /// Whether every job had finished when the run ended.
     pub is_done: bool,
-    /// When that was, in milliseconds after the beginning.
+    /// The time at which the run ended, in milliseconds after the start.
     pub ended_ms: u64,
 }
 
-/// The world of a comparison.
+/// The queue and workload on which the baselines are compared.
 #[derive(Clone, Debug)]
 pub struct World {
-    /// What the queue is like.
+    /// The settings of the queue.
     pub settings: QueueSettings,
-    /// Its target.
+    /// The target that represents the queue's worker pool.
     pub target: TargetId,
-    /// All jobs.
+    /// All jobs of the workload.
     pub jobs: Arc<[Job]>,
-    /// How often a rule is asked.
+    /// The interval between calls to the scaling rule.
     pub step: Millis,
-    /// When it ends at the latest.
+    /// The maximum duration of a run.
     pub at_most: Millis,
 }
 
 impl World {
-    /// Runs a rule from so many ready workers on.
+    /// Runs a scaling rule, starting with `workers` ready workers.
     pub fn measure(&self, workers: u32, rule: &mut dyn Rule) -> Measured {
         let mut queue = Queue::new(self.settings, self.target.clone(), Arc::clone(&self.jobs), workers);
         let (step, mut now) = (self.step.as_millis().max(1), 0);
@@ -79,13 +84,14 @@ impl World {
         }
     }
 
-    /// BACKTEST-B1: so many workers.
+    /// Runs the static baseline with this number of workers (BACKTEST-B1).
     #[must_use]
     pub fn fixed(&self, workers: u32) -> Measured {
         self.measure(workers, &mut Fixed(workers))
     }
 
-    /// BACKTEST-B1: the fewest workers without a violation, found by halving; `None` when so many are not enough.
+    /// Finds the smallest static pool without a violation by binary search (BACKTEST-B1). Returns `None` if
+    /// `most` workers are not enough.
     #[must_use]
     pub fn smallest(&self, most: u32) -> Option<(u32, Measured)> {
         let serves = |workers| {
@@ -103,7 +109,7 @@ impl World {
         Some(best)
     }
 
-    /// How many workers the jobs would keep busy on average until the last one arrives.
+    /// Returns the average number of workers that the jobs would keep busy until the last job arrives.
     #[must_use]
     pub fn mean_workers(&self) -> u32 {
         let work: u64 = self.jobs.iter().map(|job| job.work_ms).sum();
@@ -111,14 +117,15 @@ impl World {
         u32::try_from(work.div_ceil(span)).unwrap_or(u32::MAX)
     }
 
-    /// The work alone, in worker-milliseconds: what no schedule can be below.
+    /// Returns the total work in worker-milliseconds, which is a lower bound on the cost of any schedule.
     #[must_use]
     pub fn work_ms(&self) -> u64 {
         self.jobs.iter().map(|job| job.work_ms).sum()
     }
 
-    /// BACKTEST-B3, measured by the queue: the cheapest of the schedules that begin with none to `most` ready workers
-    /// and of `most` workers all the time, and then with as little as serves. Nothing when none of them serves.
+    /// Runs the foresight baseline against the queue (BACKTEST-B3). The candidates are greedy schedules that
+    /// start with 0 to `most` ready workers, and a constant pool of `most` workers. Returns the cheapest
+    /// result after trimming, or `None` if no candidate meets the service level.
     #[must_use]
     pub fn foresight(&self, most: u32) -> Option<Measured> {
         let stride = most.div_ceil(FORESIGHT_BEGINNINGS).max(1) as usize;
@@ -137,7 +144,8 @@ impl World {
         trimmed.min_by_key(|measured| measured.account.worker_ms)
     }
 
-    /// Takes workers away, one at a time, from ever shorter parts of a schedule, as long as it serves and costs less.
+    /// Removes workers one at a time from ever shorter parts of a schedule, as long as it meets the service
+    /// level and gets cheaper.
     fn trim(&self, mut schedule: Schedule, mut best: Measured) -> Measured {
         let steps = schedule.workers.len();
         let shortest = usize::try_from(SHORTEST_TRIM_MS / schedule.step_ms).unwrap_or(1).max(1);
@@ -161,14 +169,14 @@ impl World {
         best
     }
 
-    /// What a schedule comes to; nothing when it does not serve.
+    /// Runs a schedule. Returns `None` if it leaves jobs unfinished or violates the service level.
     fn follow(&self, schedule: &Schedule) -> Option<Measured> {
         let measured = self.measure(schedule.at(0), &mut schedule.clone());
         (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
     }
 
-    /// Where the queue's own order of things leads to a violation, the schedule is made for a shorter wait, until there
-    /// is none.
+    /// Builds a greedy schedule that starts with `workers` ready workers. If the queue's own assignment of
+    /// jobs causes a violation, retries with a shorter planned wait until there is none.
     fn foresight_from(&self, workers: u32, thrift: Thrift) -> Option<(Schedule, Measured)> {
         (1..=FORESIGHT_TRIES).rev().find_map(|tenths| {
             let bound = self.settings.wait_bound.as_millis() * tenths / FORESIGHT_TRIES;
@@ -179,13 +187,14 @@ impl World {
     }
 }
 
-/// No shorter part of a schedule is looked at: a worker that is away for less has hardly stopped and started.
+/// The shortest part of a schedule that is trimmed. A shorter break barely gives a worker time to stop and
+/// start again.
 const SHORTEST_TRIM_MS: u64 = 30_000;
 
-/// In so many steps the wait that foresight plans for is made shorter.
+/// The number of steps in which foresight shortens its planned wait.
 const FORESIGHT_TRIES: u64 = 10;
 
-/// How many numbers of workers at the beginning foresight tries.
+/// The number of initial pool sizes that foresight tries.
 const FORESIGHT_BEGINNINGS: u32 = 16;
 
 struct Fixed(u32);
@@ -196,16 +205,16 @@ impl Rule for Fixed {
     }
 }
 
-/// How often target tracking looks, and the period of its limits.
+/// The interval at which target tracking runs, which is also the period of its scaling limits.
 const SYNC_MS: u64 = 15_000;
-/// How long the highest recommendation counts before there may be fewer workers.
+/// The stabilization window for scaling down: how long the highest recommendation stays in effect.
 const SCALE_DOWN_MS: u64 = 300_000;
-/// Utilisation within this share of the target changes nothing.
+/// Target tracking ignores a deviation from the target of up to the target divided by this number.
 const TOLERANCE_DIVISOR: u64 = 10;
-/// At once at most so many more workers, or twice as many.
+/// One step may add this many workers or double the pool, whichever is more.
 const UP_WORKERS: u32 = 4;
 
-/// BACKTEST-B2.
+/// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).
 #[derive(Clone, Debug)]
 pub struct TargetTracking {
     target_percent: u64,
@@ -217,7 +226,8 @@ pub struct TargetTracking {
 }
 
 impl TargetTracking {
-    /// A rule with this target utilisation, from so many workers on, within these bounds.
+    /// Creates a rule with this target utilisation, `current` initial workers, and a minimum and maximum pool
+    /// size.
     #[must_use]
     pub fn new(target_percent: u64, current: u32, bounds: (u32, u32)) -> Self {
         let (next_ms, before, recommended) = (SYNC_MS, Totals::default(), VecDeque::new());
@@ -239,7 +249,8 @@ impl TargetTracking {
         if percent <= self.target_percent || starting == 0 {
             return if is_near(percent) { self.current } else { wanted(percent, ready) };
         }
-        // What starts counts as unused, so that what was asked for already is not asked for again.
+        // Count starting workers as unused, so that capacity that was already requested is not requested
+        // again.
         let all = ready + starting;
         let percent = usage(busy_ms, ready, all);
         if is_near(percent) || percent < self.target_percent {
@@ -271,23 +282,24 @@ impl Rule for TargetTracking {
     }
 }
 
-/// Whom a schedule prefers for a job.
+/// The kind of worker that a greedy schedule prefers for a job.
 #[derive(Clone, Copy, Debug)]
 enum Thrift {
-    /// A busy worker that is free soon enough: idle ones may be given back.
+    /// Prefers a busy worker that becomes free soon enough, so that idle workers can be released.
     Waits,
-    /// An idle worker: fewer are needed at once later.
+    /// Prefers an idle worker, so that fewer workers are needed at the same time later.
     TakesIdle,
 }
 
-/// BACKTEST-B3: how many workers there are in each step; after the last, as many as then.
+/// The number of workers in each step of a foresight run (BACKTEST-B3). After the last step there is one
+/// worker.
 #[derive(Clone, Debug)]
 struct Schedule {
     step_ms: u64,
     workers: Vec<u32>,
 }
 
-/// A worker of the schedule, from when it was asked for until it was given back.
+/// The lifetime of one worker in a schedule, from its request to its release.
 #[derive(Clone, Copy)]
 struct Stay {
     asked_at: u64,
@@ -304,7 +316,7 @@ impl Stay {
     }
 }
 
-/// The place of the worker among these with the largest rank; the first of equals.
+/// Returns the index of the highest-ranked worker that matches `among`. The first one wins a tie.
 fn place_of(stays: &[Stay], among: impl Fn(&Stay) -> bool, rank: impl Fn(&Stay) -> u64) -> Option<usize> {
     let chosen = stays.iter().enumerate().filter(|(_, stay)| among(stay)).rev();
     chosen.max_by_key(|(_, stay)| rank(stay)).map(|(place, _)| place)
@@ -316,7 +328,7 @@ impl Schedule {
         let mut stays = vec![Stay { asked_at: 0, free_at: 0 }; ready as usize];
         let mut gone: Vec<Stay> = Vec::new();
         for job in jobs {
-            // A worker that would be idle for longer than a start takes is given back.
+            // Release workers that would be idle for longer than the start-up time.
             let (kept, back) = stays.into_iter().partition(|stay| stay.free_at + start_up > job.at_ms);
             stays = kept;
             gone.extend::<Vec<Stay>>(back);
@@ -332,7 +344,7 @@ impl Schedule {
                 stays[place].free_at = stays[place].free_at.max(job.at_ms) + job.work_ms;
                 continue;
             }
-            // One that waits as long as it may, so that those after it can be given to the same worker.
+            // Start the new worker as late as the job can wait, so that later jobs can use the same worker.
             let begins_at = latest.max(start_up);
             stays.push(Stay { asked_at: begins_at - start_up, free_at: begins_at + job.work_ms });
         }
@@ -355,7 +367,7 @@ impl Schedule {
 
     fn at(&self, now_ms: u64) -> u32 {
         let place = usize::try_from(now_ms / self.step_ms).unwrap_or(usize::MAX);
-        // Past the schedule's end one worker does what is left.
+        // After the end of the schedule, one worker finishes the remaining jobs.
         self.workers.get(place).copied().unwrap_or(1)
     }
 }

@@ -1,8 +1,8 @@
-//! The committee of a backtest: production monitors and control cycles behind one log in memory, on virtual time
-//! (rules BACKTEST-L1 to BACKTEST-L4).
+//! The committee in a backtest: production monitors and control cycles that share one in-memory log, on
+//! virtual time (rules BACKTEST-L1 to BACKTEST-L4).
 //!
-//! It runs no consensus protocol, no network and no disk: what these take is a delay here. Invariant: nothing
-//! happens before its time, and things of one moment happen in the order in which they were begun.
+//! There is no consensus protocol, network or disk; each is modelled as a delay. Invariant: no event runs
+//! early, and events with the same time run in the order in which they were scheduled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,34 +22,36 @@ use quorate_knowledge::log::{change::Change, command::EncodedCommand};
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View};
 
-/// How long an endorsement travels between two replicas: a regional link.
+/// The time that an endorsement takes between two replicas, typical for a link within one region.
 const LINK: Millis = Millis::new(20);
 
-/// How long a command waits until it is committed: two views of some round trips and flushes over such links.
+/// The time from submitting a command to committing it: two consensus views, each with a few regional round
+/// trips and disk flushes.
 const ORDERING: Millis = Millis::new(100);
 
-/// The most heads of which it is remembered who certified them: some per shard, until all replicas have.
+/// The maximum number of heads for which the certifying replicas are tracked. A few per shard are needed,
+/// until all replicas have certified them.
 const MAX_TOLD_HEADS: usize = 1_024;
 
-/// Something that happens to the committee at its time.
+/// An event that is scheduled for the committee.
 #[derive(Debug)]
 enum Event {
-    /// All replicas look at their clocks.
+    /// All replicas check their timers.
     Beat,
-    /// An endorsement reaches everybody but its sender.
+    /// An endorsement reaches every replica except its sender.
     Endorsed(ReplicaIndex, Box<Endorsement>),
-    /// What was submitted is committed as one block.
+    /// All submitted commands are committed as one block.
     Commit,
 }
 
-/// What the loop outside has to know, in order.
+/// A notification from the committee to the backtest loop.
 #[derive(Debug)]
 pub(crate) enum News {
     /// A control cycle ran at the first replica.
     Decided(Box<Decided>),
-    /// A new head of a shard is certified at so many replicas that one is honest.
+    /// A new head of a shard is certified at enough replicas to include an honest one.
     Head(Shard),
-    /// The first replica folded a change.
+    /// The first replica applied a change to its replicated state.
     Changed(Box<Change>),
 }
 
@@ -61,7 +63,7 @@ struct Replica {
     reporting: Reporting,
 }
 
-/// All replicas, and the log between them.
+/// All replicas of a backtest and their shared log.
 #[derive(Debug)]
 pub(crate) struct Committee {
     replicas: Vec<Replica>,
@@ -78,7 +80,7 @@ pub(crate) struct Committee {
 }
 
 impl Committee {
-    /// A committee that begins to listen at this moment, the start of a window.
+    /// Creates a committee that starts ingesting at `begin`, which is the start of a window.
     pub(crate) fn new(
         genesis: &Genesis,
         keys: &Keys,
@@ -122,14 +124,14 @@ impl Committee {
         Ok(this)
     }
 
-    /// BACKTEST-L1: every replica's door takes the batch.
+    /// Ingests the batch at every replica (BACKTEST-L1).
     pub(crate) fn ingest(&mut self, batch: &Batch, now: UnixMillis) {
         for replica in &mut self.replicas {
             replica.monitor.ingest(batch, now);
         }
     }
 
-    /// Has a command ordered.
+    /// Submits a command to be committed in the next block.
     pub(crate) fn submit(&mut self, command: EncodedCommand, now: UnixMillis) {
         if self.submitted.is_empty() {
             self.schedule(now.plus(ORDERING), Event::Commit);
@@ -137,13 +139,13 @@ impl Committee {
         self.submitted.push(command);
     }
 
-    /// When the next thing happens.
+    /// Returns the time of the next event.
     pub(crate) fn next(&self) -> UnixMillis {
-        // There always is a next beat.
+        // A tick is always scheduled.
         self.events.first_key_value().map_or(UnixMillis::new(u64::MAX), |((at, _), _)| *at)
     }
 
-    /// Lets the next thing happen and gives what is to be known of it.
+    /// Runs the next event and returns the resulting notifications.
     pub(crate) fn advance(&mut self) -> Vec<News> {
         let Some(((now, _), event)) = self.events.pop_first() else { return Vec::new() };
         match event {
@@ -156,7 +158,8 @@ impl Committee {
             Event::Endorsed(from, endorsement) => {
                 for (_, replica) in (0..).zip(&mut self.replicas).filter(|(place, _)| *place != from.place())
                 {
-                    // Replicas are honest here; one that was refused would only be missing.
+                    // All replicas are honest here, and a rejected endorsement would only be missing from the
+                    // quorum.
                     let _ = replica.cycle.receive(from, Endorsement::clone(&endorsement));
                 }
             }
@@ -166,12 +169,12 @@ impl Committee {
         std::mem::take(&mut self.news)
     }
 
-    /// What an agent asks the replicas for.
+    /// Returns the replicas' feeds, which agents poll.
     pub(crate) fn feeds(&self) -> impl Iterator<Item = &Feed> + Clone {
         self.replicas.iter().map(|replica| &replica.feed)
     }
 
-    /// The root of the first replica's state.
+    /// Returns the root hash of the first replica's state.
     pub(crate) fn state_root(&self) -> Digest {
         self.replicas.first().map_or(Digest::ZERO, |replica| replica.cycle.root())
     }
@@ -181,7 +184,7 @@ impl Committee {
         self.begun += 1;
     }
 
-    /// BACKTEST-L2: reports windows whose grace is over, then lets the cycle's own timers pass.
+    /// Reports the windows whose grace period is over, then runs the control cycle's timers (BACKTEST-L2).
     fn beat(&mut self, place: usize, now: UnixMillis) {
         let replica = &mut self.replicas[place];
         while let Some(window) = replica.reporting.due(now) {
@@ -191,7 +194,7 @@ impl Committee {
         replica.cycle.tick(now);
     }
 
-    /// BACKTEST-L3: everything that was submitted is one block, in the order of submission.
+    /// Commits all submitted commands as one block, in submission order (BACKTEST-L3).
     fn commit(&mut self) {
         let commands = std::mem::take(&mut self.submitted).into_iter().map(|command| {
             Command::new(command.head, command.body).expect("a cycle's own commands are small enough")
@@ -242,12 +245,12 @@ impl Committee {
                 if at.insert(me) && at.len() == self.needed {
                     self.news.push(News::Head(shard));
                 }
-                // A head that is so much older has reached everybody.
+                // The oldest tracked head has reached every replica by now.
                 while self.told_heads.len() > MAX_TOLD_HEADS {
                     self.told_heads.pop_first();
                 }
             }
-            // Nothing is lost here, and replicas that fold one log in one order do not disagree.
+            // No message is lost in a backtest, and replicas that apply the same log never diverge.
             Output::Seal(_)
             | Output::PlanCertified(_)
             | Output::AdviceCertified { .. }

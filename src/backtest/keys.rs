@@ -1,5 +1,6 @@
-//! The keys and the signed root of a backtest's cluster. They are made from names, so that equal inputs give equal
-//! bytes; they guard nothing, because nothing of a backtest leaves it.
+//! The keys and the signed root of a backtest's cluster. The keys are derived from names, so that the same
+//! inputs produce the same bytes. They protect nothing, because nothing signed in a backtest is used outside
+//! it.
 
 use quorate_documents::{
     genesis::Genesis,
@@ -10,26 +11,26 @@ use quorate_types::{
     pae,
 };
 
-/// The root outlives every backtest.
+/// The root's expiry time, which is later than the end of any backtest.
 const NOT_AFTER: UnixMillis = UnixMillis::new(u64::MAX);
 
-/// Whose keys a backtest makes.
+/// The secret keys of a backtest's replicas and owner.
 #[derive(Debug)]
 pub(crate) struct Keys {
-    /// One a replica.
+    /// One key per replica.
     pub(crate) replicas: Vec<SecretKey>,
     owner: SecretKey,
 }
 
 impl Keys {
-    /// Keys for so many replicas.
+    /// Derives the keys for the given number of replicas.
     pub(crate) fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
         let size = CommitteeSize::new(replicas)?;
         let replicas = (0..size.replicas()).map(|place| key(&format!("replica {place}"))).collect();
         Ok(Self { replicas, owner: key("owner") })
     }
 
-    /// The first root: these replicas, and one owner of everything.
+    /// Builds the first root, with these replicas and a single owner.
     pub(crate) fn root(&self, genesis: &Genesis) -> Result<VerifiedRoot, RootError> {
         let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
         let body = Root {
@@ -65,10 +66,10 @@ impl Keys {
     }
 }
 
-/// The name of the one owner.
+/// The name of the only owner in a backtest.
 pub const OWNER: &str = "owner-0";
 
-/// The key of a target's agent in a backtest.
+/// Returns the key of a target's agent in a backtest.
 #[must_use]
 pub fn agent_key(target: &TargetId) -> SecretKey {
     key(&format!("agent of {target}"))

@@ -1,26 +1,30 @@
-//! Backtest: the production loop on virtual time against a plant, to measure what a policy does before it is trusted.
+//! Backtest: runs the production control loop on virtual time against a plant (a simulation of the controlled
+//! system), to measure what a policy does before it is trusted.
 //!
-//! The monitors, the control cycles and the agents' rules are those of production; the clock is virtual, and the
-//! log, the links and the disks are delays. It decides nothing of its own about what the loop does, and no result
-//! depends on the machine: equal policies, plants and settings give equal bytes, told by a digest.
+//! The monitors, the control cycles and the agent logic are the production code. The clock is virtual, and
+//! the log, the network links and the disks are modelled as delays. The backtest adds no decision logic to
+//! the loop. Results do not depend on the machine: the same policies, plant and settings produce the same
+//! bytes, which a digest summarises.
 //!
 //! # The loop
 //!
-//! - **BACKTEST-L1** Time moves in steps. At the end of each, the plant gets an [`Order`](protocol::Order): the moment,
-//!   and the states that the agents have set until then. It answers with the samples of the step, which all replicas'
-//!   doors take at that moment. An order holds from its moment on: what happened before was under the orders before.
-//! - **BACKTEST-L2** Each replica looks at its clock twenty times a window. A window is reported once its grace is
-//!   over; ticks and submissions are the cycle's own.
-//! - **BACKTEST-L3** A submitted command is committed 100 ms later, together with all that was submitted meanwhile, in the order
-//!   of submission. No consensus protocol runs: with honest replicas it gives the same log, only later or sooner.
-//! - **BACKTEST-L4** An endorsement reaches the other replicas after 20 ms. Certificates, logged plans and heads follow
-//!   as they do in production; nothing is planned, signed or logged in another way.
-//! - **BACKTEST-L5** Once a new head is certified at as many replicas as include an honest one, the agents of its shard
-//!   ask 500 ms later, the longest rest between two questions. They verify everything against the root, and set the
-//!   target.
-//! - **BACKTEST-L6** Receipts are ordered like every command.
-//! - **BACKTEST-L7** It ends when the plant says that it is done, when the time is over, or when the plant fails; then what it
-//!   answered last is what is told.
+//! - **BACKTEST-L1** Time advances in steps. At the end of each step, the plant receives an
+//!   [`Order`](protocol::Order) with the current time and the states that the agents have set so far. It
+//!   answers with the samples of the step, which all replicas ingest at that time. An order takes effect at
+//!   its timestamp; everything earlier ran under the previous orders.
+//! - **BACKTEST-L2** Each replica checks its clock twenty times per window. A window is reported once its
+//!   grace period is over. The control cycle generates its own ticks and submissions.
+//! - **BACKTEST-L3** A submitted command is committed 100 ms later, together with all commands submitted in
+//!   the meantime, in submission order. No consensus protocol runs: with honest replicas it would produce the
+//!   same log, only with different timing.
+//! - **BACKTEST-L4** An endorsement reaches the other replicas after 20 ms. Certificates, logged plans and
+//!   heads follow as in production. Planning, signing and logging are unchanged.
+//! - **BACKTEST-L5** Once a new head is certified at enough replicas to include an honest one, the agents of
+//!   its shard poll 500 ms later, which is the longest interval between two polls. They verify everything
+//!   against the root and apply the plan to the target.
+//! - **BACKTEST-L6** Receipts are ordered like any other command.
+//! - **BACKTEST-L7** The backtest ends when the plant reports that it is done, when the time limit is
+//!   reached, or when the plant fails. The result then contains the plant's last answer.
 
 mod agent;
 mod committee;

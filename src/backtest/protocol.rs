@@ -1,8 +1,9 @@
-//! What quorate and a plant say to each other: one JSON object a line, in turn.
+//! The protocol between quorate and a plant (the simulated system in a backtest). They take turns sending one
+//! JSON object per line.
 //!
-//! It reads no stream and keeps no state; `docs/backtest.md` describes the same for people who write plants.
-//! Invariant: a [`PlantAnswer`] that was read holds only samples that lie after the last order and before this one,
-//! under names that a series may have.
+//! This module does no I/O and keeps no state. `docs/backtest.md` describes the protocol for plant authors.
+//! Invariant: in a parsed [`PlantAnswer`], every sample lies between the previous order and the current one
+//! and has a valid series name.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -14,45 +15,45 @@ use quorate_documents::{
 use quorate_monitor::{Amount, Batch, Measure, MetricKind, Sample as MonitorSample, Temporality, UnixNanos};
 use quorate_types::{Millis, Quantity, SourceId, TargetId, UnixMillis};
 
-/// The protocol's version.
+/// The protocol version.
 pub const VERSION: u32 = 1;
 
-/// The longest line of a plant: what the telemetry door takes as one body.
+/// The maximum length of a line from a plant. It equals the body size limit of the ingest endpoint.
 pub const MAX_LINE_BYTES: usize = 4 * 1024 * 1024;
 
-/// The longest name of a metric or an attribute: OpenTelemetry's own bound for instruments.
+/// The maximum length of a metric or attribute name. It equals OpenTelemetry's limit for instrument names.
 const MAX_NAME_BYTES: usize = 255;
 
-/// The most attributes of one sample: as many as the door takes.
+/// The maximum number of attributes per sample. It equals the limit of the ingest endpoint.
 const MAX_ATTRIBUTES: usize = 64;
 
-/// What quorate writes: what the targets are to be from this moment on.
+/// The message that quorate sends to the plant: the desired state of each target from this time on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
-    /// The protocol's version: 1.
+    /// The protocol version, which is 1.
     pub v: u32,
-    /// The moment, in milliseconds since 1970 of the virtual clock.
+    /// The current virtual time, in milliseconds since 1970.
     pub now_ms: UnixMillis,
     /// The state that each target's agent has set, sorted by target.
     pub desired: Vec<Desired>,
 }
 
-/// The state of one target.
+/// The desired state of one target in an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Desired {
-    /// Which target.
+    /// The ID of the target.
     pub target: TargetId,
-    /// What its agent has set.
+    /// The state that the target's agent has set.
     pub state: DesiredState,
 }
 
 impl Order {
-    /// The line to write, with its end.
+    /// Serializes the order as one line of JSON, including the newline.
     ///
     /// # Panics
-    /// Never: the fields are integers and strings.
+    /// Never panics, because all fields are integers or strings.
     #[must_use]
     pub fn to_line(&self) -> Vec<u8> {
         let mut line = serde_json::to_vec(self).expect("integers and strings are valid JSON");
@@ -61,69 +62,70 @@ impl Order {
     }
 }
 
-/// What a plant answers: what it measured since the last order.
+/// A plant's answer to an order: its measurements since the previous order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlantAnswer {
-    /// The protocol's version: 1.
+    /// The protocol version, which is 1.
     pub v: u32,
-    /// The order's moment, repeated.
+    /// The time of the order that this answers.
     pub now_ms: UnixMillis,
-    /// What was measured.
+    /// The samples measured since the previous order.
     pub samples: Vec<Sample>,
-    /// Whether nothing more will happen.
+    /// Whether the plant has finished, which ends the backtest.
     #[serde(default)]
     pub done: bool,
-    /// What it cost and how well it served so far, if the plant keeps an account.
+    /// The cost and service level so far, if the plant tracks them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<Account>,
 }
 
-/// What a plant's work cost so far, and how well it served.
+/// A plant's cumulative cost and service level violations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
-    /// Minutes, counted from the first order, in which the service level was violated at some moment.
+    /// The number of minutes, counted from the first order, in which the service level was violated at any
+    /// point.
     pub violation_minutes: u64,
-    /// Workers times milliseconds, from the moment each was asked for to the moment it was gone.
+    /// The total worker time in milliseconds. Each worker counts from its request until it has stopped.
     pub worker_ms: u64,
 }
 
-/// One measured value.
+/// One value measured by a plant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sample {
-    /// The engine that posts it.
+    /// The source that reports the sample.
     pub source: SourceId,
     /// The metric's name.
     pub name: String,
-    /// What kind of metric it is.
+    /// The kind of metric.
     pub kind: SampleKind,
-    /// The value.
+    /// The measured value.
     pub value: f64,
     /// The series' attributes.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, Attribute>,
-    /// When it was measured; the last millisecond before the order's moment when it is not said.
+    /// The time of the measurement. Defaults to one millisecond before the order's time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<UnixMillis>,
 }
 
-/// What kind of metric a sample belongs to.
+/// The kind of metric that a plant's sample belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SampleKind {
     /// A value at a point in time.
     Gauge,
-    /// A sum that only rises, from zero at the first order.
+    /// A cumulative sum that starts from zero at the first order and never decreases.
     Counter,
 }
 
-/// An attribute's value.
+/// The value of an attribute of a plant's sample.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "an attribute is a string, an integer or a truth value")]
 pub enum Attribute {
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// An integer.
     Integer(i64),
@@ -131,36 +133,39 @@ pub enum Attribute {
     Text(String),
 }
 
-/// Why an answer is refused, and where it is wrong.
+/// An error in a plant's answer, with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the plant's line {line}, {place}: {why}")]
 pub struct AnswerError {
-    /// The number of the plant's line, from 1.
+    /// The line number in the plant's output, starting at 1.
     pub line: u64,
-    /// A column, or the path of a field.
+    /// The location of the error: a column number or a field path.
     pub place: String,
-    /// What is wrong, and what is allowed.
+    /// A description of the problem and of the allowed values.
     pub why: String,
 }
 
-/// Between which moments an answer's samples may lie.
+/// The time range of one step, in which an answer's samples must lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// The last order's moment.
+    /// The time of the previous order (inclusive).
     pub from: UnixMillis,
-    /// This order's moment.
+    /// The time of the current order (exclusive).
     pub now: UnixMillis,
 }
 
 impl PlantAnswer {
-    /// Reads the plant's line of this number, without its end, and checks every field.
+    /// Parses one line of the plant's output, without its newline, and validates every field. `line` is the
+    /// line number for error messages.
     ///
     /// # Errors
-    /// [`AnswerError`] names the first thing that is wrong: line, column or field, and what is allowed there.
+    /// Returns an [`AnswerError`] for the first problem, with its line, its column or field, and the allowed
+    /// values.
     pub fn read(line: u64, bytes: &[u8], span: Span) -> Result<Self, AnswerError> {
         let answer: Self = serde_json::from_slice(bytes).map_err(|error| {
             let text = error.to_string();
-            // The place is told in front; the reader counts lines within one line of ours.
+            // Strip serde's location suffix. The error already starts with the location, and serde's line
+            // number is relative to this one line.
             let why = text.rsplit_once(" at line ").map_or(text.as_str(), |(why, _)| why);
             let why = if error.is_data() { why.to_owned() } else { not_json(why, bytes, error.column()) };
             AnswerError { line, place: format!("column {}", error.column()), why }
@@ -169,7 +174,7 @@ impl PlantAnswer {
         Ok(answer)
     }
 
-    /// Checks what the types do not; the error is the field and the reason.
+    /// Validates the constraints that the types do not enforce. An error contains the field and the reason.
     fn check(&self, span: Span) -> Result<(), (String, String)> {
         if self.v != VERSION {
             let why = format!("version {} is not supported; only {VERSION} is", self.v);
@@ -186,10 +191,11 @@ impl PlantAnswer {
         Ok(())
     }
 
-    /// The samples as the telemetry door hands them on; counters began at `begin`.
+    /// Converts the samples to a batch, as the ingest endpoint would. `begin` is the start time of all
+    /// counters.
     ///
     /// # Panics
-    /// When a value is not finite, which no answer that was read holds.
+    /// Panics if a value is not finite, which cannot happen for a parsed answer.
     #[must_use]
     pub fn batch(&self, begin: UnixMillis) -> Batch {
         let mut batch = Batch::default();
@@ -210,7 +216,8 @@ impl PlantAnswer {
     }
 }
 
-/// Why a line is not JSON, with what stands there: a greeting, or a number that JSON does not have.
+/// Describes a JSON syntax error and quotes the offending text, which is often a startup message or a number
+/// such as NaN.
 fn not_json(why: &str, bytes: &[u8], column: usize) -> String {
     let there: String = String::from_utf8_lossy(bytes.get(column.saturating_sub(1)..).unwrap_or_default())
         .chars()
@@ -297,7 +304,7 @@ mod tests {
         assert_eq!(point.series_key().attributes.len(), 2);
     }
 
-    /// Each row: the plant's line, and what it is told.
+    /// Each row has a line from the plant and the expected start of the error message.
     #[test]
     fn what_is_wrong_is_named_with_its_place_and_what_is_allowed() {
         let rows = [

@@ -1,19 +1,21 @@
-//! The plant that is built in: a queue, a pool of workers that take time to start, and arrivals that are known.
+//! The built-in plant: a job queue with a fixed list of arrivals and a pool of workers that take time to
+//! start.
 //!
-//! It knows nothing of policies; it is told how many workers there shall be. Rules:
+//! It is independent of policies and only receives the desired number of workers. Its rules are:
 //!
-//! - **BACKTEST-Q1** A job waits in order of arrival and is worked on by one worker without a break. Between two changes nothing
-//!   happens; at one moment workers come to their ends first, then new ones are ready, then jobs arrive, then waiting
-//!   jobs are taken up.
-//! - **BACKTEST-Q2** A worker that is asked for is ready after the start-up time. It costs from the moment in which it
-//!   is asked for.
-//! - **BACKTEST-Q3** When fewer shall be there, those that are starting go at once, newest first, then idle ones, then busy ones
-//!   each after its job. One that is to go after its job stays when more shall be there again before that.
-//! - **BACKTEST-Q4** The service level is violated while the oldest waiting job has waited longer than the bound. A minute of
-//!   virtual time in which that is so at some moment is a violation minute.
-//! - **BACKTEST-Q5** It is done when the last job is.
+//! - **BACKTEST-Q1** Jobs wait in arrival order, and one worker processes each job without interruption.
+//!   Nothing happens between two events. Events at the same time run in this order: workers finish their
+//!   jobs, new workers become ready, jobs arrive, and waiting jobs start.
+//! - **BACKTEST-Q2** A requested worker is ready after the start-up time. Its cost counts from the time of
+//!   the request.
+//! - **BACKTEST-Q3** When scaling down, starting workers are removed first, newest first, and then idle
+//!   workers, both immediately. Busy workers are removed last, each after its job. A draining worker stays if
+//!   the pool scales up again before its job ends.
+//! - **BACKTEST-Q4** The service level is violated while the oldest waiting job has waited longer than the
+//!   bound. A minute of virtual time in which this happens at any point is a violation minute.
+//! - **BACKTEST-Q5** The plant is done when the last job has finished.
 //!
-//! Invariant: every job that arrived is waiting, being worked on, or done.
+//! Invariant: every job that has arrived is waiting, running or finished.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -26,12 +28,12 @@ use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// What the queue is like.
+/// The settings of the built-in queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueSettings {
-    /// How long a worker starts.
+    /// The time that a worker takes to start.
     pub start_up: Millis,
-    /// How long a job may wait.
+    /// The longest time that a job may wait without violating the service level.
     pub wait_bound: Millis,
 }
 
@@ -45,33 +47,33 @@ enum Worker {
         until: u64,
         work_ms: u64,
     },
-    /// As busy, and gone after that.
+    /// The worker is busy and will be removed when its job finishes.
     Leaving {
         until: u64,
         work_ms: u64,
     },
 }
 
-/// What the pool did so far.
+/// The cumulative counters of the queue and its worker pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Jobs that arrived.
+    /// The number of jobs that have arrived.
     pub arrived: u64,
-    /// Jobs that are done.
+    /// The number of jobs that have finished.
     pub completed: u64,
-    /// How long the done ones were worked on, in milliseconds.
+    /// The total processing time of the finished jobs, in milliseconds.
     pub completed_work_ms: u64,
-    /// Workers times milliseconds in which they were there, from being asked for.
+    /// The total worker time in milliseconds, counted from each worker's request.
     pub worker_ms: u64,
-    /// Workers times milliseconds in which they were ready.
+    /// The total time for which workers were ready (idle or busy), in milliseconds.
     pub ready_ms: u64,
-    /// Workers times milliseconds in which they worked.
+    /// The total time for which workers were busy, in milliseconds.
     pub busy_ms: u64,
-    /// The longest wait of a job that was taken up, in milliseconds.
+    /// The longest wait of any job that has started, in milliseconds.
     pub longest_wait_ms: u64,
 }
 
-/// The queue and its pool. Times are milliseconds after its beginning.
+/// A simulated job queue and its worker pool. Times are in milliseconds since the start of the simulation.
 #[derive(Clone, Debug)]
 pub struct Queue {
     settings: QueueSettings,
@@ -79,7 +81,7 @@ pub struct Queue {
     jobs: std::sync::Arc<[Job]>,
     now: u64,
     begin: Option<UnixMillis>,
-    /// How often it posts its metrics; at every step where that is less.
+    /// The interval between metric exports. If it is shorter than a step, metrics are exported at every step.
     exports: Millis,
     waiting: VecDeque<Job>,
     workers: Vec<Worker>,
@@ -88,7 +90,7 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// A queue with so many workers that are ready, whose pool is this target.
+    /// Creates a queue with `workers` ready workers. `target` is the target that represents the pool.
     #[must_use]
     pub fn new(settings: QueueSettings, target: TargetId, jobs: std::sync::Arc<[Job]>, workers: u32) -> Self {
         Self {
@@ -105,14 +107,14 @@ impl Queue {
         }
     }
 
-    /// The same, posting its metrics only so often: many SDKs do once a minute.
+    /// Sets the interval between metric exports. Many SDKs export once a minute.
     #[must_use]
     pub const fn exporting_every(mut self, span: Millis) -> Self {
         self.exports = span;
         self
     }
 
-    /// Lets time pass up to this many milliseconds after the beginning.
+    /// Advances the simulation to `until` milliseconds after its start.
     pub fn advance(&mut self, until: u64) {
         self.settle();
         while let Some(next) = self.next_change().filter(|next| *next <= until) {
@@ -122,14 +124,14 @@ impl Queue {
         self.pass(until);
     }
 
-    /// BACKTEST-Q3: from now on there shall be so many workers.
+    /// Scales the pool to `wanted` workers (BACKTEST-Q3).
     pub fn order(&mut self, wanted: u32) {
         let wanted = wanted as usize;
         let staying = |workers: &[Worker]| {
             workers.iter().filter(|worker| !matches!(worker, Worker::Leaving { .. })).count()
         };
         let mut surplus = staying(&self.workers).saturating_sub(wanted);
-        // Newest first: those that were asked for last stand last.
+        // Remove the newest first. The most recently requested workers are at the end of the list.
         for leaving in [Worker::is_starting as fn(&Worker) -> bool, Worker::is_idle] {
             for place in (0..self.workers.len()).rev() {
                 if surplus > 0 && leaving(&self.workers[place]) {
@@ -160,43 +162,43 @@ impl Queue {
         self.settle();
     }
 
-    /// Whether every job is done (BACKTEST-Q5).
+    /// Returns whether every job has finished (BACKTEST-Q5).
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.totals.completed == self.jobs.len() as u64
     }
 
-    /// What it did so far.
+    /// Returns the cumulative counters.
     #[must_use]
     pub const fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    /// How many jobs wait.
+    /// Returns the number of waiting jobs.
     #[must_use]
     pub fn depth(&self) -> u64 {
         self.waiting.len() as u64
     }
 
-    /// How many workers are ready, idle or busy.
+    /// Returns the number of workers that have finished starting, whether idle or busy.
     #[must_use]
     pub fn ready(&self) -> u64 {
         self.workers.iter().filter(|worker| !worker.is_starting()).count() as u64
     }
 
-    /// How many workers are starting.
+    /// Returns the number of workers that are still starting.
     #[must_use]
     pub fn starting(&self) -> u64 {
         self.workers.len() as u64 - self.ready()
     }
 
-    /// How many jobs are being worked on.
+    /// Returns the number of running jobs.
     #[must_use]
     pub fn running(&self) -> u64 {
         self.workers.iter().filter(|worker| worker.end().is_some()).count() as u64
     }
 
-    /// What it cost so far, and how well it served.
+    /// Returns the cost and the service level violations so far.
     #[must_use]
     pub fn account(&self) -> Account {
         Account { violation_minutes: self.violated.len() as u64, worker_ms: self.totals.worker_ms }
@@ -206,7 +208,7 @@ impl Queue {
         self.waiting.front().map_or(0, |job| self.now - job.at_ms)
     }
 
-    /// The next moment in which something changes by itself.
+    /// Returns the time of the next job arrival or worker state change.
     fn next_change(&self) -> Option<u64> {
         let arrival = self.next_job().map(|job| job.at_ms);
         self.workers.iter().filter_map(Worker::changes_at).chain(arrival).min()
@@ -216,7 +218,7 @@ impl Queue {
         self.jobs.get(usize::try_from(self.totals.arrived).unwrap_or(usize::MAX))
     }
 
-    /// Time passes in which nothing changes.
+    /// Advances the clock over a period without events and updates the counters.
     fn pass(&mut self, until: u64) {
         let span = until - self.now;
         let (there, ready, busy) = (self.workers.len() as u64, self.ready(), self.running());
@@ -233,7 +235,7 @@ impl Queue {
         self.now = until;
     }
 
-    /// BACKTEST-Q1: everything that is due at this moment.
+    /// Processes all events that are due at the current time (BACKTEST-Q1).
     fn settle(&mut self) {
         let (now, totals) = (self.now, &mut self.totals);
         self.workers.retain_mut(|worker| {
@@ -287,7 +289,7 @@ impl Queue {
     }
 }
 
-/// The engine that the queue's samples come from.
+/// The source name of the queue's samples.
 const SOURCE: &str = "queue";
 
 #[expect(clippy::cast_precision_loss, reason = "a queue counts far below 2^53")]
@@ -308,7 +310,7 @@ impl Worker {
         matches!(self, Self::Idle)
     }
 
-    /// When it comes to the end of its job, and how long that took.
+    /// Returns the end time and the duration of the worker's current job, if it has one.
     const fn end(&self) -> Option<(u64, u64)> {
         match self {
             Self::Busy { until, work_ms } | Self::Leaving { until, work_ms } => Some((*until, *work_ms)),

@@ -1,8 +1,8 @@
-//! The loop: steps of virtual time, between which the plant answers and the committee works (rules BACKTEST-L1,
-//! BACKTEST-L5 and BACKTEST-L7).
+//! The backtest loop. It advances virtual time in steps and alternates between the plant and the committee
+//! (rules BACKTEST-L1, BACKTEST-L5 and BACKTEST-L7).
 //!
-//! It knows no stream and no process; a [`Plant`] is one function. Invariant: the committee never sees a sample
-//! before the end of the step in which it was measured.
+//! It does no I/O and starts no process; a [`Plant`] is a single function. Invariant: the committee never
+//! receives a sample before the end of the step in which it was measured.
 
 use std::collections::BTreeMap;
 
@@ -21,109 +21,110 @@ use quorate_documents::{
 use quorate_knowledge::log::change::Change;
 use quorate_types::{CommitteeSizeError, Digest, Millis, Shard, TargetId, UnixMillis, WindowIndex};
 
-/// What the virtual clock shows at the beginning, or the start of the window that holds it.
+/// The initial virtual time. It is rounded down to the start of a window.
 const BEGIN: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
-/// The longest rest of an agent between two questions without news.
+/// The longest interval between two polls by an idle agent.
 const PULL: Millis = Millis::new(500);
 
-/// Something that is driven: the queue that is built in, or a process that others wrote.
+/// The system that a backtest controls: the built-in queue or an external process.
 pub trait Plant {
-    /// Advances to the order's moment under the orders before, then takes this one.
+    /// Advances to the order's time under the previous orders, then applies this order.
     ///
     /// # Errors
-    /// [`PlantFailure`] ends the backtest.
+    /// Returns [`PlantFailure`] if the plant cannot continue, which ends the backtest.
     fn step(&mut self, order: &Order, span: Span) -> Result<PlantAnswer, PlantFailure>;
 }
 
-/// Why a plant cannot go on.
+/// The reason why a plant cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PlantFailure(pub String);
 
-/// How a backtest is run.
+/// The settings of a backtest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// How many replicas there are.
+    /// The number of replicas.
     pub replicas: usize,
-    /// How far time moves between two orders.
+    /// The virtual time between two orders.
     pub step: Millis,
-    /// When it ends at the latest.
+    /// The maximum duration of the backtest, in virtual time.
     pub at_most: Millis,
 }
 
-/// Why a backtest does not begin.
+/// An error that prevents a backtest from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
-    /// The number of replicas.
+    /// The number of replicas is invalid.
     #[error(transparent)]
     Replicas(#[from] CommitteeSizeError),
-    /// The genesis.
+    /// The genesis is invalid.
     #[error(transparent)]
     Genesis(#[from] GenesisError),
-    /// The root that was made of it.
+    /// The root that was generated for the genesis is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The step does not fit the window.
+    /// The step does not divide the window length evenly.
     #[error("a step of {step} does not divide the window of {window}: samples would straddle windows")]
     Step {
-        /// The step.
+        /// The length of a step.
         step: Millis,
-        /// The window.
+        /// The length of a window.
         window: Millis,
     },
-    /// A window would be reported before its last samples are here.
+    /// The grace period is zero, so a window would be reported before its last samples arrive.
     #[error(
         "the cycle has no `grace`: a window would be reported before the plant has told its last step; 1ms is enough"
     )]
     NoGrace,
 }
 
-/// Something that happened, for those who watch.
+/// An event that is passed to the observer of a backtest.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A control cycle ran, so long after the beginning.
+    /// A control cycle ran at this time since the start.
     Decided(Millis, &'a Decided),
-    /// A plan was logged, so long after the beginning.
+    /// A plan was logged at this time since the start.
     Logged(Millis, &'a Plan),
-    /// The plant answered.
+    /// The plant answered at this time since the start.
     Answered(Millis, &'a PlantAnswer),
 }
 
-/// Why a backtest ended.
+/// The reason why a backtest ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The plant is done.
+    /// The plant reported that it is done.
     Done,
-    /// The time is over.
+    /// The time limit was reached.
     TimeOver,
     /// The plant failed.
     Failed(PlantFailure),
 }
 
-/// What a backtest came to.
+/// The result of a backtest.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finished {
-    /// Why it ended.
+    /// The reason why the backtest ended.
     pub ended: Ended,
-    /// How long after the beginning the plant answered last.
+    /// The time from the start to the plant's last answer.
     pub after: Millis,
-    /// What the plant answered last; nothing when it never did.
+    /// The plant's last answer, or `None` if it never answered.
     pub last: Option<PlantAnswer>,
-    /// The plant's newest account.
+    /// The latest cost and service level that the plant reported.
     pub account: Option<Account>,
-    /// What the agents had set at the end.
+    /// The states that the agents had set when the backtest ended.
     pub desired: Vec<Desired>,
-    /// How many plans were logged.
+    /// The number of logged plans.
     pub plans: u64,
-    /// Of everything: each order, each answer, each logged plan, and the root of the state at the end.
+    /// A digest of the whole run: every order, answer and logged plan, and the final state root.
     pub digest: Digest,
 }
 
-/// Runs the loop until it ends.
+/// Runs a backtest to its end.
 ///
 /// # Errors
-/// [`SettingsError`] when it cannot begin. A plant that fails is not an error: it is how the backtest ended.
+/// Returns [`SettingsError`] if the backtest cannot start. A plant failure is not an error; the result
+/// reports it as the reason for the end.
 pub fn run(
     genesis: &Genesis,
     settings: Settings,
@@ -172,7 +173,8 @@ pub fn run(
     Ok(Finished { ended, after, last, account, desired, plans: world.plans, digest: world.digest })
 }
 
-/// The genesis with the agents of the backtest in the place of the real ones, whose keys nobody here has.
+/// Returns the genesis with the backtest's agent keys and owner, because the real secret keys are not
+/// available.
 fn own(genesis: &Genesis) -> Genesis {
     let mut own = genesis.clone();
     for target in &mut own.targets {
@@ -182,12 +184,12 @@ fn own(genesis: &Genesis) -> Genesis {
     own
 }
 
-/// The committee and the agents, at one moment.
+/// The committee and the agents of a running backtest.
 struct World {
     begin: UnixMillis,
     committee: Committee,
     agents: Vec<Agent>,
-    /// When the agents of a shard ask next.
+    /// The scheduled polls, by time and by the shard whose agents poll.
     pulls: BTreeMap<(UnixMillis, Shard), ()>,
     plans: u64,
     digest: Digest,
@@ -214,7 +216,7 @@ impl World {
         self.agents.iter().map(of_agent).collect()
     }
 
-    /// Lets everything happen that is due until this moment, in the order of time.
+    /// Runs all events that are due up to `until`, in time order.
     fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(Event<'_>)) {
         loop {
             let event = self.committee.next();
@@ -262,13 +264,14 @@ impl World {
         }
     }
 
-    /// Takes bytes into the digest of everything.
+    /// Adds bytes to the digest of the run.
     fn note(&mut self, bytes: &[u8]) {
         self.digest = Digest::of_value(&(self.digest, bytes));
     }
 }
 
-/// The slots of a pool in an order; `None` when it does not name the target, or gives it another state.
+/// Returns a pool's slot count in an order, or `None` if the order lacks the target or has a different kind
+/// of state for it.
 #[must_use]
 pub(crate) fn slots_of(order: &Order, target: &TargetId) -> Option<u32> {
     use quorate_documents::plan::DesiredState;

@@ -1,4 +1,5 @@
-//! The loop on virtual time against the built-in queue and against plants that fail, and the baselines by hand.
+//! Tests of the backtest loop against the built-in queue and against failing plants, and worked examples for
+//! the baselines.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -35,7 +36,7 @@ fn target() -> TargetId {
     TargetId::new("workers").expect("a valid name")
 }
 
-/// Two more workers while more than ten jobs wait.
+/// Returns a genesis with a policy that adds two workers while more than ten jobs are waiting.
 fn genesis() -> Genesis {
     let target = target();
     Genesis {
@@ -88,7 +89,7 @@ fn genesis() -> Genesis {
     }
 }
 
-/// A job of four seconds every second for five minutes.
+/// Returns a workload of one four-second job per second for five minutes.
 fn jobs() -> Arc<[Job]> {
     (0..300).map(|second| Job { at_ms: second * 1000, work_ms: 4000 }).collect()
 }
@@ -114,8 +115,8 @@ fn finish(settings: Settings, plant: &mut impl Plant) -> (Finished, Vec<(Millis,
 fn plans_take_effect_with_the_delays_of_production() {
     let (finished, plans) = finish(SETTINGS, &mut Queue::new(QUEUE, target(), jobs(), 1));
     assert_eq!(finished.ended, Ended::Done);
-    // Eleven jobs wait after some 15 s; that window closes at 20 s, is reported at 22 s, and its plan is certified and
-    // ordered within the second after.
+    // Eleven jobs are waiting after about 15 s. That window closes at 20 s and is reported at 22 s. Its plan
+    // is certified and ordered within the next second.
     let (at, state) = plans.first().expect("the queue grew");
     assert_eq!(*state, DesiredState::Slots { slots: 3 });
     assert!((22_000..23_000).contains(&at.as_millis()), "{at}");
@@ -147,7 +148,7 @@ fn four_replicas_decide_what_one_does_a_little_later() {
     assert!(of_one.iter().zip(&of_four).all(|((one, _), (four, _))| four > one));
 }
 
-/// A queue that fails after so many steps.
+/// A queue that fails after a given number of steps.
 struct Dies(Queue, u64);
 
 impl Plant for Dies {
@@ -206,7 +207,8 @@ fn foresight_serves_everything_and_costs_no_more_than_any_other() {
 
 #[test]
 fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
-    // One worker is always busy: 100 % of a target of 50 % asks for two, and at once at most four more.
+    // The single worker is always busy. 100% utilisation against a target of 50% recommends two workers,
+    // which is within the limit of four more per step.
     let world = world();
     let mut rule = TargetTracking::new(50, 1, (1, 100));
     let measured = world.measure(1, &mut rule);
@@ -228,7 +230,8 @@ fn target_tracking_doubles_at_once_and_waits_before_it_shrinks() {
     assert!(most >= 8 && shrinks[1].0 >= 300_000, "{seen:?}");
 }
 
-/// What a replica holds after the commands of a backtest, ordered one by one by this protocol: the commands, the plans, the state.
+/// Orders a backtest's commands one by one with the given consensus protocol. Returns a replica's command
+/// digests, plan digests and state root.
 fn ordered_by(
     protocol: Protocol,
     recorded: &[Command],

@@ -1,20 +1,28 @@
-//! Tables of text as spreadsheets, dashboards, programs and people save them: bytes in, rows with their lines out.
+//! Parses text tables (CSV and similar) as saved by spreadsheets, dashboards, programs and people. Takes
+//! bytes and returns rows with their line numbers.
 //!
-//! It opens no file and knows no column but the time. Crates do what they can: `csv` splits, `encoding_rs` decodes, `jiff`
-//! knows the calendar. Invariant: a cell with two meanings is refused, unless its column shows which one holds.
+//! This crate opens no files, and the time column is the only one with a built-in meaning. `csv` splits the
+//! cells, `encoding_rs` decodes the text, and `jiff` handles the calendar. Invariant: an ambiguous cell is
+//! rejected unless other cells in its column resolve the ambiguity.
 //!
 //! # Rules
 //!
-//! - **TABLE-H1** The header is the first row that names a time and every wanted column, in any order; otherwise the first that
-//!   names a time above a row that has one. What stands above it is a title.
-//! - **TABLE-H2** Commas, semicolons or tabs separate cells: those with which there is a header. A line `sep=` says it.
-//! - **TABLE-H3** Where the caller has names for columns without any, and no header is found, the first row is one unless it
-//!   begins with a time; the first column is the time.
-//! - **TABLE-R1** A row of empty cells does not count. One with more cells than the header is refused: `1,990` is two.
-//! - **TABLE-N1** `1,990` is a thousand or almost two. Other numbers of its column show whether a comma groups digits or begins the
-//!   fraction. The same goes for `1.990`, which without such numbers is almost two between commas and refused elsewhere.
-//! - **TABLE-T1** In `04/05/2024` the day is first, or the month, if other dates of the column have it there.
-//! - **TABLE-T2** Times that all lie between 36526 and 54789 may be a spreadsheet's days (of 2000 to 2050) as well as seconds.
+//! - **TABLE-H1** The header is the first row that names a time column and every wanted column, in any order.
+//!   Failing that, it is the first row that names a time column and is followed by a row with a time. Rows
+//!   above the header are a title.
+//! - **TABLE-H2** Cells are separated by commas, semicolons or tabs, whichever yields a header. A `sep=` line
+//!   sets the separator explicitly.
+//! - **TABLE-H3** If no header is found and the caller supplied default column names, the first row is the
+//!   header unless it starts with a time. The first column is then the time.
+//! - **TABLE-R1** A row of empty cells is skipped. A row with more cells than the header is rejected; for
+//!   example, an unquoted `1,990` is two cells.
+//! - **TABLE-N1** `1,990` can mean 1990 or 1.99. The other numbers in the column determine whether the comma
+//!   is a thousands separator or a decimal mark. The same applies to `1.990`. If no other number resolves it,
+//!   `1.990` is 1.99 in a comma-separated file and is rejected in any other file.
+//! - **TABLE-T1** The other dates in the column determine whether the day or the month comes first in
+//!   `04/05/2024`.
+//! - **TABLE-T2** If all times are between 36526 and 54789, they are ambiguous: they may be seconds, or
+//!   spreadsheet serial dates for the years 2000 to 2050.
 
 mod number;
 mod text;
@@ -33,54 +41,54 @@ use quorate_types::UnixMillis;
 use text::Records;
 use time::Date;
 
-/// What a column of times may be called, but for case, blanks and punctuation.
+/// The accepted names of the time column, ignoring case, whitespace and punctuation.
 const TIMES: [&str; 5] = ["timestamp", "time", "date", "datetime", "ts"];
 
-/// How many rows a title may have: more than programs write above their tables.
+/// The maximum number of title rows above the header. This is more than programs write in practice.
 const MAX_TITLE_ROWS: usize = 100;
 
-/// The separators that are tried, the one of most files first (TABLE-H2).
+/// The separators to try, most common first (TABLE-H2).
 const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
 
-/// What is wrong, and where.
+/// An error in a table, with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}{}: {why}", column.as_ref().map_or_else(String::new, |name| format!(", column {name}")))]
 pub struct TableError {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: u64,
-    /// The column's name, where it is about a cell.
+    /// The column name, if the error is about a single cell.
     pub column: Option<String>,
-    /// What is wrong, and what to write instead.
+    /// A description of the problem and how to fix it.
     pub why: String,
 }
 
-/// A table whose header was found.
+/// A text table whose header and separator have been detected.
 #[derive(Debug)]
 pub struct Table<'t> {
     text: Cow<'t, str>,
     separator: u8,
     header: Header,
-    /// The marks that begin fractions in a column, as far as its numbers show it.
+    /// The decimal marks that the unambiguous numbers of each column use, by column index.
     decimal_marks: RefCell<BTreeMap<usize, BTreeSet<char>>>,
     is_day_first: OnceCell<Option<bool>>,
     has_day_numbers: OnceCell<bool>,
 }
 
-/// The columns, and where the rows begin.
+/// The column names of a table and the position of its first data row.
 #[derive(Debug)]
 struct Header {
     line: u64,
-    /// How many rows come before those that count.
+    /// The number of rows to skip before the first data row.
     rows: usize,
     names: Vec<String>,
     time: usize,
-    /// The time of day, where the date has a column of its own.
+    /// The index of the time-of-day column, if date and time are in separate columns.
     clock: Option<usize>,
     is_written: bool,
 }
 
 impl Header {
-    /// What a row is as a header, if it names a time.
+    /// Interprets a row as a header. Returns `None` if it names no time column.
     fn of(record: &text::Record, rows: usize) -> Option<Self> {
         let names = names(record);
         let plain: Vec<String> = names.iter().map(|name| plain(name)).collect();
@@ -98,7 +106,7 @@ impl Header {
         exact.or_else(|| self.names.iter().position(|column| plain(column) == plain(name)))
     }
 
-    /// The time as it is written.
+    /// Returns the timestamp text of a row, joining the date and time columns if they are separate.
     fn time_of<'r>(&self, cells: &'r StringRecord) -> Cow<'r, str> {
         let time = cells.get(self.time).unwrap_or_default();
         match self.clock.and_then(|column| cells.get(column)) {
@@ -109,10 +117,11 @@ impl Header {
 }
 
 impl<'t> Table<'t> {
-    /// Finds the header that has the wanted columns. Without `unnamed`, the names of columns that have none, there must be one.
+    /// Finds the header that contains the `wanted` columns. `unnamed` gives the column names for a table
+    /// without a header. If it is empty, a header is required.
     ///
     /// # Errors
-    /// [`TableError`] where the bytes are no table, or no row names the columns.
+    /// Returns [`TableError`] if the bytes are not a table, or if a required header is missing.
     pub fn parse(bytes: &'t [u8], wanted: &[&str], unnamed: &[&str]) -> Result<Self, TableError> {
         let (text, named) = text::decode(bytes)?;
         let separators = named.as_ref().map_or(SEPARATORS.as_slice(), std::slice::from_ref);
@@ -131,38 +140,38 @@ impl<'t> Table<'t> {
         })
     }
 
-    /// Whether a row of the table names its columns.
+    /// Returns whether the table has a header row.
     #[must_use]
     pub const fn is_named(&self) -> bool {
         self.header.is_written
     }
 
-    /// The line of the header.
+    /// Returns the line number of the header.
     #[must_use]
     pub const fn header_line(&self) -> u64 {
         self.header.line
     }
 
-    /// The names of all columns, in their order.
+    /// Returns the names of all columns, in order.
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.header.names
     }
 
-    /// Where the column with this name stands, but for case, blanks and punctuation.
+    /// Returns the index of the column with this name, ignoring case, whitespace and punctuation.
     #[must_use]
     pub fn column(&self, name: &str) -> Option<usize> {
         self.header.column(name)
     }
 
-    /// The columns that have a name and no part of the time.
+    /// Returns the indexes of all named columns other than the date and time columns.
     pub fn others(&self) -> impl Iterator<Item = usize> {
         let Header { names, time, clock, .. } = &self.header;
         let is_other = |column: &usize| *column != *time && Some(*column) != *clock;
         (0..names.len()).filter(is_other).filter(|column| !names[*column].is_empty())
     }
 
-    /// The rows below the header.
+    /// Returns the data rows below the header.
     pub fn rows(&self) -> impl Iterator<Item = Result<Row<'_>, TableError>> {
         self.records().map(|text::Record { line, cells, is_open }| {
             let row = Row { table: self, line, cells };
@@ -188,7 +197,8 @@ impl<'t> Table<'t> {
         Records::of(&self.text, self.separator).skip(self.header.rows)
     }
 
-    /// Which mark begins the fraction of a number that has only this one (TABLE-N1).
+    /// Returns the column's decimal mark, to resolve an ambiguous number whose only separator is `mark`
+    /// (TABLE-N1).
     fn decimal_mark(&self, column: usize, mark: char) -> Option<char> {
         let mut known = self.decimal_marks.borrow_mut();
         let marks = known.entry(column).or_insert_with(|| {
@@ -202,7 +212,8 @@ impl<'t> Table<'t> {
         }
     }
 
-    /// Whether dates have the day before the month, if one shows it and none the contrary (TABLE-T1).
+    /// Returns whether dates put the day before the month, or `None` if no date shows the order or the dates
+    /// conflict (TABLE-T1).
     fn is_day_first(&self) -> Option<bool> {
         *self.is_day_first.get_or_init(|| {
             let shown = |record: text::Record| match time::read_date(&self.header.time_of(&record.cells))? {
@@ -215,7 +226,7 @@ impl<'t> Table<'t> {
         })
     }
 
-    /// Whether all times may be the days of a spreadsheet (TABLE-T2).
+    /// Returns whether all times could be spreadsheet serial dates (TABLE-T2).
     fn has_day_numbers(&self) -> bool {
         *self.has_day_numbers.get_or_init(|| {
             self.records().all(|record| {
@@ -230,12 +241,13 @@ impl<'t> Table<'t> {
     }
 }
 
-/// A name without what differs between programs: `_time`, `Date/Time`, `date_time`.
+/// Normalizes a column name such as `_time`, `Date/Time` or `date_time` by lowercasing it and removing
+/// punctuation.
 fn plain(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-/// The cells of a header. Spreadsheets may write empty ones behind them.
+/// Returns the column names in a header row, without the trailing empty cells that spreadsheets may write.
 fn names(record: &text::Record) -> Vec<String> {
     let mut names: Vec<String> = record.cells.iter().map(str::to_owned).collect();
     while names.last().is_some_and(String::is_empty) {
@@ -244,7 +256,7 @@ fn names(record: &text::Record) -> Vec<String> {
     names
 }
 
-/// TABLE-H1, with every wanted column.
+/// Finds a header that contains every wanted column (TABLE-H1).
 fn header_with(text: &str, separators: &[u8], wanted: &[&str]) -> Option<(u8, Header)> {
     if wanted.is_empty() {
         return None;
@@ -257,7 +269,7 @@ fn header_with(text: &str, separators: &[u8], wanted: &[&str]) -> Option<(u8, He
     })
 }
 
-/// TABLE-H1, above a row with a time.
+/// Finds a header that is followed by a row with a time (TABLE-H1).
 fn header_above_time(text: &str, separators: &[u8]) -> Option<(u8, Header)> {
     separators.iter().find_map(|separator| {
         let below = Records::of(text, *separator).skip(1);
@@ -269,7 +281,7 @@ fn header_above_time(text: &str, separators: &[u8]) -> Option<(u8, Header)> {
     })
 }
 
-/// The first row as a header, or the names that columns have without one (TABLE-H3).
+/// Uses the first row as the header, or the default column names if that row holds data (TABLE-H3).
 fn first_row(text: &str, separator: Option<u8>, unnamed: &[&str]) -> Result<(u8, Header), TableError> {
     let error = |line, why| TableError { line, column: None, why };
     let first_line = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
@@ -295,7 +307,7 @@ fn first_row(text: &str, separator: Option<u8>, unnamed: &[&str]) -> Result<(u8,
     Ok((separator, Header { line: first.line, rows, names, time: 0, clock: None, is_written }))
 }
 
-/// A row below the header.
+/// A data row of a table.
 #[derive(Debug)]
 pub struct Row<'t> {
     table: &'t Table<'t>,
@@ -304,28 +316,29 @@ pub struct Row<'t> {
 }
 
 impl Row<'_> {
-    /// Its line, from 1.
+    /// Returns the line number of the row, starting at 1.
     #[must_use]
     pub const fn line(&self) -> u64 {
         self.line
     }
 
-    /// What is wrong with it, or with the cell in this column.
+    /// Builds an error about this row, or about its cell in `column`.
     pub fn refuse(&self, column: Option<usize>, why: impl Into<String>) -> TableError {
         let column = column.and_then(|column| self.table.header.names.get(column).cloned());
         TableError { line: self.line, column, why: why.into() }
     }
 
-    /// A cell without the blanks around it; `None` where the row ends before it.
+    /// Returns the trimmed cell in `column`, or `None` if the row is too short.
     #[must_use]
     pub fn cell(&self, column: usize) -> Option<&str> {
         self.cells.get(column)
     }
 
-    /// A number in digits with a point before its fraction, as [`str::parse`] takes it; `None` where there is none.
+    /// Returns the number in `column` in a form that [`str::parse`] accepts: no digit grouping, and a point
+    /// as the decimal mark. Returns `None` if the cell has no value.
     ///
     /// # Errors
-    /// [`TableError`] where the cell is missing, no number, or has two meanings.
+    /// Returns [`TableError`] if the cell is missing, is not a number, or is ambiguous.
     pub fn number(&self, column: usize) -> Result<Option<String>, TableError> {
         let Some(text) = self.cell(column) else {
             let why =
@@ -345,14 +358,14 @@ impl Row<'_> {
         self.settle(column, text, number).map(Some)
     }
 
-    /// Of the two meanings that a number may have, the one that its column shows.
+    /// Resolves an ambiguous number by the decimal mark that its column uses.
     fn settle(&self, column: usize, text: &str, number: Number) -> Result<String, TableError> {
         match number {
             Number::Sure { digits, .. } => Ok(digits),
             Number::Either { mark, whole, fraction } => match self.table.decimal_mark(column, mark) {
                 Some(decimal) if decimal == mark => Ok(fraction),
                 Some(_) => Ok(whole),
-                // Four digits behind a mark can only be a fraction.
+                // Suggest four digits after the mark, which can only be read as a fraction.
                 None => Err(self.refuse(
                     Some(column),
                     format!("{text:?} may be {whole} or {fraction}; write {whole}, or {fraction}0 with four digits"),
@@ -361,10 +374,10 @@ impl Row<'_> {
         }
     }
 
-    /// The time as it is written, and what it says. Without a zone it is in UTC.
+    /// Returns the row's time, both as written and parsed. A time without a zone is in UTC.
     ///
     /// # Errors
-    /// [`TableError`] where there is none, or it has two meanings.
+    /// Returns [`TableError`] if the time is missing, invalid or ambiguous.
     pub fn time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
         let Table { header, .. } = self.table;
         let written = header.time_of(&self.cells);
@@ -404,7 +417,7 @@ impl Row<'_> {
     }
 }
 
-/// What is shown of a wrong text: enough to find it.
+/// Truncates invalid input to 40 characters for an error message.
 fn shown(text: &str) -> String {
     text.chars().take(40).collect()
 }

@@ -1,13 +1,16 @@
-//! Numbers as people, spreadsheets and programs write them: with a comma or a point before the fraction, and in groups.
+//! Parses numbers as people, spreadsheets and programs write them: with a decimal comma or point, and with
+//! digit grouping.
 //!
-//! It looks at one number at a time. Invariant: a number that can be read in two ways is told as both.
+//! This module handles one number at a time. Invariant: an ambiguous number is returned with both of its
+//! interpretations.
 
-/// What a text says as a number.
+/// The possible interpretations of a number's text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Number {
-    /// Only this, in digits with a point; and which mark begins fractions, if it shows that.
+    /// A number with one interpretation, normalized to use a decimal point. `decimal` is the decimal mark
+    /// that the text implies, if any.
     Sure { digits: String, decimal: Option<char> },
-    /// Three digits behind its only mark: a whole number in groups, or a fraction.
+    /// A number with three digits after its only separator, which is either a grouped integer or a fraction.
     Either { mark: char, whole: String, fraction: String },
 }
 
@@ -20,12 +23,12 @@ impl Number {
     }
 }
 
-/// Whether a cell says that there is no value.
+/// Returns whether a cell is empty or marks a missing value, such as `NaN` or `N/A`.
 pub(crate) fn is_missing(text: &str) -> bool {
     ["", "nan", "null", "none", "na", "n/a", "#n/a", "-"].iter().any(|none| text.eq_ignore_ascii_case(none))
 }
 
-/// Reads a number; `None` where the text is none.
+/// Parses a number. Returns `None` if the text is not a number.
 pub(crate) fn read(text: &str) -> Option<Number> {
     let (sign, unsigned) = match text.strip_prefix(['-', '\u{2212}']) {
         Some(unsigned) => ("-", unsigned),
@@ -61,7 +64,8 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A whole number's digits; between groups of three stands one and the same mark. In India all but the last group have two.
+/// Removes the digit grouping from an integer. All groups must use the same separator. The last group has
+/// three digits, and the middle ones have three or, in Indian notation, two.
 fn ungrouped(text: &str) -> Option<String> {
     let Some(mark) = text.chars().find(|c| !c.is_ascii_digit()) else { return Some(text.to_owned()) };
     if !matches!(mark, ',' | '.' | '\'' | '\u{2019}' | ' ' | '\u{a0}' | '\u{2009}' | '\u{202f}') {

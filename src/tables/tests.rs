@@ -1,4 +1,5 @@
-//! Ordinary forms of one table, all of which say the same, and forms that say nothing for certain.
+//! Tests that the common formats of a table all parse to the same samples, and that ambiguous input is
+//! rejected.
 
 use super::{Table, TableError};
 
@@ -16,9 +17,9 @@ fn samples(bytes: &[u8]) -> Result<Samples, TableError> {
     table.rows().map(sample).collect()
 }
 
-/// One of the samples that are written again, in the parts of which forms consist.
+/// A test sample, split into the parts from which each format is built.
 struct Sample {
-    /// Of April 2024.
+    /// The day of the month in April 2024.
     day: u32,
     hour: u32,
     minute: u32,
@@ -35,9 +36,9 @@ const SAMPLES: [Sample; 4] = [
 ];
 
 impl Sample {
-    /// Seconds since 1970.
+    /// Returns the sample's time in seconds since 1970.
     fn seconds(&self) -> u64 {
-        // 1 April 2024 is the 19,814th day.
+        // 1 April 2024 is day 19,814 since 1970.
         u64::from((19_813 + self.day) * 86_400 + self.hour * 3600 + self.minute * 60)
     }
 
@@ -54,7 +55,7 @@ impl Sample {
         }
     }
 
-    /// Its time in each form, under the form's name.
+    /// Returns the sample's time in each format, with the format's name.
     fn times(&self) -> Vec<(&'static str, String)> {
         let Self { day, hour, minute, .. } = self;
         let half = if *hour < 12 { "AM" } else { "PM" };
@@ -82,7 +83,7 @@ impl Sample {
     }
 }
 
-/// How numbers look: with what between groups, and before the fraction.
+/// The number formats: a group separator and a decimal mark.
 const NUMBERS: [(&str, char); 8] = [
     ("", '.'),
     (",", '.'),
@@ -94,7 +95,7 @@ const NUMBERS: [(&str, char); 8] = [
     ("\u{202f}", ','),
 ];
 
-/// A row of cells, with quotes where a cell needs them.
+/// Formats a row, quoting the cells that need it.
 fn row(cells: &[&str], separator: char) -> String {
     let quoted = |cell: &&str| {
         if cell.contains([separator, '"']) {
@@ -106,7 +107,7 @@ fn row(cells: &[&str], separator: char) -> String {
     cells.iter().map(quoted).collect::<Vec<_>>().join(&separator.to_string()) + "\n"
 }
 
-/// The same table as programs lay it out.
+/// Returns the same table in each layout that programs produce.
 fn layouts(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'static str, String)> {
     let body: Vec<String> = rows.iter().map(|cells| row(cells, separator)).collect();
     let (header, all) = (row(header, separator), body.concat());
@@ -120,7 +121,7 @@ fn layouts(header: &[&str], rows: &[Vec<&str>], separator: char) -> Vec<(&'stati
     ]
 }
 
-/// The same text as programs store it.
+/// Returns the same text in each encoding and with each kind of line ending.
 fn stored(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(bytes).collect()
@@ -158,7 +159,8 @@ fn every_ordinary_form_of_a_table_says_the_same() {
                 let rows = times.iter().zip(&numbers);
                 let rows: Vec<Vec<&str>> =
                     rows.map(|((_, time), number)| vec![number.as_str(), "Köln", time.as_str()]).collect();
-                // Layouts and encodings take turns: all of them, for every number and time, would be thousands of tables.
+                // Rotate through the layouts and encodings, because testing every combination would take
+                // thousands of tables.
                 let layouts = layouts(&["Value", "host", "Time"], &rows, separator);
                 let (layout, text) = &layouts[tables % layouts.len()];
                 let stored = stored(text);
@@ -175,7 +177,7 @@ fn every_ordinary_form_of_a_table_says_the_same() {
     }
 }
 
-/// Each row: a time, and the milliseconds since 1970 that it says.
+/// Each row has a time as text and the expected milliseconds since 1970.
 #[test]
 fn times_have_zones_and_fractions() {
     let rows = [
@@ -254,7 +256,8 @@ fn numbers_have_signs_groups_and_exponents() {
     }
 }
 
-/// What is uncertain alone is certain beside others of its column. Each row: a table, and what its last row says.
+/// Other cells in a column can resolve an ambiguous cell. Each row has a table and the expected sample from
+/// its last row.
 #[test]
 fn a_column_shows_what_its_cells_mean() {
     let day = |day: u64| 1_711_929_600_000 + (day - 1) * 86_400_000;

@@ -1,6 +1,7 @@
-//! From a file's bytes to text, and from text to cells with their lines. What stands in a cell is not its business.
+//! Decodes a file's bytes to text and splits the text into cells with line numbers. It does not interpret the
+//! cells.
 //!
-//! Invariant: lines are counted as editors count them, whatever ends them.
+//! Invariant: line numbers match those in a text editor, for every kind of line ending.
 
 use std::borrow::Cow;
 
@@ -9,10 +10,10 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::TableError;
 
-/// How workbooks begin, which are zip archives.
+/// The magic bytes of a zip archive, which is the format of spreadsheet workbooks.
 const ARCHIVE: &[u8] = b"PK\x03\x04";
 
-/// The text, and the separator that its first line names.
+/// Decodes the bytes. Returns the text, and the separator if the first line is a `sep=` line.
 pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableError> {
     if bytes.starts_with(ARCHIVE) {
         let why = "it is a workbook or an archive; save the sheet as CSV".to_owned();
@@ -23,14 +24,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
         [0, second, ..] if *second != 0 => UTF_16BE,
         [first, 0, ..] if *first != 0 => UTF_16LE,
         _ if std::str::from_utf8(bytes).is_ok() => UTF_8,
-        // Times, numbers and separators are the same bytes in every code page.
+        // Times, numbers and separators have the same bytes in every code page.
         _ => WINDOWS_1252,
     };
     let (mut text, ..) = encoding.decode(bytes);
     if text.contains('\r') && !text.contains('\n') {
         text = text.replace('\r', "\n").into();
     }
-    // A quote opens a cell only at its beginning.
+    // The CSV parser recognizes a quote only at the start of a cell, so remove the spaces before it.
     for (spaced, dense) in [(", \"", ",\""), ("; \"", ";\"")] {
         while text.contains(spaced) {
             text = text.replace(spaced, dense).into();
@@ -46,17 +47,17 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<(Cow<'_, str>, Option<u8>), TableEr
     Ok((text, None))
 }
 
-/// A row.
+/// A row of raw cells, with its line number.
 #[derive(Debug)]
 pub(crate) struct Record {
     pub(crate) line: u64,
-    /// Without the blanks around each.
+    /// The cells, trimmed of surrounding whitespace.
     pub(crate) cells: StringRecord,
-    /// Whether a quote opened a cell that holds the rest of the file.
+    /// Whether an unclosed quote made one cell extend to the end of the file.
     pub(crate) is_open: bool,
 }
 
-/// All rows with anything in them.
+/// An iterator over the non-empty rows of a text.
 pub(crate) struct Records<'t> {
     text: &'t str,
     reader: Reader<&'t [u8]>,
@@ -88,7 +89,7 @@ impl Iterator for Records<'_> {
             let offset = |byte: u64| usize::try_from(byte).expect("the text is in memory");
             let rest = &self.text[offset(position.byte())..];
             let row = rest.trim_start_matches(['\r', '\n']);
-            // The reader counts from the end of the row before, and empty lines are between.
+            // The reader's position is the end of the previous row, so add the empty lines in between.
             let skipped = rest[..rest.len() - row.len()].matches('\n').count() as u64;
             let is_last = offset(self.reader.position().byte()) == self.text.len();
             let is_open = is_last && row.trim_end().contains('\n') && row.matches('"').count() % 2 == 1;

@@ -1,48 +1,50 @@
-//! Times as people and programs write them: dates with a time of day and an offset, and numbers since 1970.
+//! Parses times as people and programs write them: dates with an optional time of day and UTC offset, and
+//! Unix timestamps.
 //!
-//! It looks at one time at a time. Invariant: a date that can be read in two ways is told as both.
+//! This module parses each value in isolation. Invariant: an ambiguous date is returned with both of its
+//! interpretations.
 
 use jiff::{civil, fmt::strtime::BrokenDownTime, tz::Offset};
 
 use quorate_types::UnixMillis;
 
-/// What a text says as a date.
+/// The possible interpretations of a date's text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Date {
-    /// Its form leaves no choice.
+    /// The date has only one interpretation.
     Sure(UnixMillis),
-    /// The day is before the month, because there are not so many months.
+    /// The day comes first, because the first number is greater than 12.
     DayFirst(UnixMillis),
-    /// The month is before the day, for the same reason.
+    /// The month comes first, because the second number is greater than 12.
     MonthFirst(UnixMillis),
-    /// Both are possible.
+    /// Either the day or the month may come first.
     Either { day_first: Moment, month_first: Moment },
 }
 
-/// A time, and the date that was read for it.
+/// One interpretation of a date: its timestamp and its calendar date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     pub(crate) at: UnixMillis,
     pub(crate) date: civil::Date,
 }
 
-/// Forms of dates by the first character that is not a digit; `0` stands for a letter.
+/// The unambiguous date formats, keyed by the first non-digit character. The key `0` means any letter.
 const DATES: [(char, &[&str]); 5] = [
     ('-', &["%Y-%m-%d", "%d-%b-%Y"]),
     ('/', &["%Y/%m/%d", "%d/%b/%Y"]),
-    // With points the day is always first.
+    // In dates with dots, the day always comes before the month, unless the year is first.
     ('.', &["%d.%m.%Y", "%Y.%m.%d"]),
     (' ', &["%d %b %Y", "%d %B %Y"]),
     ('0', &["%b %d, %Y", "%B %d, %Y", "%b %d %Y", "%a, %d %b %Y", "%a %b %d %Y"]),
 ];
 
-/// Forms in which the day or the month is first.
+/// The ambiguous date formats: the separator, the day-first format and the month-first format.
 const DAY_AND_MONTH: [(char, &str, &str); 2] = [('/', "%d/%m/%Y", "%m/%d/%Y"), ('-', "%d-%m-%Y", "%m-%d-%Y")];
 
-/// What stands behind one of these must be an offset, so `1:30 PM` is not 1:30.
+/// The time-of-day formats. Any text after a match must be a UTC offset, so `1:30 PM` is not parsed as 1:30.
 const CLOCKS: [&str; 4] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"];
 
-/// A date from 1970 on, alone or with a time of day and an offset from UTC.
+/// Parses a date in or after 1970, with an optional time of day and UTC offset.
 pub(crate) fn read_date(text: &str) -> Option<Date> {
     let mark = text.chars().find(|c| !c.is_ascii_digit())?;
     let mark = if mark.is_alphabetic() { '0' } else { mark };
@@ -74,9 +76,9 @@ fn read_as(form: &str, text: &str) -> Option<Moment> {
     Some(Moment { at: UnixMillis::new(u64::try_from(at).ok()?), date })
 }
 
-/// A time of day, and the offset behind it.
+/// Parses a time of day and the UTC offset that follows it.
 fn read_clock(text: &str) -> Option<(civil::Time, Offset)> {
-    // Some programs write a comma before the fraction, and a narrow blank before AM.
+    // Some programs write a decimal comma, and a narrow space before AM or PM.
     let text = text.replace(',', ".").replace(['\u{a0}', '\u{202f}'], " ");
     CLOCKS.iter().find_map(|form| {
         let (clock, end) = BrokenDownTime::parse_prefix(form, &text).ok()?;
@@ -91,17 +93,18 @@ fn read_offset(text: &str) -> Option<Offset> {
     ["%z", "%:::z"].iter().find_map(|form| BrokenDownTime::parse(form, text).ok()?.offset())
 }
 
-/// Whether it is a time of day without a date.
+/// Returns whether the text is a time of day without a date.
 pub(crate) fn is_clock(text: &str) -> bool {
     read_clock(text).is_some()
 }
 
-/// Whether it is a time, in whatever form.
+/// Returns whether the text is a number or a date, and so could be a time.
 pub(crate) fn is_time(text: &str) -> bool {
     crate::number::read(text).is_some() || read_date(text).is_some()
 }
 
-/// Seconds since 1970, or by their length milliseconds, microseconds or nanoseconds, in digits with a point.
+/// Parses a normalized number as a Unix timestamp. The number of digits selects seconds, milliseconds,
+/// microseconds or nanoseconds.
 pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     if !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
@@ -109,7 +112,7 @@ pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
     }
     let count: u64 = whole.parse().ok()?;
     let millis = match whole.len() {
-        // 20261201 is a date, and no moment of 1970.
+        // A number such as 20261201 is a date, not a timestamp in 1970.
         8 if read_as("%Y%m%d", whole).is_some() => return None,
         1..=11 => count * 1000 + format!("{fraction:0<3}").get(..3)?.parse::<u64>().ok()?,
         13 => count,
@@ -120,7 +123,7 @@ pub(crate) fn since_1970(number: &str) -> Option<UnixMillis> {
     Some(UnixMillis::new(millis))
 }
 
-/// Whether a number may count a spreadsheet's days, of 2000 to 2050.
+/// Returns whether a number could be a spreadsheet serial date in the years 2000 to 2050.
 pub(crate) fn is_day_number(number: &str) -> bool {
     let whole = number.split('.').next().unwrap_or_default();
     whole.parse().is_ok_and(|day: u32| (36_526..54_789).contains(&day))

@@ -1,4 +1,4 @@
-//! Steps through closed windows and what each detector finds in them.
+//! Feeds sequences of closed windows to the analyzer and checks the findings of each detector.
 
 mod bounds;
 mod expressions;
@@ -59,7 +59,7 @@ fn threshold(side: Side, enter: i64, leave: i64, hold_secs: u64) -> Condition {
     }
 }
 
-/// Window `index` closes, in event time, at `(index + 1) * 10 s`; agreed time is always 3 s later.
+/// Returns the agreed time for window `index`: 3 s after it closes in event time at `(index + 1) * 10 s`.
 fn agreed(index: u64) -> UnixMillis {
     WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
 }
@@ -94,7 +94,7 @@ fn between(low: i64, median: i64, high: i64) -> Reading {
     Reading::Fresh(interval(low, median, high))
 }
 
-/// The value of an earlier window.
+/// Returns a reading that repeats the value of an earlier window.
 fn held(value: i64, window: u64) -> Reading {
     Reading::Held { value: interval(value, value, value), since: WindowIndex::new(window).close(WINDOW) }
 }
@@ -106,7 +106,8 @@ fn silent(since_window: Option<u64>, learned_interval_ms: u64) -> Reading {
     }
 }
 
-/// What one policy finds in each of consecutive windows, with the window since which it lasts.
+/// Runs one policy over consecutive windows. Returns the symptom in each window, if any, and the time at
+/// which it started.
 fn findings(condition: Condition, steps: &[(Finality, Reading)]) -> Vec<Option<(Symptom, UnixMillis)>> {
     let mut analyzer = Analyzer::new(&genesis(&[condition]));
     let mut seen = Vec::new();
@@ -124,8 +125,8 @@ fn confirmed(readings: &[Reading]) -> Vec<(Finality, Reading)> {
     readings.iter().map(|reading| (Finality::Confirmed, *reading)).collect()
 }
 
-/// What is shown, the policy, the readings from window 100 on, and for each of them what is found and since which
-/// window.
+/// A test case: its description, the condition, the readings from window 100 on, and the expected symptom and
+/// start window for each reading.
 type Row = (&'static str, Condition, Vec<Reading>, Vec<Option<(Symptom, u64)>>);
 
 const fn at(symptom: Symptom, window: u64) -> Option<(Symptom, u64)> {
@@ -295,7 +296,7 @@ fn a_gap_is_one_finding_and_breaks_a_hold_time_that_is_still_running() {
 fn silence_is_absence_after_the_allowed_number_of_learned_intervals() {
     let condition = Condition::Absence { after_milli_intervals: 1500 };
     let since = |window| WindowIndex::new(window).close(WINDOW);
-    // Each row: the last window with samples, the learned interval, and what window 100 finds.
+    // Each row has the last window with samples, the learned interval, and the expected finding in window 100.
     let rows = [
         ("one empty window of 10 s is shorter than 1.5 intervals", silent(Some(99), 10_000), None),
         ("two are longer", silent(Some(98), 10_000), Some((Symptom::Absence, since(98)))),

@@ -1,4 +1,4 @@
-//! The capacity model by hand-counted windows of ten seconds.
+//! Tests of the capacity model against worked examples with 10 s windows.
 
 use super::{Capacity, Side};
 use crate::{Analyzer, sight::Moment};
@@ -19,7 +19,7 @@ fn indicator(name: &str, statistic: Statistic) -> Indicator {
     Indicator { selector, statistic, combine: Combine::Sum }
 }
 
-/// Half of the slots' time is to be work; a backlog is to be gone in 20 s.
+/// Returns a model that targets 50% utilization and drains a backlog within 20 s.
 fn model() -> Model {
     Model {
         work: indicator("work", Statistic::Increase),
@@ -47,12 +47,12 @@ fn between(low: i64, median: i64, high: i64) -> Reading {
     Reading::Fresh(Interval { low, median, high })
 }
 
-/// Jobs of three seconds: six were finished in the window.
+/// Returns readings for a window in which six jobs of 3 s each finished.
 fn side(backlog: Reading) -> Side {
     Side { work: exactly(18), completions: exactly(6), backlog }
 }
 
-/// A detector that knows since when the jobs of window 1 arrive.
+/// Returns a detector that has processed window 0, so that it can compute a rate in window 1.
 fn begun(model: &Model) -> Capacity {
     let mut capacity = Capacity::new(model);
     let side = Side { work: exactly(0), completions: exactly(0), backlog: exactly(0) };
@@ -72,12 +72,12 @@ fn wanted(capacity: &mut Capacity, window: u64, arrivals: Reading, side: Side) -
 
 #[test]
 fn the_load_asks_for_its_work_over_the_utilization_and_for_what_drains_the_backlog() {
-    // Two jobs a second of three seconds are six slots' work, of which each is to do half a slot's.
+    // Two jobs per second of 3 s each keep six slots busy, which is twelve slots at 50% utilization.
     let mut capacity = begun(&model());
     assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(0))), Some([12, 12, 12]));
-    // Forty more jobs of three seconds within twenty seconds: six more.
+    // Draining forty jobs of 3 s each within 20 s takes six more slots.
     assert_eq!(wanted(&mut capacity, 2, exactly(20), side(exactly(40))), Some([18, 18, 18]));
-    // A part of a slot is a slot.
+    // A fraction of a slot is rounded up.
     let mut capacity = begun(&model());
     assert_eq!(wanted(&mut capacity, 1, exactly(20), side(exactly(1))), Some([13, 13, 13]));
 }
@@ -86,7 +86,7 @@ fn the_load_asks_for_its_work_over_the_utilization_and_for_what_drains_the_backl
 fn the_ends_of_the_readings_are_the_ends_of_the_answer() {
     let mut capacity = begun(&model());
     let side = Side { work: between(12, 18, 24), completions: between(4, 6, 8), backlog: between(0, 20, 40) };
-    // Jobs take 12/8 to 24/4 s; 1 to 3 arrive in a second.
+    // Jobs take 12/8 to 24/4 s, and 1 to 3 arrive per second.
     assert_eq!(wanted(&mut capacity, 1, between(10, 20, 30), side), Some([3, 15, 48]));
 }
 
@@ -170,7 +170,7 @@ fn an_increase_is_over_the_time_since_the_last_samples() {
     for window in 2..7 {
         assert_eq!(wanted(&mut capacity, window, none, side(exactly(0))), None);
     }
-    // A minute's jobs come at once from an engine that exports every minute.
+    // An engine that exports once a minute reports a whole minute of jobs at once.
     assert_eq!(wanted(&mut capacity, 7, exactly(120), side(exactly(0))), Some([12, 12, 12]));
 }
 
@@ -195,7 +195,7 @@ fn while_nobody_knows_how_long_a_job_takes_waiting_ones_ask_for_a_slot_and_for_n
     ] {
         assert_eq!(wanted(&mut Capacity::new(&model()), 1, arrivals, unknown(backlog)), expected, "{what}");
     }
-    // Jobs that take no time need a slot, too.
+    // Jobs with zero duration still need a slot.
     let at_once = Side { work: exactly(0), completions: exactly(6), backlog: exactly(1) };
     assert_eq!(wanted(&mut begun(&model()), 1, exactly(20), at_once), Some([1, 1, 1]));
 }
@@ -215,7 +215,7 @@ fn what_is_left_of_a_smoothed_rate_costs_no_slot_for_long() {
     );
 }
 
-/// What was learned does not hang on `keep`; it does on the series.
+/// The learned state depends on the series but not on `keep`.
 #[test]
 fn what_was_learned_survives_other_settings_and_no_other_series() {
     let genesis = |rules, model| Genesis {
@@ -267,7 +267,7 @@ fn what_was_learned_survives_other_settings_and_no_other_series() {
 #[test]
 fn the_largest_readings_overflow_nothing() {
     let mut capacity = begun(&Model { utilization_milli: 1, drain: Millis::new(1), ..model() });
-    // Anything larger is an open end.
+    // Any larger value counts as unbounded.
     let largest = quorate_documents::finding::UNBOUNDED.minus(Quantity::from_nanos(1));
     let huge = Reading::Fresh(Interval { low: Quantity::ZERO, median: largest, high: largest });
     let side = Side { work: huge, completions: exactly(1), backlog: huge };
@@ -290,11 +290,11 @@ fn one_long_job_asks_for_one_slot_more_and_a_quiet_night_makes_nobody_forget_how
         wanted(&mut capacity, window, exactly(0), side(0, 0, 0)).expect("all is known");
     }
     let [least, ..] = wanted(&mut capacity, 3_000, exactly(1), side(0, 0, 1)).expect("nobody has forgotten");
-    // Its work is one slot's within an hour, of which half is to be idle, and it waits.
+    // The job fills one slot for an hour, which is two slots at 50% utilization. It also counts as backlog.
     assert!((3..=4).contains(&least), "{least}");
 }
 
-/// ANA-C10.
+/// Checks rule ANA-C10.
 #[test]
 fn a_first_rate_over_a_long_silence_removes_no_slots() {
     let highest =

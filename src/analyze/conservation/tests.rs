@@ -1,4 +1,4 @@
-//! Books that balance, books that do not, and intervals that leave it open.
+//! Tests of the conservation detector with balanced flows, unbalanced flows and inconclusive intervals.
 
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -27,7 +27,8 @@ fn selector(name: &str) -> Selector {
     Selector { source: Some(source()), name: name.to_owned(), attributes: Attributes::new() }
 }
 
-/// Arrivals less completions are the change of the backlog, give or take five, over a minute.
+/// Returns a detector that checks that arrivals minus completions equal the change in backlog over one
+/// minute, with a tolerance of five.
 fn detector() -> Conservation {
     Conservation::new(Books {
         inflow: selector("arrivals"),
@@ -55,7 +56,7 @@ fn key(name: &str, queue: i64) -> SeriesKey {
     }
 }
 
-/// A window in which each of the three has one series, or none.
+/// Returns a window in which each of the three terms has one series or none.
 fn seen(inflow: Option<Interval>, outflow: Option<Interval>, stock: Option<Interval>) -> Merged {
     let terms = [
         ("arrivals", Statistic::Increase, inflow),
@@ -81,7 +82,8 @@ fn agreed(index: u64) -> UnixMillis {
     WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
 }
 
-/// What is found in windows from 100 on: the symptom, the window since which it lasts, and what is missing.
+/// Runs the detector on windows from index 100 on. Returns the symptom, its start window and the shortfall
+/// for each window.
 fn found(windows: &[Merged]) -> Vec<Option<(Symptom, u64, Interval)>> {
     let mut detector = detector();
     let steps = (100..).zip(windows);
@@ -161,8 +163,8 @@ fn it_remembers_its_span_and_no_more() {
 }
 
 proptest! {
-    /// Interval arithmetic, said again with points: a finding holds for every choice, a dispute for some and not for all,
-    /// silence for none.
+    /// Checks the interval arithmetic against sampled points. A finding must hold for every choice of points,
+    /// and a dispute for at least one. If there is no finding, no choice may exceed the tolerance.
     #[test]
     fn a_finding_holds_for_every_choice_of_points_and_a_dispute_only_for_some(
         windows in proptest::collection::vec(((-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4), (-20_i64..20, 0_i64..4)), 2..6),
@@ -174,11 +176,11 @@ proptest! {
             .map(|(inflow, outflow, stock)| seen(interval(*inflow), interval(*outflow), interval(*stock)))
             .collect();
         let verdict = found(&merged).pop().flatten().map(|(symptom, ..)| symptom);
-        // Both extremes, and points between them.
+        // Test both extremes and points between them.
         let least = |place: usize| if place.is_multiple_of(3) { 0.0 } else { 1.0 };
         let extremes = [false, true].map(|most| {
             (0..18).map(|place| {
-                // The stock of the first window counts the other way round.
+                // The stock of the first window has the opposite sign.
                 let at = if place == 2 { 0.0 } else { least(place) };
                 if most { 1.0 - at } else { at }
             }).collect::<Vec<f64>>()
@@ -202,7 +204,8 @@ proptest! {
         let wrong = missing.iter().filter(|missing| missing.abs() > 5).count();
         match verdict {
             Some(Symptom::Threshold) => prop_assert_eq!(wrong, missing.len()),
-            // Points on both sides of the tolerance are all wrong, but not for one reason.
+            // A dispute can have all points outside the tolerance, if some are a shortfall and others a
+            // surplus.
             Some(Symptom::Disputed) => prop_assert!(wrong > 0),
             Some(_) => prop_assert!(false, "no other symptom"),
             None => prop_assert_eq!(wrong, 0),

@@ -1,4 +1,5 @@
-//! Detectors as conditions: what each finds in closed windows, over intervals, after silence, and within its kind's budget.
+//! Tests of series detectors as policy conditions: findings in closed windows, interval readings, missing
+//! samples and finding budgets.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +62,7 @@ fn stall() -> Detection {
     Detection::Stall { backlog: series("backlog", Statistic::Last) }
 }
 
-/// In thousandths, so that noise needs no decimals.
+/// Builds a quantity from thousandths, so that noise can be written with integers.
 fn milli(value: i64) -> Quantity {
     Quantity::from_nanos(i128::from(value) * 1_000_000)
 }
@@ -74,12 +75,12 @@ fn exactly(value: i64) -> Reading {
     between(value, value, value)
 }
 
-/// Around 50, never more than 5 off.
+/// Returns a normal value, in thousandths, that is within 5 of 50.
 fn usual(window: u64) -> i64 {
     50_000 + i64::try_from(window * 7919 % 10_000).expect("small") - 5_000
 }
 
-/// An analyzer and the window that it sees next.
+/// An analyzer and the index of the next window to feed it.
 struct Seen {
     analyzer: Analyzer,
     next: u64,
@@ -109,7 +110,7 @@ impl Seen {
         self.analyzer.advance(&closed, now)
     }
 
-    /// The policy's finding in the next window.
+    /// Feeds the next window and returns the policy's finding.
     fn look(&mut self, own: Reading, beside: Reading) -> Option<Finding> {
         self.window(Finality::Confirmed, vec![own, beside]).into_iter().next()
     }
@@ -118,7 +119,7 @@ impl Seen {
         self.look(own, Reading::Unknown).map(|finding| finding.symptom)
     }
 
-    /// Shows it what is usual until it knows.
+    /// Feeds normal values until the detector has warmed up.
     fn learn(mut self) -> Self {
         for window in 0..1500 {
             assert_eq!(self.symptom(exactly(usual(window))), None, "at {window}");
@@ -156,7 +157,7 @@ fn a_detector_says_what_keeps_it_from_finding_anything() {
     assert_eq!(why(&Seen::of(Detection::Outlier, 0).learn()), "");
 }
 
-/// When the window closes that was shown last.
+/// Returns the close time of the last window that was fed.
 fn closing(seen: &Seen) -> UnixMillis {
     WindowIndex::new(seen.next - 1).close(WINDOW)
 }
@@ -166,7 +167,7 @@ fn a_value_unlike_all_others_is_found_with_what_it_is_held_against_for_as_long_a
     for (detection, symptom, against) in [
         (Detection::Novelty, Symptom::Novelty, 48_000..52_000),
         (Detection::Outlier, Symptom::Outlier, 45_000..55_000),
-        // Another name.
+        // `holt` is an alias for `outlier`.
         (Detection::Holt, Symptom::Outlier, 45_000..55_000),
     ] {
         let mut seen = Seen::of(detection, 0).learn();
@@ -222,7 +223,7 @@ fn the_state_advances_on_the_median_alone() {
     for window in 0..400 {
         let value = usual(window);
         agreed.symptom(exactly(value));
-        // One replica of four sees something else each time.
+        // One of four replicas reports a different value in every window.
         disturbed.symptom(between(value - 3_000, value, value + 70_000));
     }
     let (one, other) = (agreed.symptom(exactly(90_000)), disturbed.symptom(exactly(90_000)));
@@ -233,7 +234,7 @@ fn the_state_advances_on_the_median_alone() {
 #[test]
 fn an_error_budget_is_burnt_by_the_errors_of_all_and_not_by_few_of_few() {
     let mut seen = Seen::of(burn_rate(), 0);
-    // Two hours in which one of 10,000 fails.
+    // Two hours with an error rate of 1 in 10,000.
     for _ in 0..720 {
         assert_eq!(seen.look(exactly(100), exactly(1_000_000)), None);
     }
@@ -241,12 +242,13 @@ fn an_error_budget_is_burnt_by_the_errors_of_all_and_not_by_few_of_few() {
     let found = found.expect("fifty times the budget");
     assert_eq!((found.symptom, found.against), (Symptom::BurnRate, Some(milli(14_400))));
     assert_eq!(found.since, closing(&seen));
-    // Where reports disagree about how many there were, the budget may be in order.
+    // If reports disagree about the counts, the error rate may be within the budget.
     let found = seen.look(between(0, 50_000, 50_000), between(1_000_000, 1_000_000, 1_000_000_000_000));
     assert_eq!(found.map(|finding| finding.symptom), Some(Symptom::Disputed));
 }
 
-/// An application counts its errors, and the door before it all requests: each posts once a minute, at its own moment.
+/// An application counts its errors, and the proxy in front of it counts all requests. Each sends once a
+/// minute, at a different time.
 #[test]
 fn errors_count_with_the_next_number_of_all_events() {
     for (errors, expected) in [(600_000, Some(Symptom::BurnRate)), (1_000, None)] {
@@ -261,7 +263,7 @@ fn errors_count_with_the_next_number_of_all_events() {
             seen.look(own, all)
         });
         assert_eq!(found.map(|finding| finding.symptom), expected, "{errors}");
-        // Without a number of all events nothing is burnt, however many errors come.
+        // Without an event total there is no burn rate, however many errors arrive.
         let silence = Reading::NoSamples { since: Some(closing(&seen)), learned_interval_ms: 60_000 };
         let ended = (0..10).map(|_| seen.look(exactly(errors), silence)).last().flatten();
         assert_eq!(ended, None, "{errors}");
@@ -272,13 +274,13 @@ fn errors_count_with_the_next_number_of_all_events() {
 fn events_that_their_engine_does_not_post_have_not_happened() {
     let silence =
         |seen: &Seen| Reading::NoSamples { since: Some(closing(seen)), learned_interval_ms: 10_000 };
-    // One error in ten minutes, of a hundred jobs a window, is a sixth of what an objective of 99.9 % allows.
+    // One error in ten minutes, at 100 jobs per window, is a sixth of what a 99.9% objective allows.
     let mut rare = Seen::of(burn_rate(), 0);
     for window in 0..3_000 {
         let errors = if window % 60 == 0 { exactly(1_000) } else { silence(&rare) };
         assert_eq!(rare.look(errors, exactly(100_000)), None, "window {window}");
     }
-    // Nothing is completed any more, and the engine posts completions only.
+    // Jobs stop completing, and the engine sends the counter only when a job completes.
     let mut stalled = Seen::of(stall(), 0);
     for _ in 0..200 {
         assert_eq!(stalled.look(exactly(5_000), exactly(3_000)), None);
@@ -294,7 +296,7 @@ fn events_that_their_engine_does_not_post_have_not_happened() {
 fn a_limit_is_found_before_it_is_reached() {
     let limit = Detection::Limit { limit: milli(1_000_000), within: Millis::from_secs(600) };
     let mut seen = Seen::of(limit, 0);
-    // It rises by one a window and is there after a thousand.
+    // The value rises by one per window and reaches the limit after 1,000 windows.
     let found = (0..1000).find_map(|value| seen.look(exactly(value * 1000), Reading::Unknown));
     let found = found.expect("it rises");
     assert_eq!((found.symptom, found.against), (Symptom::Limit, Some(milli(600_000))));
@@ -312,7 +314,7 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
         }
         seen
     };
-    // The last completion was in the last of these windows, and there is one every 20 s.
+    // A job completes every 20 s, most recently in the last of these windows.
     let first = |seen: &mut Seen, backlog| {
         (1..=60).find_map(|windows| seen.look(exactly(0), backlog).map(|finding| (windows, finding.symptom)))
     };
@@ -381,7 +383,7 @@ fn what_one_source_shows_uses_up_no_other_sources_budget_except_under_rules_1() 
         for window in 0..1_000 {
             seen.window(Finality::Confirmed, vec![exactly(usual(window)); 2]);
         }
-        // On and off, each time far further out than ever before.
+        // The first source flaps, and each spike is far larger than all earlier ones.
         for times in 1..=u32::try_from(BUDGET).expect("it is small") {
             seen.window(Finality::Confirmed, vec![exactly(50_000 * 4_i64.pow(times)), exactly(50_000)]);
             seen.window(Finality::Confirmed, vec![exactly(50_000); 2]);
@@ -416,7 +418,7 @@ fn a_state_is_restored_if_windows_could_have_led_to_it_and_else_refused() {
     }
     let bytes = seen.bytes();
     let (mut taken, mut refused) = (0, 0);
-    // Every byte of the short states, and some of the long ones, each changed in three ways.
+    // Corrupt every fifth byte of the state, each in three ways.
     for (place, change) in
         (0..bytes.len()).step_by(5).flat_map(|place| [1, 0x80, 0xFF].map(|change| (place, change)))
     {

@@ -1,15 +1,18 @@
-//! Burn rate of an error budget, over several pairs of windows (Beyer et al., The Site Reliability Workbook,
-//! 2018, chapter 5). It is shown how many errors there were of how many events; of a series of shares, each value is that of one
-//! event. Invariant: a rate is found only if both
-//! windows of a pair show it, so that a finding begins late and ends soon.
+//! The multi-window burn rate detector for an error budget (Beyer et al., The Site Reliability Workbook,
+//! 2018, chapter 5). Its input is the number of errors and the total number of events. In a series of error
+//! ratios, each value counts as one event. Invariant: a finding requires both windows of a pair to exceed the
+//! rate, so it starts late and ends early.
 //!
-//! - **BURN-1** A window's burn rate is the share of errors in it, divided by the budget, which is 1 - objective.
-//! - **BURN-2** The pairs are [`PAIRS`]: a factor, a long and a short window. The strength is the largest, over the
-//!   pairs, of the smaller of both rates divided by the factor.
-//! - **BURN-3** A window counts once samples cover all of it: of half an hour nothing is known about three days.
-//! - **BURN-4** Time is cut into slots, of which each window holds [`SLOTS`]; the newest is still filling. A window is thus
-//!   right to a twelfth of its length. A slot without events has no share in it.
-//! - **BURN-5** `since` is the time of the first of the findings in a row.
+//! - **BURN-1** A window's burn rate is its error ratio divided by the budget, which is 1 - objective.
+//! - **BURN-2** [`PAIRS`] lists the window pairs, each with a factor, a long window and a short window. A
+//!   pair's strength is the smaller of its two rates divided by the factor. The strongest pair determines the
+//!   verdict.
+//! - **BURN-3** A window is used only once samples cover all of it. Half an hour of samples cannot give a
+//!   three-day rate.
+//! - **BURN-4** Each window is divided into [`SLOTS`] time slots, plus the newest slot, which is still
+//!   filling. A window is therefore accurate to a twelfth of its length. A slot without events does not
+//!   affect the ratio.
+//! - **BURN-5** `since` is the time of the first finding in a run of consecutive findings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -20,15 +23,15 @@ use super::{
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 const MINUTE: u64 = 60_000;
-/// Factor, long window and short window in milliseconds.
+/// The window pairs: the burn rate factor, and the lengths of the long and the short window in milliseconds.
 const PAIRS: [(f64, u64, u64); 3] =
     [(14.4, 60 * MINUTE, 5 * MINUTE), (6.0, 360 * MINUTE, 30 * MINUTE), (1.0, 4320 * MINUTE, 360 * MINUTE)];
-/// The slots of a window.
+/// The number of time slots per window.
 const SLOTS: u64 = 12;
-/// Where slots are kept: those of a window, and the one that is filling.
+/// The length of the slot buffer: the slots of one window plus the one that is filling.
 const PLACES: usize = 13;
 
-/// The detector with its running state.
+/// The burn rate detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct BurnRate {
     budget: f64,
@@ -37,11 +40,11 @@ pub struct BurnRate {
     found_since: Option<UnixMillis>,
 }
 
-/// The shares of errors in one window.
+/// The error and event counts in one sliding window.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Window {
     length: Millis,
-    /// The number of the newest slot since the epoch.
+    /// The index of the newest slot, counted from the Unix epoch.
     newest: u64,
     slots: [Slot; PLACES],
 }
@@ -52,16 +55,16 @@ struct Slot {
     events: f64,
 }
 
-/// Why an objective is none.
+/// The error for an objective that is not strictly between 0 and 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an objective is a share above 0 and below 1, such as 0.999")]
 pub struct NoObjective;
 
 impl BurnRate {
-    /// The detector of an objective, the share of successes that is promised, before the first sample.
+    /// Creates a detector for `objective`, the promised success ratio.
     ///
     /// # Errors
-    /// [`NoObjective`] when there is no budget, or nothing but.
+    /// Returns [`NoObjective`] unless the objective is strictly between 0 and 1.
     pub fn new(objective: Quantity) -> Result<Self, NoObjective> {
         if objective <= Quantity::ZERO || objective >= Quantity::ONE {
             return Err(NoObjective);
@@ -74,17 +77,18 @@ impl BurnRate {
         Self { budget, first: None, windows: PAIRS.into_iter().map(pair).collect(), found_since: None }
     }
 
-    /// As it was before the first sample.
+    /// Resets the detector to its initial state.
     pub(super) fn begin_anew(&mut self) {
         *self = Self::of_budget(self.budget);
     }
 
-    /// Looks at the next sample, a share of errors.
+    /// Scores the next sample, whose value is an error ratio.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         self.count(sample.at, sample.value, Quantity::ONE)
     }
 
-    /// Looks at the errors since the last look, and at all events, which errors are, too.
+    /// Adds the errors and events since the previous call and returns the verdict. `events` is the total,
+    /// including the errors.
     pub fn count(&mut self, at: UnixMillis, errors: Quantity, events: Quantity) -> Verdict {
         let events = events.to_f64().max(0.0);
         let errors = errors.to_f64().clamp(0.0, events);
@@ -116,7 +120,7 @@ impl BurnRate {
         verdict
     }
 
-    /// What was not seen may have been without errors: the row of findings ends.
+    /// Ends the current run of findings, because the missed samples may have had no errors.
     pub(super) const fn lose_sight(&mut self) {
         self.found_since = None;
     }

@@ -1,50 +1,54 @@
-//! Clean series from a seed: what a detector must stay quiet on, for tests and measurements. They are data, not
-//! detection. Invariant: equal kind and seed give equal values on every machine; only `+ - * /` make them.
+//! Generates anomaly-free series from a seed, for tests and benchmarks. A detector should report nothing on
+//! them. Invariant: the same kind and seed produce the same values on every machine, because only `+ - * /`
+//! are used.
 //!
-//! Samples are five minutes apart, so a day has 288. Noise is a sum of twelve uniform numbers, close to normal.
+//! Samples are five minutes apart, so a day has 288. Noise is the sum of twelve uniform random numbers, which
+//! is close to normally distributed.
 
 use strum::VariantArray;
 
 use super::sample::Sample;
 use quorate_types::{Quantity, UnixMillis};
 
-/// The samples of a day.
+/// The number of samples per day.
 const DAY: u64 = 288;
 const SPACING_MS: u64 = 300_000;
 
-/// The kinds of clean series.
+/// The kinds of anomaly-free series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum CleanSeries {
-    /// One value.
+    /// A constant value.
     Constant,
-    /// A level with noise.
+    /// A constant level with noise.
     Noisy,
-    /// A line with noise, of a slope that the seed chooses over two orders of size, upward or downward.
+    /// A rising or falling line with noise. The seed selects the slope from a range of two orders of
+    /// magnitude.
     Trending,
-    /// A day's wave with noise.
+    /// A daily cycle with noise.
     Daily,
-    /// A day's wave with quieter weekends, with noise.
+    /// A daily cycle with noise and quieter weekends.
     Weekly,
-    /// A level with noise that remembers nine tenths of itself from sample to sample.
+    /// A constant level with autocorrelated noise: each sample keeps 90% of the previous deviation.
     Remembering,
-    /// A level with noise of heavy tails: one value in a hundred is off by more than five times the usual.
+    /// A constant level with heavy-tailed noise: one value in 100 deviates by more than five times the usual
+    /// amount.
     HeavyTailed,
-    /// Latencies: never below a least, most near it, some far above.
+    /// A latency-like series: values have a minimum, most are near it, and some are far above it.
     Skewed,
-    /// A counter's rate: one of four steps with some noise, for hours each.
+    /// A rate that stays at one of four levels for hours at a time, with some noise.
     Steps,
-    /// A count of rare events in each span: whole numbers, most of them 0, 1 and 2.
+    /// A count of rare events per interval: integers, mostly 0, 1 and 2.
     Counts,
-    /// A day's wave with noise of which one sample in five is missing, and now and then hours.
+    /// A daily cycle with noise in which one sample in five is missing, and occasionally several hours.
     Gaps,
 }
 
 impl CleanSeries {
-    /// All of them.
+    /// All kinds of anomaly-free series.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 }
 
-/// The samples of a clean series, without end.
+/// An endless iterator over the samples of an anomaly-free series.
 #[derive(Clone, Debug)]
 pub struct Clean {
     kind: CleanSeries,
@@ -54,12 +58,12 @@ pub struct Clean {
     slope: f64,
     phase: u64,
     next: u64,
-    /// What noise remembers, or the step that holds.
+    /// The accumulated deviation of autocorrelated noise, or the current level of a step series.
     memory: f64,
 }
 
 impl Clean {
-    /// The series of this kind and seed.
+    /// Creates the series for this kind and seed.
     #[must_use]
     pub fn new(kind: CleanSeries, seed: u64) -> Self {
         let state = (seed.wrapping_add(1)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -68,7 +72,7 @@ impl Clean {
         clean.level = 20.0 + 180.0 * clean.uniform();
         clean.noise = 0.5 + 4.0 * clean.uniform();
         let upward = if clean.uniform() < 0.5 { -1.0 } else { 1.0 };
-        // In ten thousand samples from 2 to 200 times the noise.
+        // Over 10,000 samples, the trend adds 2 to 200 times the noise.
         let steepness = clean.uniform();
         clean.slope = upward * clean.noise * 2.0 * (1.0 + 99.0 * steepness * steepness) / 10_000.0;
         clean.phase = clean.bits() % (7 * DAY);
@@ -89,7 +93,8 @@ impl Clean {
                 self.memory = 0.9 * self.memory + noise;
                 self.level + self.memory
             }
-            // A normal number over the root of a mean of three squares of such: Student's t with three degrees of freedom.
+            // Student's t with three degrees of freedom: a normal variate divided by the root mean square of
+            // three others.
             CleanSeries::HeavyTailed => {
                 let squares: f64 = (0..3).map(|_| self.normal()).map(|number| number * number).sum();
                 self.level + noise / (squares / 3.0).sqrt().max(0.01)
@@ -112,7 +117,7 @@ impl Clean {
         }
     }
 
-    /// How many samples are missing before the next one.
+    /// Returns the number of samples to skip before the next one.
     fn missing(&mut self) -> u64 {
         if self.kind != CleanSeries::Gaps {
             return 0;
@@ -121,7 +126,7 @@ impl Clean {
         if chance < 0.001 { self.bits() % 60 } else { u64::from(chance < 0.2) }
     }
 
-    /// Xorshift (Marsaglia 2003).
+    /// Returns the next 64 random bits, using xorshift (Marsaglia 2003).
     const fn bits(&mut self) -> u64 {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 7;
@@ -129,7 +134,7 @@ impl Clean {
         self.state
     }
 
-    /// From 0 to 1.
+    /// Returns a uniform random number from 0 to 1.
     fn uniform(&mut self) -> f64 {
         to_f64(self.bits() >> 11) / to_f64(1 << 53)
     }
@@ -150,7 +155,7 @@ impl Iterator for Clean {
     }
 }
 
-/// A day's wave from -1 to 1: two parabolas, which a sine is near to.
+/// Returns the daily cycle, from -1 to 1. Two parabolas approximate a sine wave.
 fn wave(place: u64) -> f64 {
     let half = 2.0 * to_f64(place % DAY) / to_f64(DAY);
     if half < 1.0 { 4.0 * half * (1.0 - half) } else { -4.0 * (half - 1.0) * (2.0 - half) }

@@ -1,5 +1,6 @@
-//! What a finding says to people: what was seen, against what, since when. It decides nothing. Invariant: its
-//! text is one line without a comma or a quote, so that it can stand in a field of a CSV file as it is.
+//! The human-readable explanation of a finding: what was observed, what it was compared with, and when it
+//! started. It does not affect any decision. Invariant: the text is one line without commas or quotes, so it
+//! can be written to a CSV field without escaping.
 
 use std::fmt;
 
@@ -8,84 +9,84 @@ use quorate_types::UnixMillis;
 /// The explanation of a finding.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Explanation {
-    /// What was seen.
+    /// The observed anomaly.
     pub seen: Seen,
-    /// Since when, in the series' own time.
+    /// The time at which the anomaly started, by the timestamps of the series.
     pub since: UnixMillis,
 }
 
-/// What was seen, against what.
+/// An observed anomaly, with the reference that it was compared with.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Seen {
-    /// A pair of value and long mean that no earlier one is near to.
+    /// A pair of value and long-term mean that is far from every earlier pair.
     Novel {
-        /// The value.
+        /// The observed value.
         value: f64,
-        /// The mean of the last values.
+        /// The mean of the recent values.
         mean: f64,
-        /// How far the nearest earlier pair is.
+        /// The distance to the nearest earlier pair.
         distance: f64,
-        /// How far it usually is.
+        /// The usual distance to the nearest earlier pair.
         usual: f64,
     },
-    /// A value that was predicted otherwise.
+    /// A value that is far from its prediction.
     Surprise {
-        /// The value.
+        /// The observed value.
         value: f64,
-        /// What was predicted.
+        /// The predicted value.
         predicted: f64,
-        /// By how much predictions are usually wrong.
+        /// The usual prediction error.
         usual: f64,
     },
-    /// A value outside of the range.
+    /// A value outside the range of earlier values.
     Outside {
-        /// The value.
+        /// The observed value.
         value: f64,
-        /// The end of the range that it is past.
+        /// The bound of the range that the value crossed.
         end: f64,
         /// The width of the range.
         width: f64,
     },
-    /// A level that has moved.
+    /// A lasting change in level.
     Shift {
-        /// The level that was.
+        /// The previous level.
         from: f64,
-        /// The mean since it left.
+        /// The mean of the values since the shift.
         to: f64,
     },
-    /// A budget that burns.
+    /// An error budget that is being used up too fast.
     Burning {
-        /// How many times faster than allowed, over the long window.
+        /// The burn rate over the long window, as a multiple of the error budget.
         long: f64,
-        /// The same over the short one.
+        /// The burn rate over the short window, as a multiple of the error budget.
         short: f64,
-        /// What is allowed over both.
+        /// The burn rate threshold for both windows.
         allowed: f64,
-        /// The long window, in hours.
+        /// The length of the long window, in hours.
         hours: f64,
     },
-    /// A limit that comes near.
+    /// A trend that will soon reach a limit.
     Near {
-        /// The level.
+        /// The current level of the series.
         level: f64,
-        /// The limit.
+        /// The limit that the series is approaching.
         limit: f64,
-        /// Hours until it is reached.
+        /// The hours until the limit is reached.
         hours: f64,
-        /// How many hours are too few.
+        /// The threshold for `hours` at which a finding is reported.
         within_hours: f64,
     },
-    /// Completions that do not come.
+    /// An unusually long time without a completion.
     Stalled {
-        /// How many seconds ago the last one was.
+        /// The seconds since the last completion.
         silent: f64,
-        /// How long the spans between them are at most, in seconds.
+        /// The longest usual interval between completions, in seconds.
         usual: f64,
     },
 }
 
 impl Seen {
-    /// Against what: a value, or the bound of [`Self::measured`].
+    /// Returns the reference for the comparison: an expected value, or the threshold for [`Self::measured`].
     #[must_use]
     pub fn against(self) -> f64 {
         match self {
@@ -99,7 +100,8 @@ impl Seen {
         }
     }
 
-    /// What a detector measures that does not compare the values themselves: the smaller of both burn rates, or seconds.
+    /// Returns the derived measurement of a detector that does not compare raw values: the smaller of the two
+    /// burn rates, or a time in seconds.
     #[must_use]
     pub fn measured(self) -> Option<f64> {
         match self {
@@ -110,8 +112,8 @@ impl Seen {
         }
     }
 
-    /// How far the value is from the nearest one that is as usual as can be. Where a higher value only ever speaks for a finding, or
-    /// only against it, there is none between two that are found.
+    /// Returns the distance from the value to the nearest completely normal value. Returns infinity for
+    /// monotonic detectors, where no normal value can lie between two anomalous ones.
     #[must_use]
     pub fn apart(self) -> f64 {
         match self {
@@ -163,7 +165,7 @@ impl fmt::Display for Explanation {
     }
 }
 
-/// A value in six significant digits, whatever its size.
+/// A number that is displayed with six significant digits, regardless of its magnitude.
 struct Rounded(f64);
 
 impl fmt::Display for Rounded {

@@ -1,16 +1,18 @@
-//! Holt's method: level and trend predict the next value; a value that errs far more than predictions
-//! usually do is found. It knows no seasons of its own: a slow season is trend enough, a fast one widens the
-//! usual error. Invariant: one value moves the usual error by a bounded factor, however far off it is.
+//! Holt's method: predicts the next value from level and trend, and reports a value whose prediction error is
+//! far larger than usual. It does not model seasonality: a slow season is tracked as a trend, and a fast one
+//! increases the usual error. Invariant: one value changes the usual error by a bounded factor, however
+//! extreme it is.
 //!
-//! - **HOLT-1** The prediction is level + trend. The level follows a value by [`LEVEL`], the trend follows the
-//!   level's change by [`TREND`] (Holt 1957).
-//! - **HOLT-2** The usual error is a mean of the errors' sizes, each counted as at most [`CLIP`] times the usual one
-//!   so far (a Huber mean). After [`WARM_UP`] samples it is never 0 without all errors having been.
-//! - **HOLT-3** The strength is the error in units of the larger of [`BOUND`] times the usual one and [`AGAIN`] times the
-//!   largest so far, which fades by half in some 3,500 samples: what has happened lately is no surprise, such as
-//!   a weekend's beginning. Where every prediction has been right to a millionth of the value, the usual error is
-//!   that millionth.
-//! - **HOLT-4** Level and trend follow a value clipped to the same distance, so that one spike leaves little behind.
+//! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL`], and the
+//!   trend follows the change in level with the factor [`TREND`] (Holt 1957).
+//! - **HOLT-2** The usual error is the mean absolute error, with each error capped at [`CLIP`] times the
+//!   usual error so far (a Huber mean). After [`WARM_UP`] samples it is 0 only if all errors were 0.
+//! - **HOLT-3** The strength is the error divided by the larger of [`BOUND`] times the usual error and
+//!   [`AGAIN`] times the largest error so far. The largest error decays with a half-life of about 3,500
+//!   samples. This keeps a recent pattern, such as the start of a weekend, from being reported again. The
+//!   usual error is at least a millionth of the value.
+//! - **HOLT-4** Level and trend are updated with the error capped as in HOLT-2, so that one spike has little
+//!   lasting effect.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -19,24 +21,25 @@ use super::{
     sample::{Sample, Verdict, count, is_count, is_number},
 };
 
-/// How much the level follows.
+/// The smoothing factor for the level.
 const LEVEL: f64 = 0.2;
-/// How much the trend follows.
+/// The smoothing factor for the trend.
 const TREND: f64 = 0.02;
-/// How much the usual error follows.
+/// The smoothing factor for the usual error.
 const ERROR: f64 = 0.01;
-/// What an error counts at most, in usual ones.
+/// The cap on a single error, as a multiple of the usual error.
 const CLIP: f64 = 4.0;
-/// The error that is just a finding, in usual ones: of normal noise, less than one in a million.
+/// The threshold for a finding, as a multiple of the usual error. Normally distributed noise exceeds it less
+/// than once in a million samples.
 const BOUND: f64 = 7.0;
-/// The error that is just a finding, in largest ones.
+/// The threshold for a finding, as a multiple of the largest recent error.
 const AGAIN: f64 = 1.5;
-/// What is left of the largest error from sample to sample.
+/// The per-sample decay factor for the largest error.
 const FADES: f64 = 0.9998;
-/// How many samples are only learned from.
+/// The number of initial samples that train the detector without producing findings.
 const WARM_UP: u64 = 200;
 
-/// The detector with its running state.
+/// The Holt detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Holt {
     level: f64,
@@ -47,13 +50,13 @@ pub struct Holt {
 }
 
 impl Holt {
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
         Self { level: 0.0, trend: 0.0, usual: 0.0, largest: 0.0, samples: 0 }
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample and learns from it.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let value = sample.value.to_f64();
         self.samples = self.samples.saturating_add(1);
@@ -92,7 +95,7 @@ impl Holt {
         let level = predicted + LEVEL * error;
         self.trend += TREND * (level - self.level - self.trend);
         self.level = level;
-        // HOLT-2. Plain at first, so that the first errors do not stand for all.
+        // HOLT-2. Use a plain mean at first, so that the first errors do not dominate.
         let weight = (1.0 / count(self.samples)).max(ERROR);
         self.usual += weight * (error.abs() - self.usual);
     }

@@ -1,12 +1,15 @@
-//! Novelty with a memory for incidents. To [`Novelty`] an outage is familiar once it has been there; a remembered one is found again
-//! each time. Invariant: it finds all that novelty alone finds.
+//! Novelty detection that remembers incidents. [`Novelty`] alone treats an outage as familiar after it has
+//! happened once. This detector reports a remembered outage every time it recurs. Invariant: it reports
+//! everything that novelty alone reports.
 //!
-//! - **INCIDENTS-1** A finding of novelty that is [`STRONG`] times its bound is an incident: its value, give or take [`REACH`] of its
-//!   distance from the mean of the last values.
-//! - **INCIDENTS-2** A value at that of an incident is found again once the series has been away from there for [`AWAY`] samples. Its
-//!   strength is [`AGAIN`].
-//! - **INCIDENTS-3** What lasts is the new normal, and what happens often is no incident: one is forgotten when the series stays there
-//!   for [`STAYS`] samples, or has lately come back [`OFTEN`] times. At most [`KNOWN`] are remembered, the newest.
+//! - **INCIDENTS-1** A novelty finding that reaches [`STRONG`] times its threshold is remembered as an
+//!   incident. The incident covers its value, plus or minus [`REACH`] times the value's distance from the
+//!   recent mean.
+//! - **INCIDENTS-2** A value that matches an incident is reported again, with strength [`AGAIN`], if the
+//!   series has not matched that incident for [`AWAY`] samples.
+//! - **INCIDENTS-3** A lasting or frequent value becomes normal. An incident is forgotten when the series
+//!   stays at its value for [`STAYS`] samples, or has recently returned to it [`OFTEN`] times. Only the
+//!   newest [`KNOWN`] incidents are remembered.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -18,31 +21,33 @@ use super::{
 };
 use quorate_types::Sensitivity;
 
-/// How much stronger than its bound a finding is that is remembered.
+/// The strength at which a finding is remembered as an incident, as a multiple of the threshold.
 const STRONG: f64 = 20.0;
-/// How near a value is the same, in the incident's distance from the mean.
+/// The tolerance for matching an incident, as a fraction of the incident's distance from the mean.
 const REACH: f64 = 0.2;
-/// For how many samples the series is elsewhere before it comes back: half an hour of metrics that come once a minute.
+/// The number of non-matching samples after which a match counts as a recurrence: about half an hour at one
+/// sample per minute.
 const AWAY: u32 = 28;
-/// The strength of what comes back, in the bound of any sensitivity.
+/// The strength of a recurrence, relative to the threshold. It is the same at every sensitivity.
 const AGAIN: f64 = 1.25;
-/// For how many samples an incident lasts at most.
+/// The maximum length of an incident, in samples.
 const STAYS: u32 = 300;
-/// How many returns are often, and what is left of one from sample to sample: half of it after some 1,400.
+/// The number of recurrences at which an incident is forgotten. The count decays with a half-life of about
+/// 1,400 samples.
 const OFTEN: f64 = 4.0;
 const FADES: f64 = 0.9995;
-/// How many incidents are remembered.
+/// The maximum number of remembered incidents.
 const KNOWN: usize = 8;
-/// In how many samples the usual distance from the mean is forgotten.
+/// The number of samples over which the usual distance from the mean is averaged.
 const SPAN: f64 = 2000.0;
 
-/// The detector with its running state.
+/// The novelty detector that remembers incidents, and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Incidents {
     sensitivity: Sensitivity,
     novelty: Novelty,
     known: VecDeque<Incident>,
-    /// How far values are from the mean of the last ones.
+    /// The usual distance of a value from the recent mean.
     usual: Mean,
 }
 
@@ -50,16 +55,16 @@ pub struct Incidents {
 struct Incident {
     value: f64,
     reach: f64,
-    /// For how many samples the series has been elsewhere.
+    /// The number of samples since the series last matched this incident.
     away: u32,
-    /// For how many it was there before that.
+    /// The number of matching samples in the latest occurrence.
     stayed: u32,
-    /// How often it came back lately.
+    /// The decaying count of recent recurrences.
     returns: f64,
 }
 
 impl Incidents {
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub fn new(sensitivity: Sensitivity) -> Self {
         Self { sensitivity, ..Self::default() }
@@ -73,7 +78,7 @@ impl Incidents {
         *self = Self::new(self.sensitivity);
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample and learns from it.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let (value, mean) = (sample.value.to_f64(), self.novelty.long_mean());
         let novel = self.novelty.see(sample);
@@ -105,7 +110,8 @@ impl Incidents {
         novelty.is_sound() && known.len() <= KNOWN && known.iter().all(Incident::is_sound) && usual.is_sound()
     }
 
-    /// Whether a value is that of an incident, and whether the series has just come back there.
+    /// Updates the remembered incidents. Returns whether the value matches one, and whether that match is a
+    /// recurrence.
     fn recall(&mut self, value: f64) -> (bool, bool) {
         let (mut is_known, mut is_back) = (false, false);
         for incident in &mut self.known {

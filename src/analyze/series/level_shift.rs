@@ -1,16 +1,17 @@
-//! Level shift: a level that has moved and stays moved, by a two-sided CUSUM of clipped, scaled deviations.
-//! A single spike is not a shift. Invariant: no value adds more than [`CLIP`] to a sum, so a finding takes at least
+//! Detects a lasting change in level, using a two-sided CUSUM of clipped, scaled deviations. A single spike
+//! is not a shift. Invariant: no value adds more than [`CLIP`] to a sum, so a finding takes at least
 //! [`BOUND`] / [`CLIP`] samples.
 //!
-//! - **SHIFT-1** The reference level and the usual deviation from it are means over the first [`WARM_UP`] samples, then ones
-//!   that forget in [`SPAN`] samples and learn from clipped deviations only.
-//!   Where the whole past is one straight line, the reference level is what that line predicts: a trend is not a shift.
-//! - **SHIFT-2** The sums are S+ = max(0, S+ + z - [`SLACK`]) and S- alike with -z (Page 1954), where z is the deviation in
-//!   usual ones. The strength is the larger sum in units of [`BOUND`].
-//! - **SHIFT-3** A finding names the level before and the mean since its sum last was 0, and that time. The reference
-//!   then begins anew at that mean; the sums at 0.
-//! - **SHIFT-4** A level near which the series has been [`OFTEN`] times before is not a finding: it is a day's wave, not
-//!   an incident. The newest [`KNOWN_LEVELS`] are remembered.
+//! - **SHIFT-1** The reference level and the usual deviation are plain means over the first [`WARM_UP`]
+//!   samples. After that they are moving averages over [`SPAN`] samples, updated only with clipped
+//!   deviations. If the whole history fits a straight line, the reference level is that line's prediction, so
+//!   a trend is not a shift.
+//! - **SHIFT-2** The sums are S+ = max(0, S+ + z - [`SLACK`]), and likewise S- with -z (Page 1954), where z
+//!   is the deviation divided by the usual deviation. The strength is the larger sum divided by [`BOUND`].
+//! - **SHIFT-3** A finding reports the previous level, the time at which its sum was last 0, and the mean
+//!   since then. The reference level then restarts at that mean, and the sums restart at 0.
+//! - **SHIFT-4** A shift to a level that the series has had [`OFTEN`] times before is not reported, because
+//!   it is a daily cycle rather than an incident. The newest [`KNOWN_LEVELS`] levels are remembered.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -22,25 +23,27 @@ use super::{
 };
 use quorate_types::UnixMillis;
 
-/// How many samples are only learned from, also after a shift.
+/// The number of samples that train the detector without producing findings, both initially and after each
+/// shift.
 pub(super) const WARM_UP: u64 = 300;
-/// How many samples the reference forgets in.
+/// The number of samples over which the reference level is averaged.
 const SPAN: f64 = 1000.0;
-/// What a deviation counts at most, in usual ones.
+/// The cap on a single deviation, as a multiple of the usual deviation.
 const CLIP: f64 = 4.0;
-/// What a deviation must exceed to count at all: seasons and noise stay below it on average.
+/// The amount that a scaled deviation must exceed to increase a sum. Seasonality and noise stay below it on
+/// average.
 const SLACK: f64 = 1.5;
-/// The sum that is just a finding.
+/// The cumulative sum at which a finding is reported.
 const BOUND: f64 = 60.0;
 
-/// How many levels are remembered that the series has left.
+/// The maximum number of earlier levels that are remembered.
 const KNOWN_LEVELS: usize = 24;
-/// How often a level is new.
+/// The number of earlier visits after which a shift to a level is no longer reported.
 const OFTEN: usize = 3;
-/// How near to a known level another one is the same, in usual deviations.
+/// The tolerance for matching an earlier level, as a multiple of the usual deviation.
 const SAME: f64 = 3.0;
 
-/// The detector with its running state.
+/// The level shift detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct LevelShift {
     level: f64,
@@ -49,11 +52,11 @@ pub struct LevelShift {
     samples: u64,
     up: Side,
     down: Side,
-    /// Levels that the series had before, oldest first.
+    /// The earlier levels of the series, oldest first.
     known: VecDeque<f64>,
 }
 
-/// One of the two sums, and what came since it was last 0.
+/// One of the two cumulative sums, with the total and count of the values since it was last 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Side {
     sum: f64,
@@ -69,7 +72,7 @@ impl Default for LevelShift {
 }
 
 impl LevelShift {
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
         const NOTHING: Side = Side { sum: 0.0, values: 0.0, counted: 0, since: None };
@@ -77,12 +80,12 @@ impl LevelShift {
         Self { level: 0.0, line: Line::new(), usual: 0.0, samples: 0, up: NOTHING, down: NOTHING, known }
     }
 
-    /// How many samples it has learned from.
+    /// Returns the number of samples that the detector has learned from.
     pub(super) const fn samples(&self) -> u64 {
         self.samples
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample and learns from it.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let value = sample.value.to_f64();
         self.samples = self.samples.saturating_add(1);

@@ -1,14 +1,14 @@
-//! Trend to a limit: at its present pace, when does the series reach it? "Full in four hours". The pace is the
-//! slope of a least-squares line through the recent past. Invariant: a series that is falling, or whose line is
-//! no better than chance, reaches nothing.
+//! Predicts when a series will reach a limit at its current rate, as in "full in four hours". The rate is the
+//! slope of a least-squares line through the recent samples. Invariant: nothing is predicted for a falling
+//! series, or if the line fits no better than chance.
 //!
-//! - **LIMIT-1** Level and slope are those of a line through the samples, each weighing less by its age: a hundredth less
-//!   for every later sample. Times are the samples' own, so unequal spacing does not matter.
-//! - **LIMIT-2** A trend is one only if the line explains half of the variance.
-//! - **LIMIT-3** The strength is the time within which a limit is near, divided by the time until it is reached; a level past the
-//!   limit is as strong as can be.
-//! - **LIMIT-4** The first [`WARM_UP`] samples are only learned from.
-//! - **LIMIT-5** `since` is the time of the first of the findings in a row.
+//! - **LIMIT-1** Level and slope come from a weighted line through the samples. A sample's weight decays by
+//!   1% with every later sample. The fit uses the samples' timestamps, so uneven spacing does not matter.
+//! - **LIMIT-2** A trend counts only if the line explains at least half of the variance.
+//! - **LIMIT-3** The strength is the warning horizon divided by the time until the limit is reached. A level
+//!   past the limit has the maximum strength.
+//! - **LIMIT-4** The first [`WARM_UP`] samples only train the detector.
+//! - **LIMIT-5** `since` is the time of the first finding in a run of consecutive findings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -18,14 +18,14 @@ use super::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// What is left of a sample's weight after each later one.
+/// The factor by which a sample's weight decays with each later sample.
 const KEEPS: f64 = 0.99;
-/// How many samples are only learned from.
+/// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 60;
-/// Within what time a limit is near, where nobody says another: people have to come and do something.
+/// The default warning horizon for a limit. It leaves an operator enough time to respond.
 pub const SOON: Millis = Millis::from_secs(4 * 60 * 60);
 
-/// The detector with its running state.
+/// The detector for a trend towards a limit, and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Limit {
     limit: f64,
@@ -36,8 +36,8 @@ pub struct Limit {
     found_since: Option<UnixMillis>,
 }
 
-/// Weighted sums of the ages `t` (hours, zero at the newest sample and negative before) and values `v`, relative
-/// to the limit.
+/// The weighted sums for the least-squares fit. `t` is the time in hours, zero at the newest sample and
+/// negative before it. `v` is the value relative to the limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Sums {
     w: f64,
@@ -49,7 +49,7 @@ struct Sums {
 }
 
 impl Limit {
-    /// The detector of a limit from below, before the first sample.
+    /// Creates a detector that reports when a rising series will reach `limit` within `within`.
     #[must_use]
     pub fn new(limit: Quantity, within: Millis) -> Self {
         Self::of(limit.to_f64(), seconds(within) / 3600.0)
@@ -59,17 +59,17 @@ impl Limit {
         Self { limit, within_hours, last: None, samples: 0, sums: Sums::default(), found_since: None }
     }
 
-    /// How many samples it has learned from.
+    /// Returns the number of samples that the detector has learned from.
     pub(super) const fn samples(&self) -> u64 {
         self.samples
     }
 
-    /// As it was before the first sample.
+    /// Resets the detector to its initial state.
     pub(super) fn begin_anew(&mut self) {
         *self = Self::of(self.limit, self.within_hours);
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample and learns from it.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let value = sample.value.to_f64();
         let span = self.last.map_or(0.0, |last| seconds(sample.at.since(last)) / 3600.0);
@@ -100,7 +100,7 @@ impl Limit {
         verdict
     }
 
-    /// What was not seen may have fallen: the row of findings ends.
+    /// Ends the current run of findings, because the series may have fallen during the missed samples.
     pub(super) const fn lose_sight(&mut self) {
         self.found_since = None;
     }
@@ -114,7 +114,8 @@ impl Limit {
             && [t, v, tt, tv, vv].into_iter().all(is_number)
     }
 
-    /// The level relative to the limit and the hours until it is reached, if it is.
+    /// Returns the level relative to the limit and the hours until the limit is reached, or `None` if there
+    /// is no rising trend.
     fn reach(&self, value: f64) -> Option<(f64, f64)> {
         if value >= self.limit {
             return Some((value - self.limit, 0.0));
@@ -131,7 +132,7 @@ struct Rising {
 }
 
 impl Sums {
-    /// Moves the origin of time to `span` hours later, and lets the weights fade (LIMIT-1).
+    /// Moves the time origin forward by `span` hours and decays the weights (LIMIT-1).
     fn age(&mut self, span: f64) {
         let Self { w, t, v, tt, tv, vv } = *self;
         *self = Self {
@@ -150,7 +151,7 @@ impl Sums {
         self.vv += value * value;
     }
 
-    /// The line's level now and its slope an hour, if it rises and is one (LIMIT-2).
+    /// Returns the current level and the slope per hour, if the line rises and fits well enough (LIMIT-2).
     fn line(&self) -> Option<Rising> {
         let times = self.tt - self.t * self.t / self.w;
         let values = self.vv - self.v * self.v / self.w;

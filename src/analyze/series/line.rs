@@ -1,18 +1,18 @@
-//! Whether a series' whole past is one straight line, and which: a least-squares line through the means of
-//! equal blocks. It judges no value. Invariant: at most [`BLOCKS`] blocks; when all are taken, neighbours are
-//! joined, so the blocks always cover the whole past.
+//! Fits a least-squares line to the whole history of a series, using the means of equal-sized blocks, and
+//! decides whether the history is linear. It does not score values. Invariant: there are at most [`BLOCKS`]
+//! blocks. At that limit neighbouring blocks are merged, so the blocks always cover the whole history.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::{MOST, count, is_number};
 
-/// How many blocks there are at most.
+/// The maximum number of blocks.
 const BLOCKS: usize = 32;
-/// From this many on a line is told from chance.
+/// The minimum number of blocks needed to distinguish a line from chance.
 const ENOUGH: usize = 8;
-/// How many values a block has at first.
+/// The initial number of values per block.
 const FIRST_BLOCK: u64 = 16;
-/// The share of the blocks' variance that a line must explain, to begin and to last.
+/// The fraction of the blocks' variance that a line must explain to be accepted, and then to be kept.
 const BEGINS: f64 = 0.7;
 const LASTS: f64 = 0.6;
 
@@ -37,7 +37,7 @@ impl Line {
         Self { block: FIRST_BLOCK, means: Vec::new(), sum: 0.0, summed: 0, values: 0, fit: None }
     }
 
-    /// What the line says of the next value, if the past is one.
+    /// Returns the line's prediction for the next value, or `None` if the history is not linear.
     pub(super) fn prediction(&self) -> Option<f64> {
         self.fit.map(|fit| fit.start + fit.slope * count(self.values))
     }

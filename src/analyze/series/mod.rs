@@ -1,24 +1,25 @@
-//! Detectors over one series of samples: online, of constant memory, with an explanation in each finding.
+//! Online anomaly detectors for a single series. They use constant memory and explain each finding.
 //!
-//! A detector is given the samples of one series one by one and says of each how unusual it is. It never
-//! looks ahead, never looks back at more than its bounded state, and knows no policy: what to do about a
-//! finding is not its business. Each detector answers for one kind of symptom with an alarm budget of its own;
-//! nobody joins them into one score. Invariant: equal samples give equal state and equal verdicts, byte for
+//! A detector receives the samples of one series one at a time and scores how unusual each is. It never reads
+//! ahead, keeps only bounded state, and is independent of policies, so it does not decide what to do about a
+//! finding. Each detector covers one kind of symptom and has a separate alarm budget. Scores of different
+//! detectors are never combined. Invariant: the same samples produce the same state and verdicts, byte for
 //! byte, on every machine (ADR 0012).
 //!
-//! # The rules of all detectors
+//! # Rules for all detectors
 //!
-//! - **SERIES-1** A verdict depends on the samples up to its own and on nothing else: not on how many will come, nor
-//!   on the range that they will have.
-//! - **SERIES-2** A score is a number from 0 to 1, comparable between series; [`FOUND`] and more is a finding.
-//! - **SERIES-3** A finding says what was seen, against what, and since when.
-//! - **SERIES-4** A detector's state has at most [`MAX_STATE_BYTES`] canonical bytes, however many samples it has
-//!   seen.
-//! - **SERIES-5** Arithmetic is `+ - * /`, the square root and comparisons, of finite doubles, in one order. A
-//!   difference that could be divided by is bounded away from zero, so no value is ever infinite or no number.
-//! - **SERIES-6** Samples come in the order of their times; of two with the same time both count.
+//! - **SERIES-1** A verdict depends only on the current and earlier samples. It does not depend on the number
+//!   or the range of later samples.
+//! - **SERIES-2** A score is a number from 0 to 1 and is comparable between series. A score of [`FOUND`] or
+//!   more is a finding.
+//! - **SERIES-3** A finding states what was observed, what it was compared with, and when it started.
+//! - **SERIES-4** The canonical encoding of a detector's state is at most [`MAX_STATE_BYTES`] long,
+//!   regardless of the number of samples.
+//! - **SERIES-5** Arithmetic is limited to `+ - * /`, square roots and comparisons of finite doubles, in a
+//!   fixed order. Divisors are bounded away from zero, so no value is ever infinite or NaN.
+//! - **SERIES-6** Samples arrive in time order. Two samples with the same time both count.
 //!
-//! The rules of each detector are in its own file.
+//! Each detector's file documents its specific rules.
 
 mod burn_rate;
 pub mod clean;
@@ -53,51 +54,51 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 use strum::{IntoStaticStr, VariantArray};
 
-/// A detector of any kind.
+/// A series detector of any kind.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub enum Detector {
-    /// A pair of a recent value and a long mean that was never there before.
+    /// Detects a combination of value and long-term mean that has not occurred before.
     Novelty(Box<Novelty>),
-    /// A value far from where level and trend, and the time of day, said it would be.
+    /// Detects a value far from the one predicted by level and trend.
     Holt(Holt),
-    /// A value outside the range of all earlier ones.
+    /// Detects a value outside the range of all earlier values.
     Range(Range),
-    /// A level that has moved for good.
+    /// Detects a lasting change in level.
     LevelShift(LevelShift),
-    /// An error budget that burns too fast.
+    /// Detects an error budget that is being used up too fast.
     BurnRate(BurnRate),
-    /// A trend that reaches a limit soon.
+    /// Detects a trend that will soon reach a limit.
     Limit(Limit),
-    /// A counter that has stopped rising.
+    /// Detects a counter that has stopped rising.
     Stall(Stall),
-    /// The same as novelty, and incidents that come back.
+    /// Detects the same anomalies as `Novelty`, and also repeats of earlier incidents.
     Incidents(Box<Incidents>),
-    /// A value farther from the level than values usually are.
+    /// Detects a value that is unusually far from the level of the series.
     Outlier(Box<Outlier>),
-    /// A level that has stopped moving.
+    /// Detects a value that has stopped changing.
     Frozen(Stall),
 }
 
-/// What keeps a detector from finding anything in its series.
+/// The reason why a detector cannot produce findings yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Hindrance {
-    /// It still only learns.
+    /// The detector is still warming up.
     Learning {
-        /// From so many samples.
+        /// The number of samples learned so far.
         samples: u64,
-        /// Of so many.
+        /// The number of samples needed.
         of: u64,
     },
-    /// Its series never changed.
+    /// The series has never changed.
     Constant,
-    /// It needs a finished job to know how long jobs take.
+    /// The capacity model needs a finished job to estimate the job duration.
     #[strum(serialize = "learning")]
     NoFinishedJob,
 }
 
 impl Hindrance {
-    /// Its name as a label.
+    /// Returns the reason as a machine-readable label.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.into()
@@ -116,21 +117,21 @@ impl fmt::Display for Hindrance {
     }
 }
 
-/// The kinds of detectors, for those who name one.
+/// The kinds of detector that a user can select by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Method {
-    /// [`Incidents`].
+    /// The [`Incidents`] detector.
     Novelty,
-    /// [`Outlier`].
+    /// The [`Outlier`] detector.
     Outlier,
-    /// [`LevelShift`].
+    /// The [`LevelShift`] detector.
     LevelShift,
-    /// [`BurnRate`].
+    /// The [`BurnRate`] detector.
     BurnRate,
-    /// [`Limit`].
+    /// The [`Limit`] detector.
     Limit,
-    /// [`Stall`].
+    /// The [`Stall`] detector.
     Stall,
 }
 
@@ -142,22 +143,23 @@ impl clap::ValueEnum for Method {
 
     fn to_possible_value(&self) -> Option<clap::builder::PossibleValue> {
         let value = clap::builder::PossibleValue::new(self.name()).help(self.finds());
-        // Names under which it was released.
+        // Earlier releases used these names.
         Some(if *self == Self::Outlier { value.aliases(["holt", "range"]) } else { value })
     }
 }
 
 impl Method {
-    /// All of them.
+    /// All detection methods.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// The name by which it is chosen.
+    /// Returns the name that selects this method.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.into()
     }
 
-    /// How many samples it only learns from at first; of a stall that is completions. A burn rate needs an hour instead.
+    /// Returns the number of warm-up samples, or of completions for the stall detector. Returns 0 for the
+    /// burn rate, which needs one hour of samples instead.
     #[must_use]
     pub const fn learned_from(self) -> u64 {
         match self {
@@ -170,7 +172,7 @@ impl Method {
         }
     }
 
-    /// What it finds, in a few words.
+    /// Returns a short description of what the method detects.
     #[must_use]
     pub const fn finds(self) -> &'static str {
         match self {
@@ -187,7 +189,8 @@ impl Method {
 }
 
 impl Detector {
-    /// Looks at the next sample of the series, which is no older than the one before (SERIES-6), and at no later one (SERIES-1).
+    /// Scores the next sample, which must not be older than the previous one (SERIES-6). The verdict does not
+    /// depend on later samples (SERIES-1).
     pub fn look(&mut self, sample: Sample) -> Verdict {
         match self {
             Self::Novelty(detector) => detector.look(sample),
@@ -202,7 +205,8 @@ impl Detector {
         }
     }
 
-    /// Why it cannot find anything yet; `None` also before the first sample.
+    /// Returns the reason why the detector cannot produce findings yet, if any. Returns `None` before the
+    /// first sample.
     pub(crate) fn hindrance(&self) -> Option<Hindrance> {
         let novelty = |novelty: &Novelty| (novelty.samples(), novelty::WARM_UP, novelty.is_constant());
         let (samples, of, is_constant) = match self {
@@ -214,7 +218,8 @@ impl Detector {
             Self::Stall(detector) | Self::Frozen(detector) => (detector.completions(), stall::WARM_UP, false),
             Self::Holt(_) | Self::Range(_) | Self::BurnRate(_) => return None,
         };
-        // Without any sample the series was never seen, which planning reports. But a queue can be stalled from the start.
+        // Planning already reports a series that has no samples at all. However, a queue can be stalled from
+        // the start, without any completion.
         let has_begun = samples > 0 || matches!(self, Self::Stall(stall) if stall.has_waiting_work());
         if has_begun && samples < of {
             Some(Hindrance::Learning { samples, of })
@@ -223,7 +228,7 @@ impl Detector {
         }
     }
 
-    /// As it was before the first sample.
+    /// Resets the detector to its initial state.
     pub(crate) fn begin_anew(&mut self) {
         match self {
             Self::Novelty(detector) => **detector = Novelty::new(),
@@ -238,7 +243,8 @@ impl Detector {
         }
     }
 
-    /// After samples that were not seen: what was found in a row has begun before them no longer.
+    /// Handles missed samples by ending the current run of findings, so that the next finding gets a new
+    /// start time.
     pub(crate) const fn lose_sight(&mut self) {
         match self {
             Self::BurnRate(detector) => detector.lose_sight(),
@@ -253,7 +259,8 @@ impl Detector {
         }
     }
 
-    /// Whether its state is one that samples could have led to, as far as arithmetic and bounds rest on it (SERIES-4, SERIES-5).
+    /// Returns whether the state could have resulted from real samples. Checks only what the size bound and
+    /// the arithmetic rely on (SERIES-4, SERIES-5).
     pub(crate) fn is_sound(&self) -> bool {
         match self {
             Self::Novelty(detector) => detector.is_sound(),

@@ -1,27 +1,31 @@
-//! The novelty detector: on two scales at once, is this like anything that was there before? It compares the
-//! pair (value, mean of the last 300) with every past pair. It knows no seasons and no shapes: a season is
-//! what comes back. Invariant: an alarm is followed by a silence.
+//! The novelty detector: checks on two time scales at once whether the series has been in a similar state
+//! before. It compares the pair (value, mean of the last 300 values) with every earlier pair. It does not
+//! model seasons or shapes; a season is simply a state that recurs. Invariant: every alarm is followed by a
+//! cooldown.
 //!
-//! - **NOVELTY-1** A pair is the value and half the mean of the last [`LONG`] values, relative to the series' first
-//!   value. Its distance is that to the nearest pair of the past.
-//! - **NOVELTY-2** Every pair joins the past [`LAG`] samples late, so that an anomaly's own beginning does not make its
-//!   rest look familiar. The past is quantised: at first to a hundredth of the range so far, then coarser.
-//! - **NOVELTY-3** The first [`WARM_UP`] samples are only learned from.
-//! - **NOVELTY-4** The strength is what the distance exceeds the usual one by, in units of
-//!   3 * usual distance + range / 100 + 0.3 * usual step, times n / (n + 100) after n samples: of a short past
-//!   little is known. The usual distance is a mean that forgets in [`FORGETS`] samples; the usual step is the
-//!   mean of the sizes of the differences between neighbours.
-//! - **NOVELTY-5** After an alarm there is silence for [`SILENCE`] samples and 3 % of those seen so far, at most
-//!   [`SILENCE_MOST`], broken only by an alarm [`LOUDER`] times as strong as the one before, which is forgotten by half
-//!   a percent a sample. Whatever has any strength outside of a silence begins one.
-//! - **NOVELTY-6** A series whose whole past is one straight line has new values all the time. Its strength is kept
-//!   only if the value is far from that line, too: nothing of it at 4 times the usual distance from it and
-//!   less, all of it at 6 times.
-//! - **NOVELTY-7** What happens often is no surprise: a finding is [`AGAIN`] times as far as what ten blocks of samples
-//!   have reached lately. So noise that remembers itself, or a rate that goes from step to step, stops being news.
+//! - **NOVELTY-1** A pair consists of the value and half the mean of the last [`LONG`] values, both relative
+//!   to the first value of the series. Its distance is the distance to the nearest pair in the history.
+//! - **NOVELTY-2** A pair is added to the history after a delay of [`LAG`] samples, so that the start of an
+//!   anomaly does not make the rest of it look familiar. The history is quantised, initially to 1% of the
+//!   range so far and later more coarsely.
+//! - **NOVELTY-3** The first [`WARM_UP`] samples only train the detector.
+//! - **NOVELTY-4** The strength is (distance - usual distance) / (3 * usual distance + range / 100 + 0.3 *
+//!   usual step). After n samples it is multiplied by n / (n + 100), because a short history is unreliable.
+//!   The usual distance is a moving average over [`FORGETS`] samples. The usual step is the mean absolute
+//!   difference between consecutive values.
+//! - **NOVELTY-5** An alarm is followed by a cooldown of [`SILENCE`] samples plus 3% of the samples so far,
+//!   and at most [`SILENCE_MOST`]. Only an alarm that is [`LOUDER`] times as strong as the previous one
+//!   interrupts it. The previous alarm's strength decays by 0.5% per sample. Outside a cooldown, any positive
+//!   strength starts one.
+//! - **NOVELTY-6** A series with a linear history reaches new values all the time, so a value keeps its
+//!   strength only if it is also far from that line. It keeps none of it at up to 4 times the usual distance
+//!   from the line, and all of it at 6 times.
+//! - **NOVELTY-7** Frequent behaviour is not reported: a finding needs [`AGAIN`] times the distance that ten
+//!   recent blocks of samples have reached. This stops alarms on autocorrelated noise, or on a rate that
+//!   switches between levels.
 //!
-//! The idea of comparing recent values with all past ones at two scales is common to nearest-neighbour
-//! detectors such as KNN-CAD; the pair, the quantising and the calibration are this file's.
+//! Comparing recent values with all earlier ones at two scales is common in nearest-neighbour detectors such
+//! as KNN-CAD. The choice of pair, the quantisation and the calibration are specific to this implementation.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -36,40 +40,41 @@ use super::{
 };
 use quorate_types::UnixMillis;
 
-/// The samples of the long mean: a day of five-minute samples has 288.
+/// The number of samples in the long-term mean. A day of five-minute samples has 288.
 const LONG: u32 = 300;
-/// The weight of the long mean beside the value.
+/// The weight of the long-term mean relative to the value.
 const LONG_WEIGHT: f64 = 0.5;
-/// How late a pair joins the past.
+/// The delay, in samples, before a pair is added to the history.
 const LAG: usize = 40;
-/// How many samples are only learned from.
+/// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 170;
-/// The silence after an alarm, in samples, and its share of all samples so far.
+/// The cooldown after an alarm: a fixed number of samples plus a fraction of all samples so far.
 const SILENCE: f64 = 80.0;
 const SILENCE_SHARE: f64 = 0.03;
-/// However much was seen: a series that runs for years is not left unwatched for hours after each alarm.
+/// The maximum cooldown in samples, so that a series that has run for years is not unmonitored for hours
+/// after each alarm.
 const SILENCE_MOST: f64 = 600.0;
-/// How many times stronger an alarm must be to break the silence.
+/// The factor by which an alarm must exceed the previous one to interrupt the cooldown.
 const LOUDER: f64 = 3.0;
-/// What is left of the last alarm's strength from sample to sample.
+/// The per-sample decay factor for the last alarm's strength.
 const FADES: f64 = 0.995;
-/// In how many samples the usual distance is forgotten, and what is left of it from one to the next.
+/// The per-sample decay factor for the usual distance, and the number of samples that it averages over.
 const KEEPS: f64 = 1.0 - 1.0 / FORGETS;
 const FORGETS: f64 = 5000.0;
-/// The samples after which the usual step forgets.
+/// The number of samples over which the usual step is averaged.
 const STEP_SPAN: f64 = 2000.0;
-/// The samples after which the usual distance from the line forgets.
+/// The number of samples over which the usual distance from the trend line is averaged.
 const LINE_SPAN: f64 = 1000.0;
-/// The quantising of the past and the floor of the unit, as a share of the range.
+/// The resolution of the history and the minimum unit of strength, as a fraction of the range.
 const GRAIN: f64 = 0.01;
-/// The strength that is a finding, in the unit of NOVELTY-4: chosen so that clean series give fewer than three
-/// alarms in 10,000 samples.
+/// The threshold for a finding, in the unit of NOVELTY-4. It is tuned so that anomaly-free series produce
+/// fewer than three alarms per 10,000 samples.
 const BOUND: f64 = 0.5;
 
-/// How many times as far as what happens often a finding is (NOVELTY-7).
+/// The factor by which a finding must exceed a distance that is reached frequently (NOVELTY-7).
 const AGAIN: f64 = 2.0;
 
-/// The detector with its running state.
+/// The novelty detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Novelty {
     seen: Option<SoFar>,
@@ -84,7 +89,7 @@ pub struct Novelty {
     alarm: Alarm,
 }
 
-/// The plain facts of the samples so far.
+/// Summary statistics of the samples so far.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct SoFar {
     first: f64,
@@ -94,25 +99,25 @@ struct SoFar {
     samples: u64,
 }
 
-/// A mean that is plain at first and forgets once it has as many values as its span.
+/// A mean that is exact at first, and becomes an exponential moving average once it has `span` values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Mean {
     values: f64,
     mean: f64,
 }
 
-/// The usual distance.
+/// The decaying average of the distance to the nearest earlier pair.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Usual {
     sum: f64,
     weight: f64,
 }
 
-/// The last alarm.
+/// The strength and age of the last alarm.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Alarm {
     strength: f64,
-    /// Samples since; nothing before the first.
+    /// The number of samples since the alarm, or `None` before the first alarm.
     age: Option<u64>,
 }
 
@@ -122,33 +127,33 @@ impl Default for Novelty {
     }
 }
 
-/// What rule NOVELTY-4 and the explanation say of a sample.
+/// The inputs for scoring a sample (NOVELTY-4) and for explaining the result.
 #[derive(Clone, Copy, Debug)]
 struct Look {
-    /// How many samples came before.
+    /// The number of earlier samples.
     samples: u64,
-    /// How far the nearest earlier pair is.
+    /// The distance to the nearest earlier pair.
     distance: f64,
-    /// Between the highest and the lowest value so far.
+    /// The difference between the highest and the lowest value so far.
     range: f64,
-    /// What is kept of the strength by NOVELTY-6.
+    /// The fraction of the strength that NOVELTY-6 keeps.
     off_line: f64,
     value: f64,
     mean: f64,
 }
 
 impl Novelty {
-    /// How many samples it has learned from.
+    /// Returns the number of samples that the detector has learned from.
     pub(super) fn samples(&self) -> u64 {
         self.seen.map_or(0, |seen| seen.samples)
     }
 
-    /// Whether all samples were the same.
+    /// Returns whether all samples so far had the same value.
     pub(super) fn is_constant(&self) -> bool {
         self.seen.is_some_and(|seen| seen.low >= seen.high)
     }
 
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -165,17 +170,18 @@ impl Novelty {
         }
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample and learns from it.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         self.see(sample).map_or(Verdict::QUIET, |(strength, explanation)| Verdict::new(strength, explanation))
     }
 
-    /// The mean of the last values, if there are any.
+    /// Returns the mean of the recent values, or `None` before the first sample.
     pub(super) fn long_mean(&self) -> Option<f64> {
         self.seen.map(|seen| seen.first + self.long.mean())
     }
 
-    /// Looks at the next sample: how strong it is, in the bound, and what was seen.
+    /// Learns from the next sample. If it raises an alarm, returns the strength relative to the threshold,
+    /// and an explanation.
     pub(super) fn see(&mut self, sample: Sample) -> Option<(f64, Explanation)> {
         let absolute = sample.value.to_f64();
         let first = self.seen.map_or(absolute, |seen| seen.first);
@@ -252,7 +258,7 @@ impl Novelty {
         Some((strength / BOUND, Explanation { seen, since: at }))
     }
 
-    /// What is kept of the strength by NOVELTY-6: from 0 to 1.
+    /// Updates the trend line and returns the fraction of the strength that NOVELTY-6 keeps, from 0 to 1.
     fn distance_from_line(&mut self, value: f64) -> f64 {
         let kept = match self.line.prediction() {
             Some(predicted) => {

@@ -1,22 +1,29 @@
-//! Outliers: a value farther from the series' level than values usually are, and unlike what comes at its time of day. Invariant: what is
-//! found is not learned, so the next one like it is found as well.
+//! The outlier detector: reports a value that is unusually far from the level of the series and is also
+//! unusual for its time of day. Invariant: the detector does not learn from outliers, so it also reports the
+//! next similar one.
 //!
-//! - **OUTLIER-1** The level follows a value by [`LEVEL`]. The first [`WARM_UP`] samples are only learned from.
-//! - **OUTLIER-2** The usual distance is what all but one in [`TAIL`] of the last [`KEPT`] distances from the level keep, on the wider side,
-//!   and at least [`FARTHEST`] of the farthest. It is taken anew every [`EVERY`] samples. Where the values were all one, it is a millionth
-//!   of the level.
-//! - **OUTLIER-3** The strength is the distance in units of [`BOUND`] usual ones, but never more than by how many usual ones the value is past
-//!   all those of the last [`DAYS`] days within an hour of its time of day: what comes every day is no surprise.
-//! - **OUTLIER-4** Nothing is learned from a value that is found, until [`LASTS`] were found in a row: that is the new normal, and the detector
-//!   begins anew there.
-//! - **OUTLIER-5** What happens often is no surprise: a finding is [`BOUND`] times as far away as the [`OFTEN`]th largest one lately. These
-//!   fade by half in some 3,500 samples.
-//! - **OUTLIER-6** A finding lasts until the value is back within half the distance at which it began. Otherwise an incident near the bound
-//!   would be many findings, and its values between them would be learned.
-//! - **OUTLIER-7** In a count of rare events, which rests at zero and has been away from it by whole numbers, one event is a usual distance.
-//! - **OUTLIER-8** A value that comes less than [`BRIEF`] after the one before begins a finding only if it is [`ALONE`] times as far away as
-//!   the bound; a nearer one waits for the next to be found, too. The more often a series is sampled, the more lone spikes it has in a day,
-//!   and the less each says. For OUTLIER-4 to OUTLIER-6 a value that waits counts as found: it may be the first of an incident.
+//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL`]. The first [`WARM_UP`] samples only train
+//!   the detector.
+//! - **OUTLIER-2** The usual distance is the one that only one in [`TAIL`] of the last [`KEPT`] distances
+//!   from the level exceeds, on the wider side. It is at least [`FARTHEST`] times the largest distance, and
+//!   is recomputed every [`EVERY`] samples. If all values were equal, it is a millionth of the level.
+//! - **OUTLIER-3** The strength is the distance divided by [`BOUND`] times the usual distance. To ignore
+//!   daily patterns, it is capped by the distance, in usual distances, to the values of the last [`DAYS`]
+//!   days within an hour of the same time of day.
+//! - **OUTLIER-4** The detector does not learn from outliers. After [`LASTS`] consecutive outliers, it
+//!   accepts the value as the new normal and restarts from there.
+//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`BOUND`] times the distance of the
+//!   [`OFTEN`]th largest recent finding. These distances decay with a half-life of about 3,500 samples.
+//! - **OUTLIER-6** A finding lasts until the value is back within half the distance that starts one.
+//!   Otherwise an incident near the threshold would produce many findings, and the detector would learn from
+//!   the values between them.
+//! - **OUTLIER-7** For a count of rare events, which is normally zero and has only had integer values, the
+//!   usual distance is at least one event.
+//! - **OUTLIER-8** A value that arrives less than [`BRIEF`] after the previous one starts a finding by itself
+//!   only at [`ALONE`] times the threshold. A smaller outlier needs the next value to be an outlier too. The
+//!   more often a series is sampled, the more isolated spikes it has per day, and the less each one means.
+//!   For OUTLIER-4 to OUTLIER-6, such a pending value counts as an outlier, because it may be the start of an
+//!   incident.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -27,56 +34,58 @@ use super::{
 };
 use quorate_types::{Millis, Sensitivity, UnixMillis};
 
-/// How much the level follows.
+/// The smoothing factor for the level.
 const LEVEL: f64 = 0.01;
-/// How many samples are only learned from.
+/// The number of initial samples that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 200;
-/// How many distances are kept.
+/// The number of recent distances that are stored.
 const KEPT: usize = 1000;
-/// One distance in so many is past the usual one.
+/// One in this many distances exceeds the usual distance.
 const TAIL: usize = 50;
-/// The share of the farthest distance that is usual at least.
+/// The minimum usual distance, as a fraction of the largest stored distance.
 const FARTHEST: f64 = 0.25;
-/// After how many samples the usual distance is taken anew.
+/// The number of samples between recomputations of the usual distance.
 const EVERY: u64 = 16;
-/// The distance that is just a finding, in usual ones and in such as come often.
+/// The threshold for a finding, as a multiple of the usual distance or of the distance of frequent findings.
 const BOUND: f64 = 2.0;
-/// For how many days it is remembered what came at which time.
+/// The number of days for which the hourly value ranges are stored.
 const DAYS: usize = 8;
 const HOURS: usize = 24;
 const HOUR_MS: u64 = 3_600_000;
-/// How many findings in a row are the new normal.
+/// The number of consecutive outliers after which the value is accepted as the new normal.
 const LASTS: u32 = 300;
-/// How many findings lately are often.
+/// The number of recent findings at which a distance counts as frequent.
 const OFTEN: usize = 5;
-/// What is left of a finding's distance from sample to sample.
+/// The per-sample decay factor for the distances of earlier findings.
 const FADES: f64 = 0.9998;
-/// From this span between samples on, one stands for long enough to be an incident, and waiting for the next would cost too much time.
+/// The sampling interval from which a single outlier is reported immediately. It then covers enough time to
+/// be an incident, and waiting for the next sample would take too long.
 const BRIEF: Millis = Millis::from_secs(300);
-/// The distance at which one brief value needs no second, in bounds.
+/// The distance at which a single outlier in a frequently sampled series is reported without a second one, as
+/// a multiple of the threshold.
 const ALONE: f64 = 3.0;
 
-/// The detector with its running state.
+/// The outlier detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Outlier {
     sensitivity: Sensitivity,
     level: f64,
-    /// The samples that were learned from.
+    /// The number of samples that the detector has learned from.
     samples: u64,
-    /// The last distances from the level, in single precision, the oldest first.
+    /// The recent distances from the level, in single precision, oldest first.
     distances: VecDeque<f32>,
     middle: f64,
     usual: f64,
     hours: [VecDeque<Day>; HOURS],
-    /// The largest findings lately, largest first.
+    /// The distances of the largest recent findings, largest first.
     largest: [f64; OFTEN],
-    /// How many were found in a row, and how far away the farthest is.
+    /// The length of the current run of outliers and the largest distance in it.
     row: (u32, f64),
-    /// The time of the sample before.
+    /// The time of the previous sample.
     before: UnixMillis,
 }
 
-/// What came in one hour of one day.
+/// The range of values in one hour of one day.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 struct Day {
     day: u32,
@@ -91,7 +100,7 @@ impl Default for Outlier {
 }
 
 impl Outlier {
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new(sensitivity: Sensitivity) -> Self {
         Self {
@@ -108,7 +117,7 @@ impl Outlier {
         }
     }
 
-    /// How many samples it has learned from.
+    /// Returns the number of samples that the detector has learned from.
     pub(super) const fn samples(&self) -> u64 {
         self.samples
     }
@@ -117,7 +126,7 @@ impl Outlier {
         *self = Self::new(self.sensitivity);
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample, and learns from it unless it is an outlier.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let value = sample.value.to_f64();
         let span = sample.at.since(std::mem::replace(&mut self.before, sample.at));
@@ -184,7 +193,7 @@ impl Outlier {
         if self.distances.len() == KEPT {
             self.distances.pop_front();
         } else if self.distances.is_empty() {
-            // Exactly: doubling would take more memory than the state's bound.
+            // Reserve the exact size, because doubling would exceed the memory bound for the state.
             self.distances.reserve_exact(KEPT);
         }
         self.distances.push_back(single(distance));
@@ -194,7 +203,7 @@ impl Outlier {
         self.remember(at, single(value));
     }
 
-    /// OUTLIER-2.
+    /// Recomputes the median and the usual distance (OUTLIER-2).
     fn measure(&mut self) {
         let mut sorted: Vec<f32> = self.distances.iter().copied().collect();
         sorted.sort_unstable_by(f32::total_cmp);
@@ -208,7 +217,7 @@ impl Outlier {
         }
     }
 
-    /// OUTLIER-7.
+    /// Returns whether the series looks like a count of rare events (OUTLIER-7).
     fn counts_rare_events(&self) -> bool {
         let days = || self.hours.iter().flatten();
         (0.0..0.5).contains(&self.level)
@@ -230,7 +239,8 @@ impl Outlier {
         }
     }
 
-    /// Of what came on earlier days within an hour of this time of day, the nearest to a value.
+    /// Returns the point nearest to `value` in the ranges recorded on earlier days within an hour of this
+    /// time of day.
     fn nearest_of_hour(&self, at: UnixMillis, value: f64) -> Option<f64> {
         let (hour, today) = hour_of(at);
         let near = [hour + HOURS - 1, hour, hour + 1].into_iter().flat_map(|hour| &self.hours[hour % HOURS]);
@@ -249,7 +259,7 @@ impl Outlier {
     }
 }
 
-/// The hour of the day, and the day, in UTC.
+/// Returns the hour of the day and the day number, in UTC.
 fn hour_of(at: UnixMillis) -> (usize, u32) {
     let hours = at.as_millis() / HOUR_MS;
     let day = u32::try_from(hours / HOURS as u64).unwrap_or(u32::MAX);

@@ -1,17 +1,20 @@
-//! Every pair of the past, quantised: a bounded set of pairs such that each that was ever there is within the
-//! set's grain of one in it. It judges no distance. Invariant: at most [`PLACES`] pairs.
+//! The quantised history of the novelty detector: a bounded set of pairs in which every pair seen so far is
+//! within the set's resolution of a stored pair. It computes distances but does not score them. Invariant: it
+//! stores at most [`PLACES`] pairs.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::is_count;
 
-/// How many pairs are kept: with them and the values of the long mean a state stays below its bound.
+/// The maximum number of stored pairs. Together with the values of the long-term mean, they fit within the
+/// size bound for the state.
 const PLACES: usize = 760;
 
-/// By how much the grain grows when no place is left.
+/// The factor by which the resolution gets coarser when the set is full.
 const COARSER: f64 = 1.3;
 
-/// Two coordinates, as they are kept: single precision, relative to the series' first value.
+/// A value and its weighted long-term mean, in single precision and relative to the first value of the
+/// series.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Pair {
     pub(super) short: f32,
@@ -45,18 +48,18 @@ impl Past {
         self.pairs.len() < PLACES && is_count(self.grain) && self.pairs.iter().all(Pair::is_sound)
     }
 
-    /// How far the nearest pair of the past is; zero if there is none.
+    /// Returns the distance to the nearest stored pair, or zero if there is none.
     pub(super) fn distance(&self, pair: Pair) -> f64 {
         nearest(&self.pairs, pair).map_or(0.0, f64::sqrt)
     }
 
-    /// Adds a pair, unless one is within the grain or within `floor`.
+    /// Adds a pair, unless a stored pair is within the resolution or within `floor` of it.
     pub(super) fn add(&mut self, pair: Pair, floor: f64) {
         let grain = self.grain.max(floor);
         if is_near(&self.pairs, pair, grain) {
             return;
         }
-        // Exactly: doubling would take more memory than the state's bound.
+        // Reserve the exact size, because doubling would exceed the memory bound for the state.
         self.pairs.reserve_exact(PLACES - self.pairs.len());
         self.pairs.push(pair);
         while self.pairs.len() >= PLACES {
@@ -76,7 +79,8 @@ fn is_near(pairs: &[Pair], pair: Pair, grain: f64) -> bool {
     nearest(pairs, pair).is_some_and(|squared| squared.sqrt() <= grain)
 }
 
-/// The smallest squared distance. A minimum does not depend on the order, so eight lanes take it at once.
+/// Returns the smallest squared distance. A minimum does not depend on the order, so eight are computed side
+/// by side to allow vectorization.
 fn nearest(pairs: &[Pair], pair: Pair) -> Option<f64> {
     const LANES: usize = 8;
     let mut least = [f64::INFINITY; LANES];
@@ -105,8 +109,8 @@ mod tests {
             past.add(pair(n), 0.5);
             assert!(past.pairs.len() < PLACES);
         }
-        // A pair that left for a near one may lie a grain of each coarsening away: together less than the
-        // geometric sum.
+        // Each coarsening can replace a pair with one that is up to one resolution step away, so the total
+        // error is below the geometric sum.
         let bound = past.grain / (1.0 - 1.0 / 1.3);
         assert!(past.grain > 1.0);
         for n in 0..20_000 {

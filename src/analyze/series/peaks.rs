@@ -1,15 +1,15 @@
-//! The largest distances lately, one for each block of samples, so that one event that lasts is not many. It judges nothing.
-//! Invariant: as many as [`KEPT`], largest first.
+//! Tracks the largest recent distances. Each block of samples contributes one peak, so that one long event
+//! does not count as many. Invariant: there are always [`KEPT`] peaks, largest first.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::is_count;
 
-/// How many peaks are kept: an anomaly takes one or two, and some of them in a row are still news.
+/// The number of stored peaks. An anomaly takes one or two, so several anomalies in a row are still reported.
 const KEPT: usize = 10;
-/// The samples of a block: as many as a pair waits before it joins the past.
+/// The number of samples per block. It equals the delay before a pair is added to the novelty history.
 const BLOCK: u32 = 40;
-/// What is left of a peak from sample to sample: half of it after some 3,500.
+/// The per-sample decay factor for a peak, which gives a half-life of about 3,500 samples.
 const FADES: f64 = 0.9998;
 
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -24,7 +24,7 @@ impl Peaks {
         Self { largest: [0.0; KEPT], of_block: 0.0, samples: 0 }
     }
 
-    /// What has been reached [`KEPT`] times lately.
+    /// Returns the distance that [`KEPT`] recent blocks have reached.
     pub(super) const fn often(&self) -> f64 {
         self.largest[KEPT - 1]
     }
@@ -36,7 +36,7 @@ impl Peaks {
         if self.samples < BLOCK {
             return;
         }
-        // It takes its place, and the last one leaves.
+        // Insert the block's peak in sorted order and drop the smallest.
         let mut next = std::mem::take(&mut self.of_block);
         for peak in &mut self.largest {
             if *peak < next {
@@ -60,7 +60,7 @@ mod tests {
         let mut peaks = Peaks::new();
         for event in 0..KEPT {
             assert!(peaks.often() < 1.0, "after {event}");
-            // An event that lasts for a whole block is one.
+            // An event that lasts a whole block counts once.
             (0..BLOCK).for_each(|_| peaks.push(100.0));
         }
         assert!((90.0..100.0).contains(&peaks.often()), "{}", peaks.often());

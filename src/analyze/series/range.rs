@@ -1,10 +1,10 @@
-//! Range exceedance: a value outside of all earlier ones, by a share of their range. Invariant: the range only
-//! grows, so a level that stays outside is found once.
+//! The range detector: reports a value that lies outside the range of all earlier values by a fraction of
+//! that range. Invariant: the range only grows, so a level that stays outside it is reported once.
 //!
-//! - **RANGE-1** The first [`WARM_UP`] samples are only learned from.
-//! - **RANGE-2** The strength is the distance past the range's end, in units of a quarter of the range. A range of
-//!   no width has no unit: any other value is as strong as can be.
-//! - **RANGE-3** Every value widens the range, also one that is found.
+//! - **RANGE-1** The first [`WARM_UP`] samples only train the detector.
+//! - **RANGE-2** The strength is the distance beyond the range, divided by a quarter of the range's width. If
+//!   the width is zero, any other value has the maximum strength.
+//! - **RANGE-3** Every value extends the range, including a value that is reported.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -13,12 +13,12 @@ use super::{
     sample::{Sample, Verdict, is_number},
 };
 
-/// How many samples are only learned from.
+/// The number of initial samples that train the detector without producing findings.
 const WARM_UP: u64 = 300;
-/// The share of the range that is just a finding.
+/// The threshold for a finding, as a fraction of the range's width.
 const SHARE: f64 = 0.25;
 
-/// The detector with its running state.
+/// The range detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Range {
     range: Option<(f64, f64)>,
@@ -26,13 +26,13 @@ pub struct Range {
 }
 
 impl Range {
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
         Self { range: None, samples: 0 }
     }
 
-    /// Looks at the next sample.
+    /// Scores the next sample and learns from it.
     pub fn look(&mut self, sample: Sample) -> Verdict {
         let value = sample.value.to_f64();
         let (low, high) = self.range.unwrap_or((value, value));

@@ -1,16 +1,15 @@
-//! The mean of the last values. It holds them, so that the oldest can leave, and no more than them.
-//! Invariant: its sum is taken anew, in the values' order, whenever the ring has turned once, so that rounding
-//! never adds up.
+//! A ring buffer that computes the mean of the most recent values. Invariant: the sum is recomputed in order
+//! each time the buffer wraps around, so rounding errors do not accumulate.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::sample::is_number;
 
-/// The last values, at most a fixed number.
+/// A fixed-capacity ring buffer of the most recent values, with their sum.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Ring {
     places: u32,
-    /// The place of the next value, once all are taken.
+    /// The index that the next value overwrites once the buffer is full.
     next: u32,
     values: Vec<f64>,
     sum: f64,
@@ -24,7 +23,7 @@ impl Ring {
     pub(super) fn push(&mut self, value: f64) {
         let places = self.places as usize;
         if self.values.len() < places {
-            // Exactly: doubling would take more memory than the state's bound.
+            // Reserve the exact size, because doubling would exceed the memory bound for the state.
             self.values.reserve_exact(places - self.values.len());
             self.values.push(value);
             self.sum += value;
@@ -40,7 +39,7 @@ impl Ring {
         }
     }
 
-    /// Whether it is a ring of so many places.
+    /// Returns whether the buffer is consistent and has the given capacity.
     pub(super) fn is_sound(&self, places: u32) -> bool {
         let full = self.values.len() == places as usize;
         let turns =
@@ -48,7 +47,7 @@ impl Ring {
         self.places == places && turns && is_number(self.sum) && self.values.iter().copied().all(is_number)
     }
 
-    /// The mean of what it holds; zero if that is nothing.
+    /// Returns the mean of the stored values, or zero if the buffer is empty.
     pub(super) fn mean(&self) -> f64 {
         let held = u32::try_from(self.values.len()).expect("no more than its places");
         self.sum / f64::from(held.max(1))

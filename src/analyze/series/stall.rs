@@ -1,13 +1,13 @@
-//! Stall: work waits and nothing is completed. It tells a stalled queue from an idle one: without a backlog
-//! silence means nothing. Invariant: silence is counted only while work waits.
+//! The stall detector: reports when work is waiting and nothing completes. It uses the backlog to distinguish
+//! a stalled queue from an idle one. Invariant: time without completions counts only while work is waiting.
 //!
-//! - **STALL-1** A value is the number of completions so far; one that is another than before is a completion (a smaller
-//!   one, of a counter that began anew, too).
-//! - **STALL-2** The usual span between completions is the longest of those seen, fading by a hundredth with each
-//!   completion. Spans without a backlog are not learned from.
-//! - **STALL-3** The strength is the span since the last completion, or since work began to wait, in units of [`TIMES`] times
-//!   the usual one. `since` is that time.
-//! - **STALL-4** The first [`WARM_UP`] completions are only learned from.
+//! - **STALL-1** A value is the number of completions so far. Any change counts as a completion, including a
+//!   decrease after a counter reset.
+//! - **STALL-2** The usual interval between completions is the longest one seen, decaying by 1% with each
+//!   completion. Intervals without a backlog are ignored.
+//! - **STALL-3** The strength is the time since the last completion, or since work started waiting, divided
+//!   by [`TIMES`] times the usual interval. `since` is the start of that time.
+//! - **STALL-4** The first [`WARM_UP`] completions only train the detector.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -17,49 +17,49 @@ use super::{
 };
 use quorate_types::{Quantity, UnixMillis};
 
-/// How many usual spans of silence are just a finding.
+/// The threshold for a finding, as a multiple of the usual interval between completions.
 const TIMES: f64 = 3.0;
-/// What is left of the usual span with each completion.
+/// The factor by which the usual interval decays with each completion.
 const FADES: f64 = 0.99;
-/// How many completions are only learned from.
+/// The number of initial completions that train the detector without producing findings.
 pub(super) const WARM_UP: u64 = 20;
 
-/// Whether work waits.
+/// Whether any work is waiting in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backlog {
-    /// It does.
+    /// Work is waiting.
     Waiting,
-    /// There is none.
+    /// No work is waiting.
     Empty,
 }
 
-/// Whether something was completed.
+/// Whether any work was completed since the previous sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completed {
-    /// It was.
+    /// At least one job completed.
     Some,
-    /// It was not.
+    /// No job completed.
     Nothing,
 }
 
-/// The detector with its running state.
+/// The stall detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct Stall {
     completed: Option<Quantity>,
     completions: u64,
-    /// Since when work waits for its next completion.
+    /// The time since which work has been waiting for the next completion.
     waits_since: Option<UnixMillis>,
     usual_s: f64,
 }
 
 impl Stall {
-    /// The detector before the first sample.
+    /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
         Self { completed: None, completions: 0, waits_since: None, usual_s: 0.0 }
     }
 
-    /// How many completions it has learned from.
+    /// Returns the number of completions that the detector has learned from.
     pub(super) const fn completions(&self) -> u64 {
         self.completions
     }
@@ -68,7 +68,7 @@ impl Stall {
         self.waits_since.is_some()
     }
 
-    /// Looks at the next sample of the completions, and at whether work waits.
+    /// Scores the next sample of the completion counter, given the state of the backlog.
     pub fn look(&mut self, sample: Sample, backlog: Backlog) -> Verdict {
         // STALL-1.
         let before = self.completed.replace(sample.value);
@@ -76,7 +76,8 @@ impl Stall {
         self.see(sample.at, if completed { Completed::Some } else { Completed::Nothing }, backlog)
     }
 
-    /// Looks at whether something was completed since the last look, and at whether work waits.
+    /// Scores the queue, given whether any work completed since the previous call and whether work is
+    /// waiting.
     pub fn see(&mut self, at: UnixMillis, completed: Completed, backlog: Backlog) -> Verdict {
         let waited = self.waits_since;
         match backlog {
@@ -106,7 +107,7 @@ impl Stall {
         Verdict::new(silent / (TIMES * self.usual_s), Explanation { seen, since })
     }
 
-    /// What was not seen may have been completed: work begins to wait anew.
+    /// Restarts the waiting time, because work may have completed during the missed samples.
     pub(super) const fn lose_sight(&mut self) {
         self.waits_since = None;
     }

@@ -1,5 +1,5 @@
-//! The detectors' tests: each as a table of what it is shown and when it finds something; then what holds for
-//! all of them.
+//! Tests for the series detectors: first the inputs and expected findings of each detector, then the
+//! properties that all of them share.
 
 mod services;
 
@@ -21,7 +21,7 @@ fn at(index: u64, value: f64) -> Sample {
     Sample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES * index), value: number(value) }
 }
 
-/// One of each, before the first sample.
+/// Returns a new detector of each kind, with its name.
 fn detectors() -> [(&'static str, Detector); 9] {
     [
         ("novelty", Detector::Novelty(Box::default())),
@@ -41,14 +41,14 @@ fn detector(name: &str) -> Detector {
     found.map(|(_, detector)| detector).expect("there is one of that name")
 }
 
-/// The indexes at which something is found.
+/// Returns the indexes of the samples that produce a finding.
 fn found(name: &str, samples: impl IntoIterator<Item = Sample>) -> Vec<usize> {
     let mut detector = detector(name);
     let verdicts = samples.into_iter().map(|sample| detector.look(sample));
     verdicts.enumerate().filter(|(_, verdict)| verdict.finding.is_some()).map(|(index, _)| index).collect()
 }
 
-/// A clean series to which something is added from an index on.
+/// Returns an anomaly-free series with `by` added to the samples in `from..until`.
 fn disturbed(kind: CleanSeries, seed: u64, from: u64, until: u64, by: f64) -> impl Iterator<Item = Sample> {
     Clean::new(kind, seed).take(LENGTH).zip(0..).map(move |(sample, index)| {
         let by = if (from..until).contains(&index) { number(by) } else { Quantity::ZERO };
@@ -67,7 +67,7 @@ fn a_value_that_never_was_is_novel_at_once_and_then_there_is_silence() {
 
 #[test]
 fn a_value_of_the_night_that_stands_by_day_is_found_at_the_latest_when_it_ends() {
-    // Flat at the level of the night's trough for a day: no value is new, the pair with the mean is.
+    // The series stays at its nightly low for a day. No single value is new, but its pair with the mean is.
     let samples = Clean::new(CleanSeries::Daily, 3).take(LENGTH).zip(0_u64..);
     let level = Clean::new(CleanSeries::Constant, 3).next().expect("it has no end").value;
     let flat = samples.map(|(sample, index)| {
@@ -98,7 +98,8 @@ fn the_novelty_of_a_series_depends_neither_on_its_origin_nor_on_its_unit() {
     }
 }
 
-/// A service whose metrics come every minute is out for ten, five times: half an hour, a day or three days apart.
+/// A service with one sample per minute has five outages of ten minutes, spaced half an hour, one day or
+/// three days apart.
 #[test]
 fn the_same_outage_is_found_each_time() {
     const BEFORE: u64 = 2000;
@@ -129,7 +130,7 @@ fn what_lasts_is_the_new_normal_and_what_comes_every_day_is_no_surprise() {
     let from = 3000;
     let found = found("outlier", disturbed(CleanSeries::Noisy, 13, from, u64::MAX, 200.0));
     assert_eq!(found, (3000..3300).collect::<Vec<_>>());
-    // A batch at noon: found on the first days, before it is known that it comes every day.
+    // A daily batch job at noon may be reported only on the first day, before the pattern is known.
     let batch = |sample: Sample| {
         let is_noon = sample.at.as_millis() / 3_600_000 % 24 == 12;
         if is_noon { Sample { value: sample.value.plus(number(300.0)), ..sample } } else { sample }
@@ -147,14 +148,15 @@ fn an_outlier_that_wavers_around_the_bound_is_one_finding() {
         _ => [101.0, 100.0, 99.0],
     };
     let samples = (0..1020).map(|index| at(index, value(index)[(index % 3) as usize]));
-    // All within a day, so that no time of day is known. So the first value waits for the second (OUTLIER-8).
+    // All samples have the same timestamp, so there is no time-of-day history, and the first outlier needs a
+    // second one (OUTLIER-8).
     let samples = samples.map(|sample| Sample { at: UnixMillis::new(0), ..sample });
     assert_eq!(found("outlier", samples), (1001..1020).collect::<Vec<_>>());
 }
 
 #[test]
 fn a_brief_outlier_is_found_with_its_second_value_unless_it_is_far_away() {
-    // The usual distance is 1, so the bound is 2.
+    // The usual distance is 1, so the threshold is 2.
     let table: [(&str, u64, &[f64], &[usize]); 8] = [
         ("one value", 10, &[105.0], &[]),
         ("one value that is far away", 10, &[107.0], &[1000]),
@@ -229,7 +231,7 @@ fn a_level_that_moves_is_found_with_the_time_when_it_did_and_a_spike_is_not() {
             .find_map(|(index, verdict)| verdict.finding.map(|finding| (index, finding)))
             .expect("the shift is found");
         assert!((5000..5100).contains(&index), "{kind:?} at {index}");
-        // Noise may have begun the sum a little earlier.
+        // Noise may have started the cumulative sum slightly earlier.
         assert!((4990..=5000).any(|index| finding.since == at(index, 0.0).at), "{kind:?} {finding:?}");
         let Seen::Shift { from, to } = finding.seen else { panic!("{finding:?}") };
         assert!((to - from - by).abs() < 30.0, "{kind:?} {from} {to}");
@@ -237,10 +239,11 @@ fn a_level_that_moves_is_found_with_the_time_when_it_did_and_a_spike_is_not() {
     assert_eq!(found("level-shift", disturbed(CleanSeries::Noisy, 6, 5000, 5010, 500.0)), [0_usize; 0]);
 }
 
-/// Until which minute, and the share of errors until then.
+/// A piecewise constant error ratio: the end minute and the ratio of each phase.
 type Steps = &'static [(u64, f64)];
 
-/// One sample a minute; the factor and the hours of what is found at the end.
+/// Feeds one sample per minute. Returns the factor and the long window, in hours, of the finding for the last
+/// sample.
 fn burn(steps: Steps) -> Option<(f64, f64)> {
     let mut detector = BurnRate::new(number(0.999)).expect("it is a share");
     let (mut minute, mut last) = (0, Verdict::QUIET);
@@ -269,15 +272,15 @@ fn a_budget_burns_by_the_pair_of_windows_that_both_show_it() {
     const DAY: u64 = 24 * 60;
     let table: [(Steps, Option<(f64, f64)>); 7] = [
         (&[(DAY, 0.0)], None),
-        // Twenty times the budget for an hour and a quarter.
+        // Twenty times the budget for 75 minutes.
         (&[(DAY, 0.0), (DAY + 75, 0.020)], Some((14.4, 1.0))),
-        // The same, and then ten quiet minutes: the short window has seen nothing since.
+        // The same burst followed by ten minutes without errors, which clears the short window.
         (&[(DAY, 0.0), (DAY + 75, 0.020), (DAY + 85, 0.0)], None),
-        // A spike of five minutes fills the short window only.
+        // A five-minute spike affects only the short window.
         (&[(DAY, 0.0), (DAY + 5, 0.020)], None),
-        // Eight times for seven hours.
+        // Eight times the budget for seven hours.
         (&[(DAY, 0.0), (DAY + 420, 0.008)], Some((6.0, 6.0))),
-        // One and a half times: only the three days show it, and only once they have been seen.
+        // 1.5 times the budget: only the three-day window detects this, and only once it is full.
         (&[(2 * DAY, 0.0015)], None),
         (&[(4 * DAY, 0.0015)], Some((1.0, 72.0))),
     ];
@@ -291,7 +294,7 @@ fn a_budget_burns_by_the_pair_of_windows_that_both_show_it() {
 
 #[test]
 fn a_filling_disk_is_found_four_hours_before_it_is_full() {
-    // 0.1 a sample of five minutes: 1.2 an hour, full at sample 1000.
+    // The value rises by 0.1 every five minutes, or 1.2 per hour, and reaches the limit at sample 1000.
     let mut limit = Limit::new(number(100.0), SOON);
     let fill = |n: u64| at(n, 0.1 * f64::from(u32::try_from(n).expect("small")));
     let first = (0..1000).find_map(|n| limit.look(fill(n)).finding.map(|finding| (n, finding)));
@@ -316,7 +319,8 @@ fn a_queue_is_stalled_when_work_waits_and_nothing_is_completed() {
         assert_eq!(stall.look(minute(n, done), Backlog::Waiting).finding, None);
     }
     let idle = stall.clone();
-    // The last completion was at minute 98, the usual span is two minutes: six of silence are a finding.
+    // The last completion was at minute 98 and the usual interval is two minutes, so six minutes without one
+    // are a finding.
     let finds = |stall: &mut Stall, backlog| -> Vec<u64> {
         let found = |n: &u64| stall.look(minute(*n, 49), backlog).finding.is_some();
         (100..110).filter(found).collect()
@@ -330,7 +334,7 @@ fn no_state_exceeds_its_bound_and_every_score_is_a_share() {
     for (name, mut detector) in detectors() {
         let hard =
             Clean::new(CleanSeries::Noisy, 9).take(3000).zip(0..).map(|(sample, index): (Sample, i64)| {
-                // Values that leap over many orders of size, to the ends of what a quantity may hold.
+                // Values that jump across many orders of magnitude, up to the limits of a quantity.
                 let factor = 10_i64.pow(u32::try_from(index % 18).expect("small"));
                 Sample { value: sample.value.times(if index % 2 == 0 { factor } else { -factor }), ..sample }
             });
@@ -358,7 +362,7 @@ fn a_state_that_is_stored_goes_on_as_if_it_had_not_been() {
     }
 }
 
-/// All verdicts' and the last state's bytes over every kind of series.
+/// Returns a digest of all scores and of the final state, over every kind of series.
 fn digest(before: &Detector) -> Digest {
     let mut hasher = Hasher::default();
     for kind in CleanSeries::ALL {
@@ -377,7 +381,7 @@ fn every_machine_gives_the_same_bytes() {
     assert_eq!(detectors().map(digest), GOLDEN);
 }
 
-/// The digests' first characters: they change when a detector's rules or its state's form do.
+/// The expected digest prefixes. They change when a detector's logic or its state encoding changes.
 const GOLDEN: [&str; 9] = [
     "novelty c7873d94e879601783d6039",
     "holt 0b90572a0f9d6e2c7b5f7fd",

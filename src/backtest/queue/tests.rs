@@ -1,4 +1,4 @@
-//! The queue by hand-counted cases, and what must hold of it whatever is ordered when.
+//! Tests of the built-in queue: worked examples, and invariants that hold for any sequence of scaling orders.
 
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ fn queue(jobs: &[(u64, u64)], workers: u32) -> Queue {
 
 #[test]
 fn jobs_are_taken_up_in_order_and_waits_past_the_bound_are_violations() {
-    // One worker: the second job waits 40 s, of which the last ten are too much, in the minute of their own.
+    // With one worker, the second job waits 40 s. The last 10 s exceed the bound and all fall in the second
+    // minute.
     let mut queue = queue(&[(0, 70_000), (30_000, 1_000)], 1);
     queue.advance(59_999);
     assert_eq!((queue.running(), queue.depth(), queue.account().violation_minutes), (1, 1, 0));
@@ -59,8 +60,8 @@ fn starting_workers_go_first_then_idle_ones_and_busy_ones_after_their_jobs() {
 }
 
 proptest! {
-    /// Whatever is ordered when: jobs are neither lost nor done twice, work is done in full, and nobody is paid or works
-    /// who is not there.
+    /// For any sequence of orders, no job is lost or run twice, all work is completed, and only existing
+    /// workers are ready or busy.
     #[test]
     fn every_job_is_waiting_worked_on_or_done(
         arrivals in proptest::collection::vec((0_u64..5_000, 1_u64..40_000), 1..60),

@@ -1,4 +1,4 @@
-//! Tests of readings that are only bounds or buckets (rules 3).
+//! Tests for readings that are only a lower bound or a histogram bucket (rules 3).
 
 use super::{Condition, Interval, Quantity, Reading, Side, Symptom, confirmed, exactly, findings, threshold};
 use quorate_documents::policy::Detection;

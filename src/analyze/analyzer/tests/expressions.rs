@@ -1,10 +1,12 @@
-//! The rules ANA-X1 to ANA-X6: what an expression over three series and another policy's finding gives in each window.
+//! Tests for rules ANA-X1 to ANA-X6: the findings of an expression over three series and another policy's
+//! finding.
 
 use super::*;
 use quorate_documents::policy::expression::{Comparison, Expression, Step};
 use quorate_knowledge::windows::merge::ByReport;
 
-/// `backlog > 20 && done / started < 1 && !found('p1')` for 20 s, and p1, which finds silence and stands behind it.
+/// Returns a genesis with two policies. p0 is `backlog > 20 && done / started < 1 && !found('p1')` with a
+/// hold time of 20 s, and p1 is an absence policy that is listed after it.
 fn starved() -> Genesis {
     let more = |number, comparison| [Step::Number(Quantity::from_i64(number)), Step::Compare(comparison)];
     let steps = [
@@ -71,7 +73,8 @@ fn an_expression_is_found_when_it_has_held_for_its_time_at_every_point() {
     }
 }
 
-/// The backlog is measured every third window, and one of its readings is odd; the others are measured in each.
+/// The backlog is measured every third window, and one of its readings is a spike. The other series are
+/// measured in every window.
 #[test]
 fn what_began_a_symptom_must_be_measured_again() {
     for (odd, expected) in [(true, None), (false, Some(Symptom::Expression))] {
@@ -87,7 +90,8 @@ fn what_began_a_symptom_must_be_measured_again() {
     }
 }
 
-/// Each series alone lies between honest values, and the liar's report is the only one in which all of them are high.
+/// Each series lies between honest values, but without the faulty replica's report too few reports have both
+/// series high.
 #[test]
 fn what_one_wrong_report_brings_together_is_disputed() {
     let steps = [
@@ -114,7 +118,7 @@ fn what_one_wrong_report_brings_together_is_disputed() {
         let found = Analyzer::new(&genesis).advance(&window, agreed(100));
         assert_eq!(found.iter().map(|finding| finding.symptom).collect::<Vec<_>>(), [expected], "{liar:?}");
     }
-    // A value that is held is the same in every report.
+    // A held value is the same in every report.
     let said = vec![(vec![Some(Quantity::from_i64(10)), None], 2), (report([10, 10]), 1)];
     let by_report = BTreeMap::from([(0, ByReport { reports: said, one_honest: 2 })]);
     let held = Reading::Held { value: interval(10, 10, 10), since: agreed(99) };
@@ -137,7 +141,7 @@ fn that_nothing_was_found_says_nothing_where_the_other_expression_is_unknown() {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         Box::new(Expression::new(names, steps.to_vec()).expect("it is one"))
     };
-    // `done / started < 1`, and that it is not so.
+    // p0 is `done / started < 1`, and p1 is its negation.
     let half = [
         Step::Input(0),
         Step::Input(1),

@@ -1,4 +1,4 @@
-//! The rules ANA-F1 and ANA-F2: which silence makes a policy blind.
+//! Tests for rules ANA-F1 and ANA-F2: which missing series make a policy blind.
 
 use super::*;
 use quorate_documents::{
@@ -7,7 +7,7 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// A policy that falls back when it has been blind for 20 s.
+/// Returns a genesis with one policy that falls back after it has been blind for 20 s.
 fn falling_back(condition: Condition, statistic: Statistic) -> Genesis {
     let mut genesis = genesis(&[condition]);
     let fallback = Some(Fallback { change: Change::Pause, after: Millis::from_secs(20) });

@@ -1,7 +1,9 @@
-//! Detector accuracy on labelled series of generated and real services: the figures of docs/detectors.md.
+//! Measures detector accuracy on labelled series from generated and real services. These are the figures in
+//! docs/detectors.md.
 //!
-//! An event is a run of labels with gaps of at most three samples, and an alarm is the first of consecutive findings. An alarm belongs to
-//! an event if it is inside the event or within three samples of it.
+//! An event is a run of labelled samples with gaps of at most three samples. An alarm is the first finding in
+//! a run of consecutive findings. An alarm belongs to an event if it is inside the event or within three
+//! samples of it.
 
 use std::{env, fs, path::Path};
 
@@ -25,7 +27,7 @@ const HELD_OUT: [&str; 11] = [
 
 struct Labelled {
     samples: Vec<Sample>,
-    /// The first and the last sample of each event.
+    /// The indexes of the first and the last sample of each event.
     events: Vec<(usize, usize)>,
 }
 
@@ -51,8 +53,8 @@ fn read_series(path: &Path) -> Labelled {
     Labelled { samples, events }
 }
 
-/// Of the events after each series' first one: how many there are, and how many are found; then the alarms, and how many are false. What
-/// lies in the first samples, from which detectors learn, does not count.
+/// Returns `[events, detected events, alarms, false alarms]`. The event counts exclude the first event of
+/// each series. Events and alarms during the warm-up samples are ignored.
 fn figures(mut detector: impl FnMut() -> Detector, services: &[Labelled]) -> [usize; 4] {
     let [mut later, mut found, mut alarms, mut wrong] = [0; 4];
     for Labelled { samples, events } in services {
@@ -89,7 +91,8 @@ fn later_incidents_of_real_services_are_found_as_often_as_the_docs_say() {
     }
 }
 
-/// A service of each kind of clean series, with five incidents of ten samples: outages and surges in turn.
+/// Generates one service for each kind of anomaly-free series. Each has five incidents of ten samples,
+/// alternating between outages and surges.
 fn generated() -> Vec<Labelled> {
     let service = |(kind, seed)| {
         let mut samples: Vec<Sample> = Clean::new(kind, seed).take(5000).collect();
