@@ -1,6 +1,8 @@
-//! What a replica says of its peers once a window (rule COND-S1), and what conduct asks of its consensus.
+//! Signs a replica's per-window statement about its peers' conduct (rule COND-S1), and derives the consensus
+//! timer adjustments from the agreed conduct.
 //!
-//! It counts only endorsements itself. Invariant: totals never fall, also across a restart, because the newest are sealed.
+//! This module counts only endorsements; consensus supplies the other counts. Invariant: totals never
+//! decrease, even across a restart, because the newest totals are stored in a signing record.
 
 use crate::{Cycle, Output, Seal};
 use quorate_consensus::Caution;
@@ -10,18 +12,19 @@ use quorate_knowledge::{
 };
 use quorate_types::{ConductCounts, WindowIndex};
 
-/// What is added to consensus' counts.
+/// The conduct counts that the control cycle adds to those from consensus.
 #[derive(Debug, Default)]
 pub(crate) struct OwnCounts {
-    /// The totals that were signed last before this start, once they were looked up.
+    /// The last totals signed before this process started. `None` until they are first looked up.
     before_start: Option<ConductCounts>,
-    /// Of peers' endorsements, since the start.
+    /// The counts for peers' endorsements since this process started.
     pub(crate) endorsements: ConductCounts,
 }
 
 impl Cycle {
-    /// Signs and submits this replica's statement on a window, once. `observed` is what consensus has counted since the start. It comes
-    /// before the report, so that it is logged when the window closes.
+    /// Signs and submits this replica's conduct statement for a window, at most once. `observed` holds the
+    /// counts from consensus since the process started. Call it before reporting the window, so that the
+    /// statement is already logged when the window closes.
     pub fn testify(&mut self, window: WindowIndex, observed: &ConductCounts) {
         let newest = self.seals.newest_conduct();
         let has_peers = self.committee.size().replicas() > 1;
@@ -40,7 +43,7 @@ impl Cycle {
         self.outputs.push_back(Output::Submit(ControlCommand::Conduct(statement).encode()));
     }
 
-    /// How consensus is to wait for leaders, as the state is now.
+    /// Returns the leader timeout adjustments that consensus should apply in the current state.
     #[must_use]
     pub fn caution(&self) -> Caution {
         self.state.conduct().map_or_else(Caution::default, |conduct| Caution {

@@ -1,8 +1,10 @@
-//! How an epoch ended, as whoever was not there can verify it: the last height and its state, certified by the committee that
-//! leaves, and the root that follows, which stands in that state. Where the quorum was lost, the owners' word takes the certificate's place.
+//! Proof of how an epoch ended, which a party that did not take part in the epoch can verify.
 //!
-//! It asks nobody. Invariant: from a root that is trusted, an ending that verifies leads to the one root that took effect, though its
-//! owners may have signed others.
+//! The proof is the last height and its state, certified by the outgoing committee, plus the next root, which
+//! is stored in that state. If the quorum was lost, the owners' signatures replace the certificate.
+//!
+//! Verification needs no network access. Invariant: starting from a trusted root, a valid proof leads to the
+//! one root that took effect, even if the owners signed others too.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::sync::Arc;
@@ -20,49 +22,50 @@ use quorate_documents::{
 };
 use quorate_types::{Epoch, Height, InclusionProof, View, leaf_hash};
 
-/// An epoch's end.
+/// Proof of the end of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Ending {
-    /// A quorum has certified it.
+    /// A quorum certified the end of the epoch.
     Certified {
-        /// The last height and its state.
+        /// The checkpoint with the epoch's last height and its state.
         last: Box<StableCheckpoint>,
-        /// The root that follows, where it stands in that state.
+        /// The snapshot chunk that holds the next root, with its inclusion proof for that state.
         next: ProvenChunk,
     },
-    /// The quorum was lost, and this root says where the next epoch begins.
+    /// The quorum was lost, and a recovery root defines where the next epoch starts.
     Lost {
-        /// Its envelope.
+        /// The envelope of the recovery root.
         next: Vec<u8>,
     },
 }
 
-/// Why an epoch did not end so.
+/// The reason why a proof of an epoch's end was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndingError {
-    /// The epoch's committee has not certified it.
+    /// The epoch's committee did not certify the final checkpoint.
     #[error("the end of epoch {epoch} is not certified: {error}")]
     NotCertified {
-        /// Which epoch.
+        /// The epoch that the proof is for.
         epoch: Epoch,
-        /// Why not.
+        /// The reason why the certificate is invalid.
         error: CertificateError,
     },
-    /// What was certified is another state, or one in which the epoch goes on.
+    /// The proof is for a different state, or for a state in which the epoch continues.
     #[error("what was certified does not end the epoch")]
     NotAnEnd,
-    /// The state might be lost with those who leave (rule CONS-E2).
+    /// Too few signers remain in the next committee, so the state could be lost with the departing replicas
+    /// (rule CONS-E2).
     #[error("too few of those who certified the end of epoch {0} stay")]
     NoHeirs(Epoch),
-    /// The root does not follow.
+    /// The next root is not a valid successor of the current root.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The next epoch goes by rules that this program does not know.
+    /// The next epoch uses a rules version that this build does not support.
     #[error("epoch {epoch} goes by rules {rules}, which this program does not know: use a newer one")]
     NewerRules {
-        /// Which epoch.
+        /// The epoch that uses the unsupported rules.
         epoch: Epoch,
-        /// The rules' number.
+        /// The unsupported rules version.
         rules: u32,
     },
     /// A recovery root would undo blocks of an epoch that this replica has not closed.
@@ -74,7 +77,7 @@ pub enum EndingError {
     WouldRollBack {
         /// The epoch that the root would end.
         epoch: Epoch,
-        /// The root's height.
+        /// The height at which the recovery root ends the epoch.
         to: Height,
         /// This replica's committed height.
         committed: Height,
@@ -82,7 +85,7 @@ pub enum EndingError {
 }
 
 impl Cycle {
-    /// What consensus must know when this block has ended the epoch.
+    /// Returns the end-of-epoch information for consensus if `last` ended the epoch.
     #[must_use]
     pub fn end_with(&self, last: &CommittedBlock) -> Option<EpochEnd> {
         let heirs = Heirs::of(&self.committee, self.state.next_root()?.committee());
@@ -91,7 +94,8 @@ impl Cycle {
 }
 
 impl Ending {
-    /// The ending that a checkpoint's state tells of; `None` when the epoch goes on after it, or begins with it.
+    /// Extracts the proof from a checkpoint record. Returns `None` if the epoch continues after the
+    /// checkpoint or starts with it.
     #[must_use]
     pub fn of(base: &Base) -> Option<Self> {
         if base.checkpoint.checkpoint().view == View::ZERO {
@@ -104,28 +108,30 @@ impl Ending {
         Some(Self::Certified { last: Box::new(base.checkpoint.clone()), next })
     }
 
-    /// What the state at an epoch's end begins with: the envelope of the root that follows.
+    /// Encodes the first chunk of an epoch's final state, which holds the envelope of the next root.
     #[must_use]
     pub fn chunk(next: Vec<u8>) -> Vec<u8> {
         end_of(next)
     }
 
-    /// The root that this chunk tells of, as it was ordered; `None` for any other chunk.
+    /// Returns the envelope of the next root in this chunk, exactly as it was committed. Returns `None` for
+    /// any other chunk.
     #[must_use]
     pub fn next_in(mut chunk: &[u8]) -> Option<Vec<u8>> {
         take_next(&mut chunk).ok().flatten()
     }
 
-    /// The end of an epoch that has lost its quorum.
+    /// Creates the proof for an epoch that lost its quorum, from the recovery root.
     #[must_use]
     pub fn lost(next: &VerifiedRoot) -> Self {
         Self::Lost { next: next.envelope().to_json() }
     }
 
-    /// The root that follows this one, whose epoch begins where this one's ended.
+    /// Verifies this proof against `root` and returns the next root, whose epoch starts where the epoch of
+    /// `root` ended.
     ///
     /// # Errors
-    /// [`EndingError`] when the epoch of this root did not end so.
+    /// Returns [`EndingError`] if this is not a valid proof of the end of that epoch.
     pub fn verify(&self, root: &VerifiedRoot) -> Result<VerifiedRoot, EndingError> {
         let next = match self {
             Self::Certified { last, next } => certified(root, last, next)?,

@@ -1,6 +1,8 @@
-//! A replica's decisions about epochs: which ending it follows, what its role is, and when it may start or leave.
+//! A replica's decisions about epochs: which epoch transitions it accepts, what its role is, and when it may
+//! start or leave.
 //!
-//! The replica adds files and sockets, and the simulator adds its own. Invariant: verified endings lead from the first root to the newest.
+//! The replica and the simulator each add their own I/O. Invariant: a chain of verified end-of-epoch proofs
+//! leads from the first root to the newest.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,35 +14,35 @@ use quorate_documents::{
 };
 use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex, SecretKey};
 
-/// The roots that took effect, and how the epochs before the newest ended.
+/// The roots that took effect, and the proofs of how each earlier epoch ended.
 #[derive(Clone, Debug)]
 pub struct EpochChain {
     roots: Roots,
     endings: BTreeMap<Epoch, Vec<u8>>,
 }
 
-/// How far a replica has come in the newest epoch. The default is that of one that has taken no part in it.
+/// A replica's progress in the newest epoch. The default describes a replica that has not taken part in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EpochProgress {
-    /// Its newest committed height.
+    /// The replica's newest committed height.
     pub height: Height,
-    /// Whether it has closed the epoch (rule CONS-E4).
+    /// Whether the replica has closed the epoch (rule CONS-E4).
     pub is_closed: bool,
 }
 
-/// What a key's holder is in the newest epoch.
+/// The role of a replica key in the newest epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It has this place.
+    /// The key belongs to the committee member with this index.
     Member(ReplicaIndex),
-    /// It has left.
+    /// The key belonged to an earlier committee but not to the newest one.
     Former,
-    /// No root has named it.
+    /// No root lists the key.
     Outsider,
 }
 
 impl EpochChain {
-    /// Starts with the first root.
+    /// Creates a chain that contains only the first root.
     #[must_use]
     pub fn new(first: VerifiedRoot) -> Self {
         Self { roots: Roots::new(first), endings: BTreeMap::new() }
@@ -64,13 +66,14 @@ impl EpochChain {
         &self.endings
     }
 
-    /// Moves to the next epoch by an encoded [`Ending`] of the newest.
+    /// Advances to the next epoch, given the encoded [`Ending`] of the newest epoch.
     ///
-    /// A recovery root has only the owners' signatures, and stays valid when the quorum comes back and it is not needed. So it does not
-    /// undo what a replica has committed, unless that replica's operator has closed the epoch.
+    /// A recovery root carries only the owners' signatures, and stays valid even if the quorum returns and
+    /// makes it unnecessary. It is therefore not allowed to undo blocks that this replica has committed,
+    /// unless the replica's operator has closed the epoch.
     ///
     /// # Errors
-    /// [`EndingError`]; nothing changes then.
+    /// Returns [`EndingError`] if the proof is rejected. The chain is then unchanged.
     pub fn follow(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EndingError> {
         let ending: Ending = borsh::from_slice(bytes).map_err(|_| EndingError::NotAnEnd)?;
         let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest())?);
@@ -110,22 +113,26 @@ impl EpochChain {
         keys
     }
 
-    /// Returns how many members of the newest epoch must have entered it before a replica that has left may stop. Until then it may hold
-    /// the only certificate of the last epoch's end. Every quorum includes one of so many. A whole quorum might need a successor that
-    /// waits for the leaver's address.
+    /// Returns how many members must have entered the newest epoch before a departed replica may stop. Until
+    /// then, that replica may hold the only certificate of the previous epoch's end.
+    ///
+    /// Any set of this size intersects every quorum. Requiring a full quorum could deadlock, because a
+    /// successor may be waiting for the departing replica's address.
     #[must_use]
     pub fn members_needed_to_leave(&self) -> usize {
         let size = self.roots.newest().committee().size();
         size.replicas() - size.quorum() + 1
     }
 
-    /// Returns how many peers must have met a replica in the newest epoch to prove that its missing journal was lost.
+    /// Returns how many peers must have seen a replica in the newest epoch to prove that its missing journal
+    /// was lost.
     #[must_use]
     pub fn witnesses_of_a_lost_journal(&self) -> usize {
         self.roots.newest().committee().size().one_honest()
     }
 
-    /// Returns the configuration with which a key's holder takes part in an epoch, if it does.
+    /// Returns the control cycle configuration for `key` in `epoch`, or `None` if the key is not in that
+    /// epoch's committee.
     #[must_use]
     pub fn seat(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
         let root = self.roots.of(epoch)?;
@@ -135,7 +142,8 @@ impl EpochChain {
         let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
         let parameters =
             roots.fold(EpochParameters::default(), |newer, root| newer.or(root.root().parameters));
-        // The state with which a later epoch begins has the policies in force. Those of the founding need not fit its windows.
+        // A later epoch gets its policies from its initial state. The original policies may not be valid for
+        // its window length.
         let genesis =
             if epoch > Epoch::new(1) { genesis.clone().without_policies() } else { genesis.clone() };
         Some(CycleConfig {

@@ -1,6 +1,8 @@
-//! Decides how much of the loop works, for the status. The API puts the result into words, and the simulator checks it against the truth.
+//! Computes the health level of the control loop for the status. The API renders the result as text, and the
+//! simulator compares it with the ground truth.
 //!
-//! Nothing in the loop depends on it. Invariant: the level is [`Level::Full`] only if there is no [`Problem`].
+//! The control loop does not depend on this module. Invariant: the level is [`Level::Full`] only if there is
+//! no [`Problem`].
 
 use std::collections::BTreeMap;
 
@@ -9,16 +11,19 @@ use quorate_documents::{genesis::Parameters, policy::Mode};
 use quorate_knowledge::{fold::State, log::change::ClosedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
 
-/// How far windows may lag, in addition to the length of three of them, before nothing new counts as certified.
+/// The window lag that is allowed on top of three window lengths. Beyond that, the loop is considered to
+/// certify nothing new.
 const MAX_LAG: Millis = Millis::from_secs(30);
 
-/// For how many windows after a start telemetry is not judged. The sources that relays carry are not known earlier.
+/// The number of windows after startup during which telemetry is not assessed. The sources that relays
+/// forward are unknown until then.
 const SETTLING_WINDOWS: u64 = 4;
 
-/// How many targets are named for what they lack. One agent may serve thousands, and each has its own line in the status.
+/// The maximum number of targets whose problems are listed individually. One agent may serve thousands, and
+/// each listed target takes a line in the status.
 const MAX_NAMED_TARGETS: usize = 16;
 
-/// How much of the loop works.
+/// The health level of the control loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     /// There is no problem.
@@ -34,31 +39,32 @@ pub enum Level {
 /// A replica's observations, before any threshold is applied.
 #[derive(Clone, Debug, Default)]
 pub struct Facts<'a> {
-    /// For each reason why the replica is not ready: what it lacks, and whether that keeps it from certifying.
+    /// The reasons why the replica is not ready. Each entry has what is missing, and whether that prevents
+    /// certification.
     pub not_ready: Vec<(&'a str, bool)>,
     /// The agreed time.
     pub now: UnixMillis,
-    /// See [`Progress::lag`].
+    /// How far closed windows lag behind. See [`Progress::lag`].
     pub window_lag: Millis,
-    /// See [`Progress::without_series_since`].
+    /// The time since which all closed windows were empty. See [`Progress::without_series_since`].
     pub without_series_since: Option<UnixMillis>,
-    /// See [`Progress::is_settled`].
+    /// Whether the replica has run long enough to assess its telemetry. See [`Progress::is_settled`].
     pub is_settled: bool,
-    /// The peers to which it has no link.
+    /// The peers that the replica is not connected to.
     pub unreachable_peers: Vec<&'a str>,
-    /// The linked peers that do not vote.
+    /// The peers that are connected but do not vote.
     pub peers_not_voting: Vec<&'a str>,
     /// The targets with a silent agent or an overdue receipt.
     pub unserved_targets: Vec<UnservedTarget<'a>>,
-    /// The sources whose silence is unknown, each with the cause.
+    /// The sources for which a lack of samples may be caused by data loss, each with the cause.
     pub unknown_sources: Vec<(&'a SourceId, &'a str)>,
     /// The replicas that lack a source which the others receive.
     pub replicas_without_telemetry: Vec<&'a str>,
-    /// Whether too few replicas receive some source to read it.
+    /// Whether some source reaches too few replicas to produce a reading.
     pub has_unreadable_source: bool,
-    /// The name and `by` of each [`BlockedPolicy`](crate::hindered::BlockedPolicy).
+    /// The name and reason label (`by`) of each [`BlockedPolicy`](crate::hindered::BlockedPolicy).
     pub blocked_policies: Vec<(&'a str, &'a str)>,
-    /// The exports of the replica's own telemetry that fail.
+    /// The failing exports of the replica's own telemetry.
     pub failing_collectors: Vec<&'a str>,
 }
 
@@ -67,27 +73,27 @@ pub struct Facts<'a> {
 pub struct UnservedTarget<'a> {
     /// The target's name.
     pub target: &'a TargetId,
-    /// Whether no live agent serves it.
+    /// Whether the target has no live agent.
     pub is_agent_silent: bool,
-    /// What else keeps plans from changing it.
+    /// Any other fault that prevents plans from changing the target.
     pub fault: Option<TargetFault>,
     /// The plan whose receipt is overdue, and when it was issued.
     pub unapplied: Option<(CycleNumber, UnixMillis)>,
 }
 
-/// Why plans cannot change a target although it may have a live agent.
+/// The reason why plans cannot change a target, even if it has a live agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetFault {
-    /// Its agent cannot read it.
+    /// The agent cannot read the target's state.
     Unreadable,
-    /// Something else keeps resetting it.
+    /// Something outside quorate keeps resetting the target.
     Contested,
-    /// Its last plans were not applied, so it backs off.
+    /// The target is in backoff because its last plans were not applied.
     BackingOff,
 }
 
 impl TargetFault {
-    /// Returns the fault that explains most.
+    /// Returns the most significant of the faults that apply, if any.
     #[must_use]
     pub fn of(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
         let faults = [
@@ -99,7 +105,8 @@ impl TargetFault {
     }
 }
 
-/// Returns whether it is a problem if the target at this place has never had an agent. It is none if the target is stopped or in shadow.
+/// Returns whether the target at index `place` needs an agent, so that never having had one is a problem. A
+/// target that is stopped or in shadow mode needs none.
 #[must_use]
 pub fn needs_agent(state: &State, place: usize) -> bool {
     state.operations().target(place).is_some_and(|permit| !permit.is_stopped())
@@ -109,33 +116,33 @@ pub fn needs_agent(state: &State, place: usize) -> bool {
 /// A reason why the level is not [`Level::Full`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Problem<'a> {
-    /// The replica is not ready, because it lacks this.
+    /// The replica is not ready. Carries what is missing.
     NotReady(&'a str),
-    /// The newest window is this old.
+    /// Closed windows lag too far behind. Carries the age of the newest one.
     StaleWindows(Millis),
     /// No window has had series since this time.
     NoSeries(UnixMillis),
     /// This peer is unreachable.
     UnreachablePeer(&'a str),
-    /// This peer is linked, and does not vote.
+    /// This peer is connected but does not vote.
     PeerNotVoting(&'a str),
     /// This target's agent is silent.
     SilentAgent(&'a TargetId),
-    /// This target has no receipt for the plan with this number and time of issue.
+    /// This target has no receipt for a plan. Carries the plan's sequence number and issue time.
     MissingReceipt(&'a TargetId, CycleNumber, UnixMillis),
     /// Plans cannot change this target.
     FaultyTarget(&'a TargetId, TargetFault),
-    /// So many further targets have one of the last three problems.
+    /// The number of additional targets that have a silent agent, a missing receipt or a fault.
     MoreTargets(usize),
     /// These templates have halted.
     HaltedPolicies(Vec<&'a str>),
-    /// For this cause, samples of these sources may be missing.
+    /// Samples from these sources may be missing. The first field is the cause.
     UnknownSources(&'a str, Vec<&'a SourceId>),
     /// This replica lacks a source that the others receive.
     ReplicaWithoutTelemetry(&'a str),
-    /// These policies could not see their symptoms.
+    /// These policies cannot detect their symptoms with the data that arrives.
     BlindPolicies(Vec<&'a str>),
-    /// The collector of this export fails.
+    /// This export of the replica's own telemetry to a collector is failing.
     FailingCollector(&'a str),
 }
 
@@ -144,7 +151,7 @@ impl<'a> Facts<'a> {
     #[must_use]
     pub fn assess(&self, parameters: &Parameters) -> (Level, Vec<Problem<'a>>) {
         let is_stale = self.window_lag > parameters.window.times(3).plus(MAX_LAG);
-        // Exporters may post as rarely as values are held.
+        // Exporters may send as rarely as once per `longest_hold`, so a shorter gap is normal.
         let blind_since =
             self.without_series_since.filter(|since| self.now.since(*since) >= parameters.longest_hold);
         let mut problems: Vec<_> = self.not_ready.iter().map(|(lacks, _)| Problem::NotReady(lacks)).collect();
@@ -182,7 +189,7 @@ impl<'a> Facts<'a> {
         (level, problems)
     }
 
-    /// Lists what keeps the loop from seeing symptoms.
+    /// Lists the telemetry problems that prevent the control loop from detecting symptoms.
     fn telemetry_problems(&self) -> impl Iterator<Item = Problem<'a>> {
         let mut by_cause: BTreeMap<&str, Vec<&SourceId>> = BTreeMap::new();
         for (source, cause) in &self.unknown_sources {
@@ -196,18 +203,18 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// How agreed time and windows have advanced since a replica, or its epoch, started.
+/// The progress of agreed time and windows since the replica or its epoch started.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Zero until there is an agreed time.
+    /// The first agreed time that was recorded, or zero if there is none yet.
     began: UnixMillis,
-    /// How far the newest closed window's end lay behind agreed time when it closed.
+    /// The delay, in agreed time, between the end of the newest closed window and the moment it closed.
     closing_lag: Millis,
     without_series_since: Option<UnixMillis>,
 }
 
 impl Progress {
-    /// Records the agreed time, which is zero while there is none.
+    /// Records the agreed time. `agreed` is zero if there is no agreed time yet.
     pub fn record_time(&mut self, agreed: UnixMillis) {
         if self.began == UnixMillis::ZERO {
             self.began = agreed;
@@ -228,13 +235,14 @@ impl Progress {
         self.began
     }
 
-    /// Returns whether the replica has run long enough to judge its telemetry.
+    /// Returns whether the replica has run long enough to assess its telemetry.
     #[must_use]
     pub fn is_settled(&self, agreed: UnixMillis, parameters: &Parameters) -> bool {
         self.began > UnixMillis::ZERO && agreed >= self.began.plus(parameters.window.times(SETTLING_WINDOWS))
     }
 
-    /// Returns how far windows are behind. It needs the replica's own clock, because agreed time stops without a quorum.
+    /// Returns how far closed windows lag behind. `now` must come from the replica's own clock, because
+    /// agreed time stops without a quorum.
     #[must_use]
     pub fn lag(&self, newest: Option<WindowIndex>, now: UnixMillis, parameters: &Parameters) -> Millis {
         let Some(newest) = newest else { return self.closing_lag };
@@ -242,7 +250,7 @@ impl Progress {
         if overdue > self.closing_lag.plus(parameters.window) { overdue } else { self.closing_lag }
     }
 
-    /// Returns the time since when every closed window was empty.
+    /// Returns the time since which every closed window has been empty.
     #[must_use]
     pub const fn without_series_since(&self) -> Option<UnixMillis> {
         self.without_series_since

@@ -1,6 +1,7 @@
-//! Lists the policies that do nothing as things are, from the agreed readings and from what arrived at this replica.
+//! Lists the policies that currently cannot act, based on the agreed readings and on the telemetry that this
+//! replica received.
 //!
-//! It serves the status. Nothing in the loop depends on it.
+//! Only the status uses this module. The control loop does not depend on it.
 
 use crate::{Cycle, Undecided, Visibility};
 use quorate_documents::{
@@ -24,18 +25,18 @@ pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
 /// The value of `by` for a template that has halted.
 pub const HALTED: &str = "halted";
 
-/// A policy that does nothing as things are.
+/// A policy that currently cannot detect its symptom or act on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockedPolicy {
     /// The policy's name.
     pub policy: String,
-    /// The reason, as a label.
+    /// The machine-readable reason, used as a metric label.
     pub by: &'static str,
-    /// The reason, for people.
+    /// The human-readable description of the reason.
     pub detail: String,
 }
 
-/// Returns whether a policy that is blocked for this reason could not see its symptom now.
+/// Returns whether the reason label `by` means that the policy currently cannot detect its symptom.
 #[must_use]
 pub fn is_blind(by: &str) -> bool {
     [UNUSABLE, UNDECIDED].contains(&by)
@@ -67,8 +68,8 @@ pub fn all(
         .collect()
 }
 
-/// Lists the policies that saw nothing in a control cycle. A template is listed only if none of its instances saw anything: most DAGs
-/// have never failed, and that is no reason for an alert.
+/// Lists the policies that had no data to evaluate in a control cycle. A template is listed only if none of
+/// its instances had data. For example, most DAGs have never failed, and that should not raise an alert.
 pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> {
     fn declared(line: &PolicyReport) -> &str {
         split_instance_name(&line.policy).map_or(line.policy.as_str(), |(template, _)| template)
@@ -82,7 +83,7 @@ pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = BlockedPolicy> 
     })
 }
 
-/// Lists the policies whose plans failed so often that they are not tried again.
+/// Lists the policies that are suspended because too many of their plans in a row made things worse.
 pub fn failing(state: &State) -> impl Iterator<Item = BlockedPolicy> {
     let targets = (0..state.genesis().targets.len()).filter_map(|place| state.target(place));
     let records = targets.flat_map(|target| &target.records);
@@ -95,7 +96,8 @@ pub fn failing(state: &State) -> impl Iterator<Item = BlockedPolicy> {
     })
 }
 
-/// Replaces "never seen" with what did arrive. `readings` are those of the newest closed window.
+/// Replaces the generic "never seen" detail with a description of what did arrive. `readings` are those of
+/// the newest closed window.
 fn explain_unseen(
     mut status: BlockedPolicy,
     genesis: &Genesis,
@@ -131,7 +133,8 @@ fn explain_unseen(
     status
 }
 
-/// Lists the policies that cannot decide now, and those whose thresholds a histogram's buckets cannot decide.
+/// Lists the policies whose current reading is inconclusive, and those whose threshold cannot be evaluated
+/// with the histogram's bucket boundaries.
 fn undecided(genesis: &Genesis, visibility: &Visibility, catalog: &Catalog) -> Vec<BlockedPolicy> {
     let status = |policy: &str, by, detail| BlockedPolicy { policy: policy.to_owned(), by, detail };
     let now = visibility.undecided().map(|(policy, why)| {

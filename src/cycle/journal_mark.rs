@@ -1,24 +1,26 @@
-//! Decides whether a journal is an older copy, from what the replica's database recorded of it.
+//! Detects whether a journal is a stale copy, by comparing it with the position recorded in the replica's
+//! database.
 
 use quorate_consensus::Slot;
 use quorate_types::{Epoch, Height};
 
-/// How far a journal has come.
+/// The position that a journal has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalMark {
-    /// Its epoch.
+    /// The epoch that the journal belongs to.
     pub epoch: Epoch,
-    /// The newest slot in which it holds a signature. A record that lacks the slot's height has zero there, which proves nothing.
+    /// The newest slot for which the journal holds a signature. The height is zero if the record does not
+    /// include it, and a zero height proves nothing.
     pub signed: Slot,
-    /// The height of its newest committed block.
+    /// The height of the journal's newest committed block.
     pub height: Height,
 }
 
 impl JournalMark {
-    /// Returns whether `recorded` proves that there was a journal with more signatures.
+    /// Returns whether `recorded` proves that a journal with more signatures than this one existed.
     ///
-    /// Committed heights prove nothing, because a crash may cost the newest blocks but never a signature. The exception is a journal
-    /// with nothing in it: the oldest databases recorded no signatures.
+    /// Committed heights prove nothing, because a crash can lose the newest blocks but never a signature. The
+    /// exception is a completely empty journal, because the oldest databases did not record signatures.
     #[must_use]
     pub fn is_older_than(self, recorded: Self) -> bool {
         let is_empty = self.signed == Slot::default() && self.height == Height::ZERO;
@@ -34,7 +36,8 @@ mod tests {
 
     #[test]
     fn a_journal_is_older_when_a_signature_is_missing_or_it_is_empty() {
-        // The journal's and the database's epoch, signed view, signed height and committed height.
+        // Each array is [epoch, signed view, signed height, committed height]. The journal's comes first,
+        // then the database's.
         let rows = [
             ([2, 0, 0, 0], [2, 0, 0, 0], false, "both are new"),
             ([2, 0, 0, 0], [2, 0, 0, 5], true, "there were blocks, and the journal is as new"),

@@ -1,9 +1,11 @@
-//! The control cycle of one replica: the pure stages put together, in the order of the design.
+//! The control cycle of one replica, which connects the pure stages of the design in order.
 //!
-//! Committed commands are folded into the state; a window that becomes final is analyzed; a plan is derived;
-//! what this replica derived it endorses; a quorum of equal endorsements is a certificate, which is submitted
-//! to be ordered. It is sans-IO like consensus: methods take inputs and the time, [`Cycle::poll_output`] gives what to
-//! do, in order. It holds no protocol of its own and reads no clock.
+//! The cycle folds committed commands into the replicated state, analyzes each window that becomes final, and
+//! derives plans. It endorses (signs) what this replica derived. A quorum of matching endorsements forms a
+//! certificate, which the cycle submits to consensus.
+//!
+//! Like consensus, it is sans-IO: methods take inputs and the current time, and [`Cycle::poll_output`]
+//! returns the resulting actions in order. It implements no protocol itself and reads no clock.
 //!
 //! Invariants: an [`Output::Seal`] is durable before any later output leaves the replica, and no output
 //! carries a plan's bytes to a peer before a quorum has endorsed them.
@@ -69,121 +71,124 @@ use seals::{Known, Seals};
 use submissions::Submission;
 pub use visibility::{Undecided, Visibility};
 
-/// What a replica needs to take part in the control cycle.
+/// The configuration that a replica needs to run the control cycle.
 #[derive(Clone, Debug)]
 pub struct CycleConfig {
-    /// What the cluster starts from, with the rules of the epoch.
+    /// The cluster's initial configuration, with the rules version of this epoch.
     pub genesis: Genesis,
     /// The committee of the epoch.
     pub committee: Arc<Committee>,
     /// The operators of the epoch.
     pub operators: Operators,
-    /// The roots of earlier epochs, the newest last.
+    /// The roots of earlier epochs, oldest first.
     pub former: Vec<Arc<VerifiedRoot>>,
-    /// This replica's place.
+    /// This replica's index in the committee.
     pub me: ReplicaIndex,
-    /// This replica's key.
+    /// This replica's signing key.
     pub key: SecretKey,
 }
 
-/// What the driver must do, in order.
+/// An action or event for the driver of a [`Cycle`]. The driver must handle outputs in order.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Write this to the journal. It must be durable before any later output leaves the replica.
+    /// Write this signing record to the journal. It must be durable before any later output leaves the
+    /// replica.
     Seal(Seal),
     /// Send this endorsement to every other replica.
     Endorse(Endorsement),
-    /// Have this command ordered.
+    /// Submit this command to consensus.
     Submit(EncodedCommand),
-    /// A committed block was folded.
+    /// A committed block was applied to the replicated state.
     Folded(Folded),
-    /// A control cycle ran: what it found and planned here.
+    /// A control cycle ran. Carries this replica's findings and plans.
     Decided(Decided),
-    /// A quorum certified a plan; it is not logged yet.
+    /// A quorum certified a plan. The plan is not logged yet.
     PlanCertified(Box<Certified<Plan>>),
-    /// A quorum certified what a policy in shadow advises. Nothing follows from it.
+    /// A quorum certified the advice of a policy in shadow mode. No action follows from it.
     AdviceCertified {
-        /// The policy.
+        /// The name of the policy.
         policy: String,
-        /// Its advice.
+        /// The certified advice.
         advice: Box<Certified<Advice>>,
     },
     /// A quorum certified a head.
     HeadCertified(Box<Certified<Head>>),
-    /// Operators should know.
+    /// An anomaly that should be reported to operators.
     Alarm(Alarm),
 }
 
-/// What a replica derives without endorsing it.
+/// The documents that a replica still derives but does not endorse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Withheld {
-    /// It endorses all that it derives.
+    /// The replica endorses everything that it derives.
     Nothing,
-    /// It endorses no plan and no advice: its knowledge base is too far behind, and the judgement is left to the others.
+    /// The replica endorses no plans or advice. Its knowledge base is too far behind, so it leaves the
+    /// decision to its peers.
     Plans,
-    /// It endorses nothing: it does not know what it signed before.
+    /// The replica endorses nothing, because it has no record of what it signed before.
     Everything,
 }
 
-/// A committed block and what it changed.
+/// A committed block and the changes that it made to the replicated state.
 #[derive(Clone, Debug)]
 pub struct Folded {
-    /// The block.
+    /// The committed block.
     pub block: Arc<Block>,
-    /// What its commands changed, in the order of the commands. The findings of a window come before its
+    /// The changes that the block's commands made, in command order. A window's findings come before its
     /// [`Change::WindowClosed`].
     pub changes: Vec<Change>,
-    /// The bundles of what was decided at it, see [`Decided::bundle`].
+    /// The evidence bundles of the control cycles that this block triggered. See [`Decided::bundle`].
     pub bundles: Vec<Arc<[u8]>>,
 }
 
-/// One control cycle as this replica ran it.
+/// The result of one control cycle on this replica.
 #[derive(Clone, Debug)]
 pub struct Decided {
-    /// Its number.
+    /// The cycle number.
     pub cycle: CycleNumber,
-    /// The window that it is about.
+    /// The window that the cycle analyzed.
     pub window: WindowIndex,
-    /// What analysis found.
+    /// The findings from analyzing the window.
     pub findings: Vec<Finding>,
-    /// What each policy did.
+    /// The decision of each policy.
     pub report: PlanningReport,
     /// The plans that were derived, with the digests of their bodies.
     pub plans: Vec<(Digest, Plan)>,
-    /// What they were derived from: the bytes of the [`EvidenceBundle`](quorate_plan::EvidenceBundle) that they name.
+    /// The encoded [`EvidenceBundle`](quorate_plan::EvidenceBundle) that the plans were derived from and
+    /// refer to.
     pub bundle: Option<Arc<[u8]>>,
 }
 
-/// Something that the loop survives and operators should know.
+/// An anomaly that does not stop the control loop but should be reported to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Alarm {
-    /// A replica endorses something else than this one derived.
+    /// A peer endorsed a different document from the one that this replica derived.
     Disagreement {
-        /// What it is about.
+        /// The subject of the endorsement.
         subject: Subject,
-        /// Who.
+        /// The peer that sent the endorsement.
         by: ReplicaIndex,
-        /// The digest that it names.
+        /// The digest that the peer endorsed.
         theirs: Digest,
-        /// The digest of what was derived here; `None` when nothing was.
+        /// The digest that this replica derived, or `None` if it derived nothing for the subject.
         ours: Option<Digest>,
     },
-    /// This replica endorsed another digest for the subject before: it signs nothing for it now.
+    /// This replica previously endorsed a different digest for the subject, so it does not sign the new one.
     OwnContradiction {
-        /// What it is about.
+        /// The subject of the earlier endorsement.
         subject: Subject,
-        /// What was endorsed.
+        /// The digest that this replica endorsed earlier.
         endorsed: Digest,
-        /// What was derived now.
+        /// The digest that this replica derived now.
         derived: Digest,
     },
 }
 
-/// One replica's control cycle.
+/// The state machine that runs one replica's control cycle.
 #[derive(Debug)]
 pub struct Cycle {
     committee: Arc<Committee>,
-    /// The root of the epoch before.
+    /// The root of the previous epoch.
     before: Option<Arc<VerifiedRoot>>,
     me: ReplicaIndex,
     key: SecretKey,
@@ -193,32 +198,32 @@ pub struct Cycle {
     seals: Seals,
     reports: HeardReports,
     counts: OwnCounts,
-    /// The evidence that this replica has submitted and that may still be logged.
+    /// Evidence that this replica has submitted and that can still be logged.
     accused: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<Slot, VerifiedEvidence>>,
     /// Certified plans that are not logged yet.
     submissions: BTreeMap<Subject, Submission>,
-    /// How many plans the newest control cycle derived.
+    /// The number of plans that the newest control cycle derived.
     planned: usize,
-    /// The control cycle of the plan that was certified last, and when that was.
+    /// The cycle number of the most recently certified plan, and the time of its certification.
     last_certified: (CycleNumber, UnixMillis),
-    /// The newest time that the driver told; it only spaces submissions.
+    /// The latest time passed in by the driver. Used only to stagger submissions.
     clock: UnixMillis,
-    /// The newest time that this replica has signed and submitted since its start.
+    /// The latest timestamp that this replica has signed and submitted since it started.
     told: UnixMillis,
-    /// What is derived but not endorsed.
+    /// The documents that this replica derives but does not endorse.
     withheld: Withheld,
     outputs: VecDeque<Output>,
 }
 
 impl Cycle {
-    /// A control cycle before the first command.
+    /// Creates a control cycle that has not applied any command yet.
     ///
     /// # Errors
-    /// [`GenesisError`] when the genesis contradicts itself.
+    /// Returns [`GenesisError`] if the genesis is inconsistent.
     pub fn new(config: CycleConfig) -> Result<Self, GenesisError> {
         let CycleConfig { genesis, committee, operators, former, me, key } = config;
         let committees = former.iter().map(|root| root.committee().clone()).collect();
-        // The genesis has the rules of this epoch, and the roots name it as it was founded.
+        // `genesis` carries this epoch's rules, but roots refer to the digest of the original genesis.
         let founding = former.first().map_or_else(|| genesis.digest(), |root| root.root().genesis);
         let mut collector = Collector::new(Arc::clone(&committee), me);
         collector.expect(genesis.policies.len());
@@ -244,20 +249,20 @@ impl Cycle {
         })
     }
 
-    /// Takes back from the journal what this replica signed before a restart. All seals come before the first
-    /// block: what was signed then must not be signed differently now.
+    /// Restores a signing record from the journal after a restart. Restore all records before committing the
+    /// first block, so that the replica never signs anything that conflicts with an earlier signature.
     pub fn restore(&mut self, seal: Seal) {
         self.seals.keep(seal);
     }
 
-    /// Everything that this replica signed and must know again after a restart: what [`Self::restore`] takes.
+    /// Returns all signing records that must survive a restart, in the form that [`Self::restore`] accepts.
     #[must_use]
     pub fn seals(&self) -> Vec<Seal> {
         self.seals.all()
     }
 
-    /// Folds a committed block; blocks come in the order of their heights, each once. Those above the epoch's last are void
-    /// (rule CONS-E2).
+    /// Applies a committed block to the replicated state. Blocks must be passed in height order, each exactly
+    /// once. Blocks after the epoch's last block are ignored (rule CONS-E2).
     pub fn commit(&mut self, block: &Arc<Block>) {
         if self.state.next_root().is_some() {
             return;
@@ -278,14 +283,15 @@ impl Cycle {
         if folded.changes.iter().any(|change| matches!(change, Change::PlanLogged(_))) {
             self.forget_logged();
         }
-        // What changed is told before what was decided on it.
+        // Emit the state changes before the decisions that are based on them.
         self.outputs.insert(before, Output::Folded(folded));
     }
 
-    /// Takes a peer's endorsement.
+    /// Handles an endorsement from a peer.
     ///
     /// # Errors
-    /// [`EndorsementError`] when it is not the peer's own, or about no target or shard; nothing changes then.
+    /// Returns [`EndorsementError`] if the endorsement is not the peer's own, or refers to an unknown target
+    /// or shard. The state is then unchanged.
     pub fn receive(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> Result<(), EndorsementError> {
         let Subject { kind, of, .. } = &endorsement.subject;
         let is_known = match kind {
@@ -309,8 +315,8 @@ impl Cycle {
         Ok(())
     }
 
-    /// Signs and submits this replica's report on a window, once; a window that was reported before is
-    /// not reported again, whatever the summary says.
+    /// Signs and submits this replica's report for a window. Does nothing if the window was already reported,
+    /// even if the summary differs.
     pub fn report(&mut self, window: WindowIndex, summary: WindowSummary, unseen: &Unseen, now: UnixMillis) {
         self.clock = self.clock.max(now);
         if self.seals.newest_report().is_some_and(|newest| window <= newest) {
@@ -329,7 +335,8 @@ impl Cycle {
         self.submit_report(header, summary.into());
     }
 
-    /// Reports again, in this epoch's name, what this replica reported last in the epoch before (rule FOLD-N2).
+    /// Signs this replica's last report from the previous epoch again for this epoch, and submits it (rule
+    /// FOLD-N2).
     pub fn report_again(&mut self, before: &Seal, now: UnixMillis) {
         let Seal::Report { window, head, body } = before else { return };
         if self.seals.newest_report().is_some() || self.state.newest_closed() >= Some(*window) {
@@ -351,8 +358,8 @@ impl Cycle {
         self.told = self.told.max(signed_at);
     }
 
-    /// Submits the newest sealed report again, with the bytes that were signed, and evidence that was seen in the log
-    /// and is not logged: a replica that starts again cannot know whether anybody received it.
+    /// Resubmits the newest signed report with its original bytes, and any evidence that was detected in the
+    /// log but is not logged yet. A restarted replica cannot determine whether a peer received them.
     pub fn resubmit(&mut self) {
         self.outputs.extend(self.seals.newest_report_command().map(Output::Submit));
         let evidence = self.accused.values().flat_map(BTreeMap::values);
@@ -361,7 +368,8 @@ impl Cycle {
         self.outputs.extend(commands.into_iter().map(Output::Submit));
     }
 
-    /// Does what is due by this replica's clock: ticks, and certificates whose turn it is.
+    /// Runs the work that is due on this replica's clock: submits a signed tick if one is needed, and the
+    /// certificates whose turn has come.
     pub fn tick(&mut self, now: UnixMillis) {
         if self.state.wants_tick(self.me, self.told, now) {
             self.told = now;
@@ -372,19 +380,20 @@ impl Cycle {
         self.pass(now);
     }
 
-    /// Does what is due without signing anything: for a replica whose clock is off, or whose journal was lost.
+    /// Runs the work that is due without signing anything. Use it when the replica's clock is skewed or its
+    /// journal was lost.
     pub fn pass(&mut self, now: UnixMillis) {
         self.clock = self.clock.max(now);
         self.submit_due();
     }
 
-    /// Stops endorsing, or goes on. What is not endorsed here is derived all the same, and the others'
-    /// endorsements of it are collected.
+    /// Sets which endorsements are withheld. The replica still derives those documents and collects its
+    /// peers' endorsements of them.
     pub const fn withhold(&mut self, withheld: Withheld) {
         self.withheld = withheld;
     }
 
-    /// Has evidence ordered, unless it proves nothing that is not known.
+    /// Submits evidence of misbehaviour to consensus, unless it proves nothing new.
     pub fn accuse(&mut self, evidence: Evidence) {
         let Ok(verified) = self.state.judge(evidence) else { return };
         let accused = self.accused.entry((verified.offender(), verified.kind())).or_default();
@@ -394,7 +403,7 @@ impl Cycle {
         }
     }
 
-    /// The command that has evidence ordered (rule FOLD-V5).
+    /// Builds the command that submits evidence to consensus (rule FOLD-V5).
     fn accusation(&self, verified: &VerifiedEvidence) -> EncodedCommand {
         let evidence = verified.evidence().clone();
         let place = false_signature(&evidence, &self.committee);
@@ -404,39 +413,41 @@ impl Cycle {
         }
     }
 
-    /// This replica's newest endorsements, for a peer that comes back.
+    /// Returns this replica's newest endorsements, to be resent to a peer that reconnects.
     #[must_use]
     pub fn endorsements(&self) -> Vec<Endorsement> {
         self.collector.own()
     }
 
-    /// The most endorsements that are kept of one peer's, see [`Collector::most_of_one_peer`].
+    /// Returns the largest number of endorsements stored for any one peer. See
+    /// [`Collector::most_of_one_peer`].
     #[must_use]
     pub fn kept_of_one_peer(&self) -> usize {
         self.collector.most_of_one_peer()
     }
 
-    /// The next thing to do, in order; `None` when all is done.
+    /// Returns the next output in order, or `None` if there is none.
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
-            // A window with thousands of plans must not keep its queue's memory.
+            // Release the queue's memory after a window with thousands of plans.
             self.outputs.shrink_to(64);
         }
         self.outputs.pop_front()
     }
 
-    /// The replicated state.
+    /// Returns the replicated state.
     #[must_use]
     pub const fn state(&self) -> &State {
         &self.state
     }
 
-    /// The policies whose detectors cannot find anything yet, each with the name of the reason and the reason itself.
+    /// Returns the policies whose detectors are not ready yet, each with a reason label and a description of
+    /// the reason.
     pub fn hindered(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
         self.analyzer.hindered().map(|(policy, why)| (policy, why.name(), why.to_string()))
     }
 
-    /// The newest window that this replica reported, also before a restart.
+    /// Returns the newest window that this replica has reported, including before a restart.
     #[must_use]
     pub const fn newest_report(&self) -> Option<WindowIndex> {
         self.seals.newest_report()
@@ -459,7 +470,8 @@ impl Cycle {
         }
     }
 
-    /// Analyzes every closed window and gap in order, and endorses heads; gives the findings of the newest.
+    /// Processes one state change: analyzes closed windows and gaps in order, and endorses heads. Returns the
+    /// findings of the newest window.
     fn consider(
         &mut self,
         change: &Change,
@@ -524,7 +536,7 @@ impl Cycle {
         }
     }
 
-    /// Derives the plans and the advice of the newest closed window, and endorses them.
+    /// Derives the plans and advice for the newest closed window, and endorses them.
     fn decide(&mut self, closed: &ClosedWindow, findings: Vec<Finding>, folded: &mut Folded) {
         let earlier = self.analyzer.remembered().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
@@ -618,7 +630,8 @@ impl Cycle {
                     SubjectKind::Plan => {
                         let mut envelope_json = envelope.to_json();
                         envelope_json.shrink_to_fit();
-                        // A peer that comes back may endorse again what was logged long ago.
+                        // A peer that reconnects may resend its endorsement of a plan that was logged long
+                        // ago.
                         if let Ok(certified) = assume_verified::<Plan>(envelope)
                             && !self.state.is_logged(&certified.document().target, certified.document().seq)
                         {
@@ -648,7 +661,8 @@ impl Cycle {
     }
 }
 
-/// Encodes what the monitor may have missed by the sources that the policies in force name, because all replicas know those.
+/// Encodes which samples the monitor may have missed. The encoding refers to the sources that the current
+/// policies name, because every replica has that list.
 fn missed(unseen: &Unseen, genesis: &Genesis) -> Missed {
     let Unseen { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
     let (rules, known) = (genesis.rules, genesis.named_sources());
@@ -663,7 +677,7 @@ fn missed(unseen: &Unseen, genesis: &Genesis) -> Missed {
         }
     };
     if rules.partial_values_are_bounds() {
-        // MERGE-14: the samples that did arrive count, however the others were lost.
+        // MERGE-14: the samples that did arrive count, regardless of how the others were lost.
         let unheard = if *anything {
             Unheard::Anybody
         } else {

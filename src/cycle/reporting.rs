@@ -1,11 +1,12 @@
-//! Which window a replica reports next, by its own clock, and how often it has to look.
+//! Schedules a replica's reports: which window is due next on the local clock, and how often to check.
 //!
-//! Invariant: windows are given in order, each once, none before its close + grace, none past its deadline.
+//! Invariant: windows are returned in order and at most once, never before their end plus the grace period,
+//! and never after their deadline.
 
 use quorate_documents::genesis::Parameters;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// How often in a window a replica looks at its clock, and the bounds of that.
+/// The number of clock checks per window. The two constants below bound the resulting interval.
 const BEATS_A_WINDOW: u64 = 20;
 const SHORTEST_BEAT_MS: u64 = 10;
 const LONGEST_BEAT_MS: u64 = 200;
@@ -18,35 +19,37 @@ pub struct Reporting {
 }
 
 impl Reporting {
-    /// A schedule that goes on after the newest reported window, but never begins before the present one.
+    /// Creates a schedule that starts after the newest reported window, but no earlier than the current
+    /// window.
     #[must_use]
     pub fn resume_after(newest: Option<WindowIndex>, parameters: Parameters, now: UnixMillis) -> Self {
         let present = WindowIndex::containing(now, parameters.window);
         Self { parameters, next: newest.map_or(present, |newest| newest.next().max(present)) }
     }
 
-    /// A schedule that goes on after this window, however long ago that was.
+    /// Creates a schedule that starts right after `window`, no matter how old that window is.
     #[must_use]
     pub const fn go_on_after(window: WindowIndex, parameters: Parameters) -> Self {
         Self { parameters, next: window.next() }
     }
 
-    /// Other times are in force, with windows of the same length.
+    /// Updates the timing parameters. The window length must stay the same.
     pub const fn retime(&mut self, parameters: Parameters) {
         self.parameters = parameters;
     }
 
-    /// How long the replica may wait between two looks at its clock.
+    /// Returns the maximum interval between two checks of the clock.
     #[must_use]
     pub fn beat(parameters: &Parameters) -> Millis {
         let beat_ms = parameters.window.as_millis() / BEATS_A_WINDOW;
         Millis::new(beat_ms.clamp(SHORTEST_BEAT_MS, LONGEST_BEAT_MS))
     }
 
-    /// The next window whose grace is over.
+    /// Returns the next window whose grace period has ended, and advances past it.
     pub fn due(&mut self, now: UnixMillis) -> Option<WindowIndex> {
         let Parameters { window, grace, deadline, .. } = self.parameters;
-        // A machine that slept has missed windows; nobody waits for their reports any more.
+        // Skip windows past their deadline, for example after the machine was suspended. Their reports are no
+        // longer needed.
         while now >= self.next.close(window).plus(deadline) {
             self.next = self.next.next();
         }
@@ -71,7 +74,7 @@ mod tests {
     fn windows_are_due_in_order_after_their_grace_and_not_past_their_deadline() {
         let at = |seconds| UnixMillis::ZERO.plus(Millis::from_secs(seconds));
         let mut reporting = Reporting::resume_after(None, PARAMETERS, at(105));
-        // Second, the window that is due then.
+        // Each step is the time in seconds and the window that is due at that time.
         let steps =
             [(111, None), (112, Some(10)), (112, None), (122, Some(11)), (300, Some(27)), (300, Some(28))];
         for (second, window) in steps {

@@ -1,8 +1,9 @@
-//! The reports that were ordered, by replica and window, so that a second, different one is seen.
+//! Tracks committed reports by replica and window, to detect a replica that signs two different reports for
+//! one window.
 //!
-//! It looks at signed headers only and decides nothing. Invariant: a header is kept only when the fold found its
-//! signature to verify, so nobody can put a false one before a replica's own; and none near the present goes for
-//! one that is further away.
+//! It inspects only signed headers and makes no decisions. Invariant: a header is stored only if the fold
+//! verified its signature, so a forged header cannot displace a replica's real one. A header for a window
+//! near the current one is never evicted in favour of a more distant one.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,12 @@ use quorate_documents::observation::SignedReport;
 use quorate_knowledge::log::{change::Change, command::ControlCommand, refusal::ReportRefusal};
 use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIndex};
 
-/// How many windows before the newest closed one are kept in any case: twice as many as can be open, so that a report
-/// which is ordered late still meets the first.
+/// The number of windows before the newest closed one that are always retained. This is twice the number that
+/// can be open, so a report that is committed late is still compared with the first one.
 const PAST_WINDOWS: u64 = 16;
 
-/// How many windows of each replica are kept: those, the newest closed one, and as many to come.
+/// The number of windows retained per replica: `PAST_WINDOWS`, the newest closed window, and as many future
+/// windows as past ones.
 const MAX_WINDOWS: usize = 33;
 
 #[derive(Debug, Default)]
@@ -23,8 +25,8 @@ pub(crate) struct HeardReports {
 }
 
 impl HeardReports {
-    /// Looks at an ordered command and what the fold made of it, `closed` being the newest closed window; gives the
-    /// evidence of a second report on a window.
+    /// Inspects a committed command and the changes that it caused. Returns evidence if it is a second,
+    /// conflicting report for a window. `closed` is the newest closed window.
     pub(crate) fn hear(
         &mut self,
         head: &[u8],

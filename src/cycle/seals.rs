@@ -1,6 +1,7 @@
-//! Seals: what this replica has signed outside consensus, so that it never signs anything else for it.
+//! Signing records: what this replica has signed outside consensus, stored so that it never signs a
+//! conflicting message.
 //!
-//! Invariant: for each window one report, for each subject one digest, across restarts.
+//! Invariant: the replica signs one report per window and one digest per subject, even across restarts.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -9,19 +10,21 @@ use quorate_consensus::certify::{Subject, SubjectKind};
 use quorate_knowledge::log::command::EncodedCommand;
 use quorate_types::{ConductCounts, Digest, WindowIndex};
 
-/// How many subjects are remembered of each target, shard and policy. A plan lapses within two or three cycles, and a head
-/// is superseded by the next one. What is older is never signed again, whatever it says.
+/// The number of subjects remembered per target, shard and policy. A plan lapses within two or three cycles,
+/// and each head supersedes the previous one. Older subjects are never signed again, regardless of their
+/// content.
 const MAX_SUBJECTS_PER_NAME: usize = 16;
 
-/// The name under which the highest number of all dropped names of a kind is kept. No target or policy has an empty name.
+/// The placeholder name that stores the highest number among all dropped names of one kind. No target or
+/// policy has an empty name.
 const DROPPED_NAMES: &str = "";
 
-/// One thing that was signed.
+/// A durable record of one message that this replica signed.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Seal {
-    /// A report: the exact bytes, so that only those are ever sent again.
+    /// A signed report. The exact bytes are stored so that only those are ever resent.
     Report {
-        /// On which window.
+        /// The window that the report covers.
         window: WindowIndex,
         /// The command's head, with the signature.
         head: Vec<u8>,
@@ -30,46 +33,48 @@ pub enum Seal {
     },
     /// An endorsement.
     Endorsed {
-        /// What it is about.
+        /// The subject of the endorsement.
         subject: Subject,
         /// SHA-256 of the document's body.
         digest: Digest,
     },
-    /// Everything of this kind and name up to this number may have been signed: none of it is signed again.
+    /// A high-water mark. Any subject of this kind and name up to this number may have been signed, so none
+    /// of them is signed again.
     Forgotten(Subject),
-    /// A statement of conduct.
+    /// A conduct statement.
     Conduct {
-        /// On which window.
+        /// The window that the statement covers.
         window: WindowIndex,
-        /// Its totals, below which no later one may be.
+        /// The statement's totals. Later statements must not report lower ones.
         totals: ConductCounts,
     },
 }
 
-/// What is known of a subject.
+/// Whether this replica has already signed a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// It was never signed.
+    /// The subject was never signed.
     New,
-    /// This digest was signed for it.
+    /// This digest was signed for the subject.
     Endorsed(Digest),
-    /// It is so old that what was signed for it is forgotten: nothing may be signed.
+    /// The subject is so old that its record was discarded, so nothing may be signed for it.
     Forgotten,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Seals {
-    /// By kind, and by the target's, the shard's or the policy's name. Names are the genesis'.
+    /// The endorsed digests, keyed by subject kind and by target, shard or policy name. The names come from
+    /// the genesis.
     endorsed: BTreeMap<(SubjectKind, String), Numbers>,
     newest_report: Option<(WindowIndex, EncodedCommand)>,
     newest_conduct: Option<(WindowIndex, ConductCounts)>,
 }
 
-/// What was signed for one target, shard or policy.
+/// The digests signed for one target, shard or policy, by subject number.
 #[derive(Debug, Default)]
 struct Numbers {
     endorsed: BTreeMap<u64, Digest>,
-    /// Up to this number everything may have been signed and forgotten.
+    /// The high-water mark of discarded records. Any number up to this one may have been signed.
     forgotten: Option<u64>,
 }
 
@@ -102,7 +107,7 @@ impl Seals {
             Seal::Report { window, head, body } => {
                 self.newest_report = Some((window, EncodedCommand { head, body }));
             }
-            // A base restates an older one, and may stand behind a newer one in the journal.
+            // A checkpoint record repeats an older statement, and may come after a newer one in the journal.
             Seal::Conduct { window, .. }
                 if self.newest_conduct().is_some_and(|(newest, _)| window < *newest) => {}
             Seal::Conduct { window, totals } => self.newest_conduct = Some((window, totals)),
@@ -128,8 +133,9 @@ impl Seals {
         }
     }
 
-    /// Drops the seals of removed targets and policies whose numbers are all below `below`. One high-water mark per kind replaces
-    /// them, so nothing up to their newest number is signed again, even if a name returns.
+    /// Drops the signing records of removed targets and policies whose numbers are all below `below`. One
+    /// high-water mark per kind replaces them, so nothing up to their newest number is signed again, even if
+    /// a name is reused.
     pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
         let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut Numbers| {
             name != DROPPED_NAMES && numbers.newest() < Some(below) && is_removed(*kind, name)
@@ -141,7 +147,7 @@ impl Seals {
         }
     }
 
-    /// Everything that must be known again after a restart, in an order in which it can be kept.
+    /// Returns all records that must survive a restart, in a valid order for restoring them.
     pub(crate) fn all(&self) -> Vec<Seal> {
         let endorsed = self.endorsed.iter().flat_map(|((kind, of), numbers)| {
             let subject = move |number| Subject { kind: *kind, number, of: of.clone() };
@@ -210,7 +216,7 @@ mod tests {
             let known = |of, number| seals.endorsed(&subject(of, number));
             let endorsed = |number: u64| Known::Endorsed(Digest::of(&number.to_le_bytes()));
             let newest = 10 * (most + 1);
-            // What is signed often forgets nothing of what is signed rarely.
+            // A name that is signed often does not evict the records of a name that is signed rarely.
             let cases = [
                 ("pool", 10, Known::Forgotten),
                 ("pool", 3, Known::Forgotten),

@@ -1,8 +1,11 @@
-//! A control cycle as bytes, and back: everything that equal logs make equal, and nothing of this replica's own.
+//! Serializes and restores a control cycle. A snapshot holds everything that the log determines, and nothing
+//! that is local to this replica.
 //!
-//! It is what a quorum signs by its digest at a checkpoint, and what a replica that is far behind goes on from. At an epoch's end
-//! the root that follows stands before all else, in a chunk of its own: so whoever knows the certificate can be shown it alone.
-//! Invariant: a cycle that was restored does with every later command what the one does that gave the bytes.
+//! A quorum signs the snapshot's digest at a checkpoint, and a replica that is far behind resumes from it. At
+//! the end of an epoch, the next root comes first, in a separate chunk, so that it can be proven against the
+//! certificate without the rest of the state.
+//!
+//! Invariant: a restored cycle handles every later command exactly like the cycle that produced the snapshot.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{io, sync::Arc};
@@ -14,23 +17,25 @@ use quorate_documents::root::VerifiedRoot;
 use quorate_knowledge::fold::{RestoreError, State};
 use quorate_types::Digest;
 
-/// How the state at an epoch's end begins. Any other begins with the small number of its form.
+/// The marker at the start of an epoch's final state. Any other state starts with its format version, which
+/// is a small number.
 const END: [u8; 12] = *b"quorate end\0";
 
-/// The first chunk of that state.
+/// The first chunk of an epoch's final state.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct End {
     mark: [u8; 12],
-    /// The envelope of the root that follows, as it was ordered.
+    /// The envelope of the next root, exactly as it was committed.
     next: Vec<u8>,
 }
 
-/// The chunk that the state at an epoch's end begins with.
+/// Encodes the first chunk of an epoch's final state.
 pub(crate) fn end_of(next: Vec<u8>) -> Vec<u8> {
     borsh::to_vec(&End { mark: END, next }).expect("writing to memory does not fail")
 }
 
-/// Takes the root that follows off the bytes of a state; `None` when the epoch went on.
+/// Consumes and returns the next root's envelope from the start of an encoded state. Returns `None` if the
+/// state does not end the epoch.
 pub(crate) fn take_next(bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, RestoreError> {
     if !bytes.starts_with(&END) {
         return Ok(None);
@@ -41,19 +46,19 @@ pub(crate) fn take_next(bytes: &mut &[u8]) -> Result<Option<Vec<u8>>, RestoreErr
 }
 
 impl Cycle {
-    /// The replicated state and the running state of analysis, as canonical bytes.
+    /// Returns the canonical encoding of the replicated state and the analyzer's state.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         [self.end(), self.state_bytes()].concat()
     }
 
-    /// The same in chunks, as checkpoints name it.
+    /// Returns the snapshot split into the chunks that checkpoints refer to.
     ///
     /// # Errors
-    /// [`SnapshotTooLarge`].
+    /// Returns [`SnapshotTooLarge`] if the state exceeds the maximum snapshot size.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory does not fail.
     pub fn snapshot_in_chunks(&self) -> Result<Snapshot, SnapshotTooLarge> {
         let end = self.end();
         let mut writer = ChunkWriter::default();
@@ -64,7 +69,8 @@ impl Cycle {
         Snapshot::of_chunks(writer.chunks)
     }
 
-    /// The root of the snapshot: what a checkpoint certifies of it, and equal where equal logs were folded.
+    /// Returns the snapshot's root digest, which is what a checkpoint certifies. Replicas that applied the
+    /// same log get the same digest.
     #[must_use]
     pub fn root(&self) -> Digest {
         let snapshot = self.snapshot_in_chunks();
@@ -75,16 +81,18 @@ impl Cycle {
         borsh::to_vec(&(&self.state, &self.analyzer)).expect("writing to memory does not fail")
     }
 
-    /// The first chunk of a state that ends an epoch; empty for any other.
+    /// Returns the end-of-epoch chunk if this state ends the epoch, and no bytes otherwise.
     fn end(&self) -> Vec<u8> {
         self.state.next_root().map_or_else(Vec::new, |next| end_of(next.envelope().to_json()))
     }
 
-    /// Goes on from another replica's [`Self::snapshot`], which a quorum has signed, as if this one had folded the
-    /// blocks up to there. What this replica itself signed stays known; what was derived meanwhile is not.
+    /// Installs another replica's [`Self::snapshot`], which a quorum has signed, as if this replica had
+    /// applied all blocks up to it. This replica's signing records are kept. Documents derived in the
+    /// meantime are not.
     ///
     /// # Errors
-    /// [`RestoreError`] when the bytes are not a snapshot of this cluster's state; nothing changes then.
+    /// Returns [`RestoreError`] if the bytes are not a snapshot of this cluster's state. The state is then
+    /// unchanged.
     pub fn install(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let mut rest = snapshot;
         let next = take_next(&mut rest)?;
@@ -112,7 +120,7 @@ impl Cycle {
         Ok(())
     }
 
-    /// The state at this epoch's end.
+    /// Restores the final state of this epoch.
     fn restored_end(&self, next: &[u8], state: &mut &[u8]) -> Result<State, RestoreError> {
         let next = VerifiedRoot::following(self.state.before(), next)
             .map_err(|error| RestoreError::Malformed(error.to_string()))?;
@@ -120,7 +128,8 @@ impl Cycle {
     }
 }
 
-/// A writer that cuts its input as [`Snapshot::of`] does, so that a large state is never in memory twice.
+/// A writer that splits its input into chunks as [`Snapshot::of`] does, so that a large state is never in
+/// memory twice.
 #[derive(Default)]
 struct ChunkWriter {
     chunks: Vec<Arc<[u8]>>,
@@ -151,7 +160,7 @@ impl io::Write for ChunkWriter {
     }
 }
 
-/// A state in chunks. What stands before it at an epoch's end has one of its own.
+/// Splits an encoded state into chunks. The end-of-epoch prefix `end`, if present, gets a separate chunk.
 fn in_chunks(end: &[u8], state: &[u8]) -> Result<Snapshot, SnapshotTooLarge> {
     let state = Snapshot::of(state)?;
     if end.is_empty() {
@@ -160,7 +169,7 @@ fn in_chunks(end: &[u8], state: &[u8]) -> Result<Snapshot, SnapshotTooLarge> {
     Snapshot::of_chunks([end.into()].into_iter().chain(state.chunks().iter().cloned()).collect())
 }
 
-/// The chunk that the ended state of a snapshot begins with, if it is one.
+/// Returns the snapshot's end-of-epoch chunk, or `None` if the snapshot does not end an epoch.
 pub(crate) fn end_chunk(snapshot: &Snapshot) -> Option<&Arc<[u8]>> {
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&END))
 }

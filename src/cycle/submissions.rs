@@ -1,6 +1,7 @@
-//! Certified plans on their way into the log: every replica that holds one submits it in its turn, until it is logged or too late.
+//! Submits certified plans to consensus. The replicas that hold a certificate take turns submitting it until
+//! the plan is logged or its deadline passes.
 //!
-//! It logs nothing. Invariant: a replica submits a certificate at most once.
+//! This module does not log plans itself. Invariant: a replica submits each certificate at most once.
 
 use crate::{Cycle, Output};
 use quorate_consensus::certify::Subject;
@@ -8,36 +9,42 @@ use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, TargetId, UnixMillis};
 
-/// The turns lie this far apart, so that usually one replica submits.
+/// The base delay between the turns of consecutive replicas, so that usually only one replica submits.
 const STAGGER: Millis = Millis::new(400);
 
-/// And further by the time that each further plan of the cycle takes to be logged.
+/// The extra delay between turns for each additional plan in the cycle. It is the time that logging one plan
+/// takes.
 const STAGGER_PER_PLAN: Millis = Millis::new(1);
 
-/// While more certificates wait, they are submitted together on the next tick: each block costs a head.
+/// The maximum number of waiting certificates that are submitted one by one. Above it, they are batched on
+/// the next tick, because each block requires a new head.
 const MAX_SUBMITTED_SINGLY: usize = 16;
 
-/// A cycle with more plans than that is submitted once no certificate has come for so long, which is more than a tick: logging would
-/// take the processors from certifying, and need more blocks.
+/// The quiet period for a cycle with more than `MAX_SUBMITTED_SINGLY` plans: its certificates are submitted
+/// once no new one has formed for this long, which is longer than a tick. Logging earlier would take CPU time
+/// from certification and need more blocks.
 const LULL: Millis = Millis::new(300);
 
-/// No certificate waits longer for that, so that a cycle too large to finish logs what it can.
+/// The maximum time that a certificate waits for the quiet period, so that a cycle too large to finish still
+/// logs as many plans as it can.
 const LONGEST_GATHERING: Millis = Millis::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Submission {
     target: TargetId,
     seq: CycleNumber,
-    /// Until it is submitted: consensus keeps a command until it is committed.
+    /// The certificate's envelope, or `None` once it is submitted. Consensus then holds the command until it
+    /// is committed.
     envelope: Option<Vec<u8>>,
     issued_at: UnixMillis,
     certified_at: UnixMillis,
-    /// How long it takes until it is this replica's turn.
+    /// The delay until this replica's turn to submit.
     wait: Millis,
 }
 
 impl Cycle {
-    /// Plans that are logged, or older than their target's newest one, are not submitted any more.
+    /// Drops the pending submissions of plans that are already logged or are older than their target's newest
+    /// plan.
     pub(crate) fn forget_logged(&mut self) {
         let state = &self.state;
         self.submissions.retain(|_, submission| !state.is_logged(&submission.target, submission.seq));
@@ -47,7 +54,8 @@ impl Cycle {
         let replicas = self.committee.size().replicas() as u64;
         let place = u64::from(self.me.place());
         let turn = (place + replicas - subject.number % replicas) % replicas;
-        // However many plans there are, they delay the last turn by at most half of the time in which they can be logged.
+        // Regardless of the number of plans, the extra delay for the last turn is at most half of the time
+        // allowed for logging them.
         let longest =
             Millis::new(self.state.genesis().parameters.activation_limit.as_millis() / (2 * replicas));
         let longer = STAGGER_PER_PLAN.times(self.planned.saturating_sub(1) as u64).min(longest);
@@ -75,7 +83,8 @@ impl Cycle {
         let limit = self.state.genesis().parameters.activation_limit;
         let agreed = self.state.now().unwrap_or_default();
         self.submissions.retain(|_, submission| agreed <= submission.issued_at.plus(limit));
-        // While a cycle's certificates are still being made here, the replica whose turn it is may be just as busy. Copies would slow all down.
+        // While this replica is still certifying a cycle's plans, the replica whose turn it is may be just as
+        // busy. Duplicate submissions would slow every replica down.
         let ((cycle, last), now) = (self.last_certified, self.clock);
         let is_gathering = self.planned > MAX_SUBMITTED_SINGLY && now.since(last) < LULL;
         let due = self.submissions.values_mut().filter(|submission| {

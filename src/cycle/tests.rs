@@ -1,4 +1,4 @@
-//! Four control cycles behind one log that the test orders by hand.
+//! Tests that run four control cycles on one log, which the test orders itself.
 
 mod advice;
 mod approvals;
@@ -117,7 +117,7 @@ fn backlog(value: i64) -> WindowSummary {
     WindowSummary { series: BTreeMap::from([(key, level)]) }
 }
 
-/// What one replica put out, by kind.
+/// The outputs of one replica, grouped by kind.
 #[derive(Default)]
 struct Said {
     seals: Vec<Seal>,
@@ -177,7 +177,7 @@ impl Cluster {
         }
     }
 
-    /// Every replica reports this window, and all reports are ordered in one block.
+    /// Makes every replica report this window, and commits all reports in one block.
     fn report(&mut self, window: u64, of: impl Fn(usize) -> WindowSummary) {
         let window = WindowIndex::new(window);
         let now = window.close(WINDOW).plus(Millis::from_secs(2));
@@ -188,7 +188,7 @@ impl Cluster {
         self.order();
     }
 
-    /// Orders all that was submitted, each command once.
+    /// Commits all submitted commands in one block, without duplicates.
     fn order(&mut self) {
         let mut commands: Vec<EncodedCommand> = Vec::new();
         for said in &mut self.said {
@@ -226,7 +226,8 @@ impl Cluster {
         }
     }
 
-    /// One window at all replicas, with what follows from it: the plan that was logged, derived by all alike.
+    /// Runs one full window on all replicas. Returns the logged plan, if any, after checking that all
+    /// replicas derived the same one.
     fn window(&mut self, index: u64, summary: &WindowSummary) -> Option<Plan> {
         for said in &mut self.said {
             said.plans.clear();
@@ -248,7 +249,7 @@ impl Cluster {
         plans.into_iter().next()
     }
 
-    /// The agent's receipt for a plan is ordered.
+    /// Commits the agent's receipt for a plan.
     fn answer(&mut self, plan: &Plan, counter: u64, outcome: Outcome) {
         let after = if outcome == (Outcome::Applied {}) { plan.desired } else { plan.preconditions.state };
         let receipt = Receipt {
@@ -330,7 +331,7 @@ fn a_tick_that_is_not_committed_yet_is_not_followed_by_another_for_the_same_wind
             cluster.collect(place);
         }
         cluster.order();
-        // Nothing is committed for a minute, in which the replica looks at its clock again and again.
+        // Nothing is committed for a minute, while the replica keeps ticking.
         for seconds in 0..60 {
             cluster.cycles[0].tick(close.plus(Millis::from_secs(seconds)));
             cluster.collect(0);
@@ -352,7 +353,8 @@ fn nothing_that_is_sent_before_the_certificate_holds_the_plans_bytes() {
             said.endorsements.iter().map(|one| borsh::to_vec(one).expect("in memory")).collect();
         sent.extend(said.submitted.iter().map(|one| [one.head.clone(), one.body.clone()].concat()));
         assert!(!sent.is_empty());
-        // What only the plan says, plain or as an envelope carries it: base64 is the same from every third byte on.
+        // Search for bytes that only the plan contains, both raw and in base64 as in an envelope. The offset
+        // is a multiple of 3, so the base64 text matches.
         let telling = &body[90..150];
         let encoded = base64::engine::general_purpose::STANDARD.encode(telling);
         for telling in [telling, encoded.as_bytes()] {
@@ -361,7 +363,7 @@ fn nothing_that_is_sent_before_the_certificate_holds_the_plans_bytes() {
     }
 }
 
-/// Of four replicas one is away, and nobody can tell which of the others is wrong.
+/// One of four replicas is down, so there is no way to determine which of the other three is wrong.
 #[test]
 fn three_reports_that_disagree_are_disputed_and_no_plan_rests_on_them() {
     let mut cluster = Cluster::new();
@@ -461,7 +463,7 @@ fn a_replica_that_holds_its_endorsements_accuses_nobody_and_still_learns_the_cer
     assert_eq!(cluster.said[0].certified_plans.len(), 1);
 }
 
-/// A replica that has seen nothing goes on from another one's snapshot.
+/// Creates a fresh replica and installs another replica's snapshot in it.
 fn joined(cluster: &Cluster, place: u16, snapshot: &[u8]) -> Cycle {
     let mut joined = cycle(&cluster.committee, place);
     joined.install(snapshot).expect("the snapshot is this cluster's");
@@ -515,7 +517,8 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
     cluster.report(FIRST, |_| backlog(2));
     cluster.endorse(&[0, 1, 2, 3]);
     let (certified, tip) = (cluster.cycles[1].snapshot(), cluster.tip.clone());
-    // Replica 0 goes wrong: it folds a block that nobody ordered, with reports that nobody signed so.
+    // Replica 0 diverges: it applies a block that was never committed, with reports that the real cluster
+    // never signed.
     let mut wrong = Cluster::new();
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);
     for place in 1..4 {
@@ -529,7 +532,7 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
     std::mem::swap(&mut wrong.cycles[0], &mut cluster.cycles[0]);
     cluster.tip = tip;
 
-    // The others go on without it; what they endorse contradicts what it derived.
+    // The others continue without it. Their endorsements contradict what it derived.
     let mut absent = cycle(&cluster.committee, 0);
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
     cluster.report(FIRST + 1, |_| backlog(37));
@@ -543,7 +546,7 @@ fn what_was_derived_before_a_reload_counts_no_more_and_what_peers_said_of_it_cou
     cluster.collect(0);
     assert_eq!(cluster.said[0].alarms.len(), 3, "each of them says something else");
 
-    // It begins at the certified state and folds what was ordered.
+    // Replica 0 restarts from the certified state and applies the committed block.
     cluster.cycles[0].install(&certified).expect("the snapshot is this cluster's");
     assert!(cluster.cycles[0].endorsements().iter().all(|one| one.subject != own.subject));
     cluster.said[0] = Said::default();
@@ -622,7 +625,7 @@ fn a_snapshot_that_is_refused_changes_nothing() {
 #[test]
 fn nothing_that_a_replica_keeps_grows_with_the_number_of_windows() {
     let mut cluster = Cluster::new();
-    // The last one is as the store's follower is: it derives everything and endorses nothing.
+    // The last replica acts like the store's follower: it derives everything and endorses nothing.
     cluster.cycles[3].withhold(super::Withheld::Everything);
     let mut kept = Vec::new();
     for window in 0..96 {

@@ -1,4 +1,5 @@
-//! Tracks what keeps the loop from seeing symptoms, for the status. Nothing in the loop depends on it.
+//! Tracks the telemetry problems that prevent the control loop from detecting symptoms. Only the status uses
+//! this module; the control loop does not depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,34 +18,37 @@ use quorate_knowledge::{
 };
 use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
 
-/// In how many windows a problem must show before it is named. A restart usually disturbs up to two.
+/// The number of windows in which a problem must appear before it is reported. A restart usually affects up
+/// to two.
 const WINDOWS: u32 = 3;
 
-/// The most differences that are tracked. A faulty replica can invent new sources in every window.
+/// The maximum number of telemetry differences that are tracked. A faulty replica can invent new sources in
+/// every window.
 const MAX_UNEVEN: usize = 1_024;
 
-/// Why a policy cannot tell whether its symptom is there.
+/// The reason why a policy cannot determine whether its symptom is present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Undecided {
-    /// Too few replicas have its samples or can show that there were none.
+    /// Too few replicas have the policy's samples or can prove that there were none.
     Unknown,
-    /// Its reading is a range that is too wide.
+    /// The policy's reading is a range that is too wide.
     Range(Interval),
 }
 
-/// The problems in recent windows, each with the number of windows that showed it.
+/// The telemetry problems in recent windows, each with the number of windows in which it appeared.
 #[derive(Clone, Debug, Default)]
 pub struct Visibility {
-    /// Also with the time at which it last showed.
+    /// The differences between replicas' telemetry, each with its window count and the time it was last seen.
     uneven: BTreeMap<Uneven, (u32, UnixMillis)>,
-    /// By declared policy: a template stands for its instances.
+    /// The undecided policies by declared name, each with its window count. A template represents all of its
+    /// instances.
     undecided: BTreeMap<String, (u32, Undecided)>,
     /// The readings of the newest closed window.
     readings: Vec<Reading>,
 }
 
 impl Visibility {
-    /// Takes in the next closed window.
+    /// Records the next closed window.
     pub fn observe(&mut self, closed: &ClosedWindow, genesis: &Genesis) {
         let shown: BTreeSet<&Uneven> = closed.uneven.iter().collect();
         self.uneven.retain(|uneven, (_, last)| {
@@ -62,7 +66,8 @@ impl Visibility {
             }
         }
         let undecided = genesis.declarations().filter_map(|(declared, mut places)| {
-            // Between exports a conservation check learns nothing, so that neither ends nor prolongs its problem.
+            // A conservation check gets no new data between exports, so such a window neither ends nor
+            // prolongs its problem.
             if let (Condition::Conservation { .. }, Some(Reading::Held { .. })) =
                 (&declared.condition, closed.readings.get(places.start))
             {
@@ -81,7 +86,8 @@ impl Visibility {
         &self.readings
     }
 
-    /// Returns the replicas whose telemetry keeps differing in this way, each with the sources concerned.
+    /// Returns the replicas whose telemetry persistently shows this kind of difference, each with the
+    /// affected sources.
     #[must_use]
     pub fn uneven(&self, difference: Difference) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
         let mut replicas: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
@@ -105,7 +111,7 @@ fn undecided(policy: &Policy, reading: Reading) -> Option<Undecided> {
         return (reading == Reading::Unknown).then_some(Undecided::Unknown);
     };
     let is_too_wide = match &policy.condition {
-        // A lower bound can never show that there is too little.
+        // A lower bound can never prove that the value is below a threshold.
         Condition::Threshold { side: Side::Below, .. }
             if value.is_open()
                 && !value.is_open_below()
@@ -113,7 +119,8 @@ fn undecided(policy: &Policy, reading: Reading) -> Option<Undecided> {
         {
             true
         }
-        // A count over a span stays a lower bound for the whole span after one loss, but it sees all new events.
+        // After one loss, a count over a period is only a lower bound for that whole period, but it still
+        // includes all new events.
         Condition::Threshold { enter, .. } => {
             policy.over.is_none() && value.low < *enter && *enter < value.high
         }

@@ -1,12 +1,13 @@
-//! The evidence bundle: everything that the plans of one control cycle were derived from, as the bytes whose SHA-256
-//! stands in those plans as `evidence`.
+//! The evidence bundle: all inputs from which the plans of one control cycle were derived. Each of those
+//! plans stores the bundle's SHA-256 as `evidence`.
 //!
-//! From it anyone computes the very same plan bytes, without a database, a policy file or a network: [`EvidenceBundle::replay`]
-//! is the planner itself. It says nothing of why analysis found what it did, and of no plan that it was certified.
-//! Invariant: what was read has the one encoding that it was read from, and its genesis is sound.
+//! Anyone can recompute the exact plan bytes from a bundle, without a database, a policy file or a network:
+//! [`EvidenceBundle::replay`] runs the real planner. A bundle does not explain how analysis reached its
+//! findings, and does not prove that a plan was certified. Invariant: a decoded bundle encodes back to
+//! exactly the same bytes, and its genesis is valid.
 //!
-//! Its bytes are the canonical (borsh) encoding of the snapshot, with its genesis, and the findings; the number of the rules stands before
-//! them as in a genesis ([`Rules`]).
+//! The bytes are the canonical (borsh) encoding of the snapshot, including its genesis, followed by the
+//! findings. As in a genesis, the rules version comes first ([`Rules`]).
 
 use borsh::BorshDeserialize;
 use std::collections::BTreeMap;
@@ -25,10 +26,11 @@ use quorate_knowledge::windows::{
 };
 use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
-/// The longest bundle that is kept, served or read: 20,000 targets and instances, and what is known of each.
+/// The maximum size of a bundle that is stored, served or read. It is enough for 20,000 targets and instances
+/// with their state.
 pub const MAX_BUNDLE_BYTES: usize = 32 * 1024 * 1024;
 
-/// What one cycle's plans were derived from.
+/// The inputs from which one cycle's plans were derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvidenceBundle {
     inputs: Inputs,
@@ -36,24 +38,25 @@ pub struct EvidenceBundle {
     findings: Vec<Finding>,
 }
 
-/// Why bytes are not an evidence bundle.
+/// The reason why bytes could not be decoded as an evidence bundle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BundleError {
-    /// It is longer than any bundle.
+    /// The input is longer than [`MAX_BUNDLE_BYTES`].
     #[error("{got} bytes; an evidence bundle has at most {MAX_BUNDLE_BYTES}")]
     TooLong {
-        /// How long it is.
+        /// The length of the input in bytes.
         got: usize,
     },
-    /// The bytes are not such an encoding.
+    /// The bytes are not a valid bundle encoding.
     #[error("not an evidence bundle of this version of quorate: {0}")]
     Malformed(String),
-    /// The genesis in it contradicts itself: nothing was ever planned with it.
+    /// The bundle's genesis is inconsistent, so no plan can have been derived from it.
     #[error("its genesis is refused: {0}")]
     Genesis(#[from] GenesisError),
 }
 
-/// The fields of a [`Snapshot`] that all rules have, in their order, with the genesis itself.
+/// The fields of a [`Snapshot`] that exist under all rules versions, in encoding order, with an owned
+/// genesis.
 #[derive(Clone, Debug, PartialEq, Eq, BorshDeserialize)]
 struct Inputs {
     cluster: Digest,
@@ -71,19 +74,20 @@ struct Inputs {
 }
 
 impl EvidenceBundle {
-    /// The bundle's bytes for a snapshot and the findings that count in it.
+    /// Encodes the bundle for a snapshot and the findings that are relevant to it.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory does not fail.
     #[must_use]
     pub(crate) fn encode(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Vec<u8> {
         borsh::to_vec(&(snapshot.genesis.rules, snapshot, findings)).expect("writing to memory does not fail")
     }
 
-    /// Reads a bundle. Whoever relies on it compares [`Self::digest`] with a certified plan's `evidence`.
+    /// Decodes a bundle. Before trusting it, compare [`Self::digest`] with the `evidence` of a certified
+    /// plan.
     ///
     /// # Errors
-    /// [`BundleError`] says what is wrong with the bytes.
+    /// Returns [`BundleError`] if the bytes are too long, are malformed or contain an invalid genesis.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BundleError> {
         if bytes.len() > MAX_BUNDLE_BYTES {
             return Err(BundleError::TooLong { got: bytes.len() });
@@ -105,13 +109,13 @@ impl EvidenceBundle {
         Ok(Self { inputs, restraints, findings })
     }
 
-    /// SHA-256 of its bytes: what its plans have as `evidence`.
+    /// Returns the SHA-256 of the bundle's bytes, which its plans store as `evidence`.
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(&Self::encode(&self.snapshot(), &self.findings))
     }
 
-    /// What the cycle read.
+    /// Returns the snapshot that the planner read in this cycle.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot<'_> {
         let inputs = &self.inputs;
@@ -132,13 +136,14 @@ impl EvidenceBundle {
         }
     }
 
-    /// What analysis found in it.
+    /// Returns the findings that the planner was given.
     #[must_use]
     pub fn findings(&self) -> &[Finding] {
         &self.findings
     }
 
-    /// The cycle's plans with the account of every policy, as each replica derived them.
+    /// Runs the planner again. Returns the cycle's plans and each policy's decision, exactly as every replica
+    /// derived them.
     #[must_use]
     pub fn replay(&self) -> Planned {
         plan(&self.snapshot(), &self.findings)

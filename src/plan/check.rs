@@ -1,58 +1,72 @@
-//! The checker: invariants that no plan may break, whatever policies ask. It is written without the planner's
-//! code and reads nothing but the plan, the snapshot with its genesis and the findings, so that a mistake in the planner is
-//! refused here and not signed. It repairs nothing.
+//! The checker, which enforces the invariants that every plan must satisfy, regardless of what policies
+//! request.
+//!
+//! It shares no code with the planner, and reads only the plan, the snapshot with its genesis, and the
+//! findings. A plan that results from a planner bug is therefore rejected here instead of being signed. The
+//! checker never modifies a plan.
 //!
 //! # The invariants
 //!
-//! - **I1** The plan is of version 1, of the snapshot's cluster, epoch, cycle and agreed time.
-//! - **I2** Its target is in the genesis and in the snapshot.
-//! - **I3** It follows the target's newest logged plan, with a higher sequence number.
+//! - **I1** The plan has version 1, and its cluster, epoch, cycle and agreed time match the snapshot.
+//! - **I2** The plan's target exists in both the genesis and the snapshot.
+//! - **I3** The plan follows the target's newest logged plan and has a higher sequence number.
 //! - **I4** The snapshot's window is confirmed.
-//! - **I5** The desired state, the precondition and the rollback are of the target's kind.
-//! - **I6** The precondition is the target's present state, and the plan changes it.
-//! - **I7** Desired and rollback are within the target's bounds: so many slots, such a number, one of the choices; a retry reaches
-//!   up to now, and no further back than the target allows.
-//! - **I8** Slots and numbers change by at most the target's largest step; a retry covers nothing that the last one did. From I19
-//!   on, what is said of slots is said of numbers too.
-//! - **I9** The rollback is the precondition: it takes back what the plan changes, no more.
-//! - **I10** The target's cooldown has passed since its last logged plan, unless this one takes it back. This rest and that of
-//!   I15 are longer, up to an hour, by the whole windows in as many 1024ths of them as the first byte is of SHA-256 over the
-//!   target's name, its newest plan's number and that plan's digest.
-//! - **I11** The target gets at most its number of plans in 60 minutes of agreed time, this one included, unless this
-//!   one takes the last one back.
-//! - **I12** It may be applied from now on, expires later than now, and at most a day later.
-//! - **I13** It is judged after now.
-//! - **I14** The limits it carries are the target's.
-//! - **I15** The policy it names is in the genesis, acts on this target, has this risk class, and
-//!   has rested for its own cooldown since the target's last plan by it, twice as long (at most an hour) for each of its
-//!   plans in a row that made things worse; or the plan takes the last one back.
-//! - **I16** It is no larger than a document may be.
-//! - **I17** No operator has stopped its target.
-//! - **I18** The policy that it names acts: it is not in shadow, and above low risk one of its witnesses sees only sources of
-//!   owners of whose sources it sees none itself.
-//! - **I19** Slots change by at most that policy's own largest step.
-//! - **I20** That policy is not paused in the direction in which slots change, unless the plan takes back.
-//! - **I21** A plan that says that it takes back leads from the state that the target's failed plan made to the one that it
-//!   carries as the way back, names the same policy, and that policy lets its plans be taken back.
-//! - **I22** Any other plan is by a policy of which fewer than four plans in a row made things worse, none waits to be
-//!   judged, and that has had fewer plans in 60 minutes than it may.
-//! - **I23** Any other plan moves slots by no less than the policy's dead band, and by no more than the policy may still
-//!   move them in this direction in 60 minutes.
-//! - **I24** Any other plan moves slots no earlier after a plan that moved them the other way than the policy says.
-//! - **I25** Any other plan leaves no more targets changing, its own included, than its policy's share of all and the cluster's,
-//!   unless its own is the only one.
-//! - **I26** A plan that says that it falls back is by a policy with a fallback, and leads to its state or nearer to it; no plan of the
-//!   last 60 minutes by that policy has fallen back to there.
-//! - **I27** A notice names the policy that the plan names, and a symptom that began by now and that people were not last told of.
-//! - **I28** The metrics do not contradict the present state of its target.
-//! - **I29** Any other plan is by a policy each of whose witnesses has a finding in the snapshot's window that is proven.
-//! - **I30** Its policy asks for at least one approval at medium risk and two at high. Any other plan neither expires nor is
-//!   judged before the time for its approvals is over, and is not made while another one waits for its own, or while the
-//!   target's newest plan is to be judged.
-//! - **I31** Something was found for its policy: for a fallback, that it is blind in the snapshot's window; for any other plan but
-//!   one that takes back, a symptom that is proven there, or in an earlier window when tasks are retried.
-//! - **I32** Any other plan is not by an instance of a halted template, and not for events that were answered. Its target is not contested,
-//!   backing off, or within its cooldown after a manual change. It resumes a manual pause only if its policy says so.
+//! - **I5** The desired state, the precondition and the rollback state all match the target's kind.
+//! - **I6** The precondition is the target's current state, and the plan changes that state.
+//! - **I7** The desired and rollback states are within the target's bounds: its range of slots or numbers, or
+//!   its list of choices. A retry period ends now, and starts no earlier than the target allows.
+//! - **I8** Slots and numbers change by at most the target's maximum step. A retry does not overlap the
+//!   previous retry. From I19 on, every invariant about slots also applies to numbers.
+//! - **I9** The rollback state equals the precondition, so a rollback undoes exactly what the plan changes.
+//! - **I10** The target's cooldown has passed since its last logged plan, unless this plan rolls that one
+//!   back. This cooldown and the one in I15 are extended by `cooldown * b / 1024`, rounded down to whole
+//!   windows, and capped at one hour. `b` is the first byte of the SHA-256 of the target's name and the
+//!   sequence number and digest of its newest plan.
+//! - **I11** Including this plan, the target gets at most its configured number of plans per 60 minutes of
+//!   agreed time, unless this plan rolls back the last one.
+//! - **I12** The plan is valid from now, and expires after now but within one day.
+//! - **I13** The plan's evaluation time is after now.
+//! - **I14** The plan carries the same limits as its target.
+//! - **I15** The plan's policy is in the genesis, acts on this target and has the plan's risk class. Unless
+//!   the plan is a rollback, the policy's cooldown has passed since its last plan for the target. That
+//!   cooldown doubles, up to one hour, for each consecutive plan of the policy that made things worse.
+//! - **I16** The plan does not exceed the maximum document size.
+//! - **I17** No operator has stopped the plan's target.
+//! - **I18** The plan's policy is not in shadow mode. Above low risk, at least one of its witnesses reads
+//!   only sources whose owners own none of the policy's sources.
+//! - **I19** Slots change by at most the policy's own maximum step.
+//! - **I20** The policy is not paused in the direction in which the slots change, unless the plan is a
+//!   rollback.
+//! - **I21** A plan that is marked as a rollback goes from the state that the target's failed plan set to
+//!   that plan's rollback state. It names the same policy as the failed plan, and that policy allows
+//!   rollbacks.
+//! - **I22** Except for a rollback, the policy has fewer than four consecutive plans that made things worse,
+//!   has no plan that awaits evaluation, and has not reached its plan limit for the last 60 minutes.
+//! - **I23** Except for a rollback, the plan changes slots by at least the policy's dead band, and by at most
+//!   what remains of the policy's 60-minute budget in that direction.
+//! - **I24** Except for a rollback, the plan reverses the direction of an earlier plan only after the
+//!   policy's reversal delay.
+//! - **I25** Except for a rollback, the fraction of targets that are changing, including the plan's own,
+//!   stays within both the policy's and the cluster's limit. A plan whose target is the only one changing is
+//!   always allowed.
+//! - **I26** A plan that is marked as a fallback comes from a policy with a fallback, and moves the target to
+//!   or towards the fallback state. No fallback plan of that policy has reached that state in the last 60
+//!   minutes.
+//! - **I27** A notice names the plan's own policy, and a symptom that has already started and was not the
+//!   subject of the last notification.
+//! - **I28** The metrics do not contradict the target's current state.
+//! - **I29** Except for a rollback, each of the policy's witnesses has a proven finding in the snapshot's
+//!   window.
+//! - **I30** The policy requires at least one approval at medium risk and two at high risk. Except for a
+//!   rollback, a plan that requires approval neither expires nor is evaluated before its approval period
+//!   ends. It is also not made while another plan awaits approval, or while the target's newest plan awaits
+//!   evaluation.
+//! - **I31** The policy has a finding that justifies the plan. A fallback needs a finding that the policy is
+//!   blind in the snapshot's window. Any other plan except a rollback needs a proven symptom in that window,
+//!   or in an earlier window if the plan retries tasks.
+//! - **I32** Except for a rollback, the plan does not come from an instance of a halted template, and is not
+//!   for events that were already answered. Its target is not contested, in backoff, or in cooldown after a
+//!   manual change. It resumes a manually paused target only if its policy allows that.
 
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -72,106 +86,107 @@ use quorate_knowledge::windows::{
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 
-/// An invariant that a plan breaks.
+/// An invariant that a plan violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Violation {
-    /// I1.
+    /// I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot.
     #[error("I1: it belongs to another version, cluster, epoch, cycle or time")]
     Identity,
-    /// I2.
+    /// I2: the target is missing from the genesis or the snapshot.
     #[error("I2: its target is not known")]
     UnknownTarget,
-    /// I3.
+    /// I3: the plan does not follow the target's newest logged plan.
     #[error("I3: it does not follow the target's newest plan")]
     Order,
-    /// I4.
+    /// I4: the snapshot's window is not confirmed.
     #[error("I4: the window is not confirmed")]
     Unconfirmed,
-    /// I5.
+    /// I5: a state in the plan does not match the target's kind.
     #[error("I5: a state is not of the target's kind")]
     Kind,
-    /// I6.
+    /// I6: the precondition is not the current state, or the plan changes nothing.
     #[error("I6: the precondition is not the present state, or nothing changes")]
     Precondition,
-    /// I7.
+    /// I7: a state or retry period is outside the target's bounds.
     #[error("I7: slots or a retry's span are outside the target's bounds")]
     Bounds,
-    /// I8.
+    /// I8: the change exceeds the target's maximum step, or the retry overlaps the previous one.
     #[error("I8: slots change by more than the largest step, or failures are retried twice")]
     Step,
-    /// I9.
+    /// I9: the rollback state differs from the precondition.
     #[error("I9: the rollback is not the precondition")]
     Rollback,
-    /// I10.
+    /// I10: the target is still in cooldown.
     #[error("I10: the target's cooldown has not passed")]
     Cooldown,
-    /// I11.
+    /// I11: the target has reached its hourly plan limit.
     #[error("I11: the target has had its plans for the hour")]
     PlansPerHour,
-    /// I12.
+    /// I12: the plan's validity period is invalid.
     #[error("I12: the time in which it may be applied is not sane")]
     Expiry,
-    /// I13.
+    /// I13: the plan's evaluation time is not after its issue time.
     #[error("I13: it is judged before it can be applied")]
     Verification,
-    /// I14.
+    /// I14: the plan's limits differ from the target's.
     #[error("I14: the limits are not the target's")]
     Limits,
-    /// I15.
+    /// I15: the policy is unknown, does not match the plan, or is still in cooldown.
     #[error("I15: no policy in the genesis may ask for it now")]
     Policy,
-    /// I16.
+    /// I16: the plan exceeds the maximum document size.
     #[error("I16: it is too large")]
     Size,
-    /// I17.
+    /// I17: an operator has stopped the target.
     #[error("I17: an operator has stopped the target")]
     Stopped,
-    /// I18.
+    /// I18: the policy or its target is in shadow mode, or the policy lacks an independent witness.
     #[error("I18: its policy is in shadow, or has no witness of another owner")]
     Shadow,
-    /// I19.
+    /// I19: the change exceeds the policy's maximum step.
     #[error("I19: slots change by more than its policy's largest step")]
     PolicyStep,
-    /// I20.
+    /// I20: the policy is paused in the direction of the change.
     #[error("I20: its policy is paused in this direction")]
     Direction,
-    /// I21.
+    /// I21: the plan is marked as a rollback but is not a valid one.
     #[error("I21: it says that it takes back, and does not, or may not")]
     TakesBack,
-    /// I22.
+    /// I22: the policy keeps failing, has a plan that awaits evaluation, or has reached its hourly plan
+    /// limit.
     #[error("I22: its policy keeps failing, waits to be judged, or has had its plans for the hour")]
     PolicyBudget,
-    /// I23.
+    /// I23: the change is within the policy's dead band, or exceeds its hourly slot budget.
     #[error("I23: slots change by less than its policy's dead band, or more than it may move in an hour")]
     PolicySlots,
-    /// I24.
+    /// I24: the plan reverses direction too soon.
     #[error("I24: slots turn round sooner than its policy may")]
     Reversal,
-    /// I25.
+    /// I25: too many targets would be changing at once.
     #[error("I25: too many targets would be changing at once")]
     BlastRadius,
-    /// I26.
+    /// I26: the plan is marked as a fallback but is not a valid one.
     #[error("I26: it says that it falls back, and does not, or did so a short while ago")]
     FallsBack,
-    /// I27.
+    /// I27: the notice is a duplicate, or is for another policy's symptom.
     #[error("I27: people were told of it, or it is another policy's symptom")]
     Notice,
-    /// I28.
+    /// I28: the metrics contradict the target's current state.
     #[error("I28: the metrics contradict the target's present state")]
     Contradicted,
-    /// I29.
+    /// I29: a witness of the policy has no proven finding in this window.
     #[error("I29: a witness of its policy has found nothing that is proven")]
     Witness,
-    /// I30.
+    /// I30: the plan does not meet the approval requirements.
     #[error(
         "I30: its policy asks for too few approvals, leaves no time for them, or another plan waits for its own"
     )]
     Approvals,
-    /// I31.
+    /// I31: no finding justifies the plan.
     #[error("I31: nothing was found that asks for it")]
     Unfounded,
-    /// I32.
+    /// I32: a manual change, a backoff or a halt blocks the plan.
     #[error("I32: a manual change, a backoff or a halt holds it back")]
     Restrained,
 }
@@ -179,22 +194,23 @@ pub enum Violation {
 /// Checks a plan against every invariant.
 ///
 /// # Errors
-/// All the invariants that it breaks, in order.
+/// Returns all invariants that the plan violates, in order.
 pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Result<(), Vec<Violation>> {
     check_with(plan, &Facts::of(snapshot, findings))
 }
 
-/// What the plans of one cycle are checked against, indexed once for all of them.
+/// The snapshot and findings that one cycle's plans are checked against, indexed once for all plans.
 #[derive(Debug)]
 pub struct Facts<'a> {
     snapshot: &'a Snapshot<'a>,
     by_digest: BTreeMap<Digest, &'a Policy>,
     by_name: BTreeMap<&'a str, &'a Policy>,
-    /// By their policies' names.
+    /// The findings, by policy name.
     findings: BTreeMap<&'a str, Vec<&'a Finding>>,
-    /// How many targets are changing.
+    /// The number of targets that are changing.
     changing: u64,
-    /// For each instance that acts on its own target: how many of its template's targets are changing, and how many there are.
+    /// For each instance that acts on its own target: the number of its template's targets that are changing,
+    /// and their total number.
     sets: BTreeMap<&'a str, (u64, u64)>,
 }
 
@@ -224,10 +240,11 @@ impl<'a> Facts<'a> {
     }
 }
 
-/// As [`check`], at a cost that does not depend on how many targets, policies and findings there are.
+/// Checks a plan like [`check`], at a cost that does not depend on the number of targets, policies and
+/// findings.
 ///
 /// # Errors
-/// All the invariants that it breaks, in order.
+/// Returns all invariants that the plan violates, in order.
 #[expect(clippy::too_many_lines, reason = "one row for each invariant")]
 pub fn check_with(plan: &Plan, facts: &Facts<'_>) -> Result<(), Vec<Violation>> {
     let snapshot = facts.snapshot;
@@ -237,7 +254,7 @@ pub fn check_with(plan: &Plan, facts: &Facts<'_>) -> Result<(), Vec<Violation>> 
         return Err(vec![Violation::UnknownTarget]);
     };
     let named = facts.by_digest.get(&plan.policy).copied();
-    // Where there is no such policy, I15 is broken, and the rest hangs on nothing.
+    // An unknown policy violates I15, and the other checks that depend on the policy are skipped.
     let controls = named.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
     let takes_back = plan.reason == Reason::Rollback;
     let rows = [
@@ -336,7 +353,8 @@ const fn is_of_kind(state: &DesiredState, kind: &TargetKind) -> bool {
     }
 }
 
-/// Whether a state is within the bounds of its kind. One of another kind breaks I5.
+/// Returns whether a state is within the target's bounds. A state of the wrong kind passes here and violates
+/// I5.
 fn in_bounds(state: DesiredState, kind: &TargetKind) -> bool {
     match (state, kind) {
         (DesiredState::Slots { slots: amount }, TargetKind::Pool { min, max, .. })
@@ -348,7 +366,8 @@ fn in_bounds(state: DesiredState, kind: &TargetKind) -> bool {
     }
 }
 
-/// Whether a retry reaches from some moment that is not too long ago up to now. Other plans have no span.
+/// Returns whether a retry period ends now and starts no earlier than the target allows. Other plans have no
+/// period and always pass.
 fn span_is_allowed(plan: &Plan, target: &Target) -> bool {
     let (DesiredState::Retried { after, until }, TargetKind::Tasks { within, .. }) =
         (plan.desired, &target.kind)
@@ -375,12 +394,13 @@ fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
             DesiredState::Retried { after, .. },
             TargetKind::Tasks { .. },
         ) => before <= after,
-        // States of another kind break I5, and the others have no steps.
+        // States of the wrong kind violate I5, and the remaining kinds have no step limit.
         (_, _, _) => true,
     }
 }
 
-/// Whether a notice tells people something new of its own policy. Other plans tell nothing.
+/// Returns whether a notice is for the plan's own policy and for a symptom that was not notified yet. Other
+/// plans always pass.
 fn is_news(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
     let DesiredState::Told { policy, since } = plan.desired else { return true };
     let last =
@@ -390,7 +410,8 @@ fn is_news(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
         && last.is_none_or(|last| last != since)
 }
 
-/// Whether so much time has passed since the target's last plan, by that policy if one is named, and what the newest plan adds.
+/// Returns whether `cooldown` plus jitter has passed since the target's last plan. If `policy` is given, only
+/// its plans count.
 fn has_rested(
     target: &TargetId,
     state: &TargetState,
@@ -414,7 +435,7 @@ fn has_rested(
     true
 }
 
-/// How many plans for the target were logged in the last 60 minutes, by that policy if one is named.
+/// Counts the plans logged for the target in the last 60 minutes. If `policy` is given, only its plans count.
 fn logged_this_hour(state: &TargetState, policy: Option<&str>, snapshot: &Snapshot<'_>) -> u64 {
     let mut counted = 0;
     for logged in &state.recent_plans {
@@ -475,8 +496,8 @@ fn is_let_out_of_shadow(policy: &Policy, facts: &Facts<'_>) -> bool {
     })
 }
 
-/// The owners of all sources whose series a policy reads, itself or through the findings that it asks for; `None` when one of
-/// them is not known.
+/// Returns the owners of all sources that a policy reads, directly or through the findings that its
+/// expression refers to. Returns `None` if any owner is unknown.
 fn owners_seen<'a>(policy: &Policy, facts: &Facts<'a>) -> Option<Vec<&'a str>> {
     let snapshot = facts.snapshot;
     let (mut owners, mut heard, mut unread) = (Vec::new(), Vec::new(), vec![policy]);
@@ -548,7 +569,7 @@ fn leaves_it_to_people(plan: &Plan, policy: &Policy, state: &TargetState, snapsh
         Risk::High => 2,
     };
     let asked = action.controls.approvals;
-    // What may wait for long must not end the judgement of what is in force.
+    // A plan that may wait a long time for approval must not cancel the evaluation of the applied plan.
     let others_wait = snapshot.awaiting.contains_key(&plan.target) || state.judging.is_some();
     let has_time = plan.expires_at.since(plan.issued_at) > asked.within
         && plan.verify.by.since(plan.issued_at) > asked.within;
@@ -612,14 +633,14 @@ fn has_budget(policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> 
     failures_in_a_row(policy, state) < 4 && !waits && most.is_none_or(|most| so_far < u64::from(most))
 }
 
-/// Slots, or what a number counts, added and taken away by going from one state to another.
+/// Returns the amounts added and removed by going from one state to another, for pools and numbers.
 fn moved(from: DesiredState, to: DesiredState) -> (u64, u64) {
     match (from, to) {
         (DesiredState::Slots { slots: from }, DesiredState::Slots { slots: to })
         | (DesiredState::Number { value: from }, DesiredState::Number { value: to }) => {
             (u64::from(to.saturating_sub(from)), u64::from(from.saturating_sub(to)))
         }
-        // Nothing else is counted.
+        // Other kinds of state have no amount.
         (_, _) => (0, 0),
     }
 }
@@ -634,7 +655,7 @@ fn may_move_so_many(plan: &Plan, policy: &Policy, state: &TargetState, snapshot:
     for logged in &state.recent_plans {
         let counts = logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);
         let (more, fewer) = if counts { moved(logged.from, logged.to) } else { (0, 0) };
-        // What the other direction has used up does not concern this plan.
+        // The budget used in the opposite direction does not affect this plan.
         added += if added > 0 { more } else { 0 };
         taken += if taken > 0 { fewer } else { 0 };
     }

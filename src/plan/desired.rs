@@ -1,6 +1,8 @@
-//! The absolute state that a policy's change leads to, within the limits of target and policy (rules PLAN-5, PLAN-11,
-//! PLAN-13, PLAN-17, PLAN-19, PLAN-20, PLAN-23 and PLAN-24). It does not say whether the policy may plan now.
-//! Invariant: what it gives lies within all of them.
+//! Computes the absolute state that a policy's change leads to, within the limits of the target and the
+//! policy (rules PLAN-5, PLAN-11, PLAN-13, PLAN-17, PLAN-19, PLAN-20, PLAN-23 and PLAN-24). It does not
+//! decide whether the policy may plan now.
+//!
+//! Invariant: the result satisfies all of those limits.
 
 use crate::{
     report::{Hold, Limit},
@@ -14,20 +16,20 @@ use quorate_documents::{
 use quorate_knowledge::windows::snapshot::{RecentPlan, TargetState};
 use quorate_types::{Quantity, UnixMillis};
 
-/// What a policy's change starts from.
+/// The inputs from which a policy's change is computed.
 #[derive(Clone, Copy)]
 pub(crate) struct Start<'a> {
     pub(crate) now: UnixMillis,
     pub(crate) policy: &'a str,
     pub(crate) target: &'a TargetState,
-    /// The symptom that it acts on.
+    /// The finding that the policy acts on.
     pub(crate) finding: &'a Finding,
 }
 
-/// The state, and the limit that made the change smaller, if one did.
+/// Returns the desired state, and the limit that reduced the change, if any.
 ///
 /// # Errors
-/// [`Hold`] says why there is none.
+/// Returns a [`Hold`] with the reason if no change can be made.
 pub(crate) fn desired(
     action: &Action,
     kind: &TargetKind,
@@ -62,7 +64,8 @@ pub(crate) fn desired(
             Change::Resume | Change::ResumeManualPause,
         ) => changed(present, DesiredState::Running {}),
         (TargetKind::Tasks { within, .. }, DesiredState::Retried { until, .. }, Change::Retry) => {
-            // A failure is retried once: what an earlier plan covered is not covered again.
+            // Each failure is retried once, so the period starts after the one that the previous plan
+            // covered.
             changed(present, DesiredState::Retried { after: until.max(now.minus(*within)), until: now })
         }
         (
@@ -79,15 +82,15 @@ pub(crate) fn desired(
         (TargetKind::Notice, DesiredState::Untold {} | DesiredState::Told { .. }, Change::Notify) => {
             told(start)
         }
-        // The genesis has no such action, and the fold takes no such state.
+        // Not expected: a valid genesis has no such action, and the fold rejects such a state.
         (_, _, _) => Err(Hold::WrongKind),
     }
 }
 
-/// PLAN-23: the state that the policy's fallback leads to.
+/// Returns the state that the policy's fallback leads to (PLAN-23).
 ///
 /// # Errors
-/// [`Hold`] says why there is none.
+/// Returns a [`Hold`] with the reason if no change can be made.
 pub(crate) fn fall_back(
     action: &Action,
     kind: &TargetKind,
@@ -117,7 +120,7 @@ pub(crate) fn fall_back(
     desired(&Action { change: fallback.change, ..action.clone() }, kind, start)
 }
 
-/// PLAN-24.
+/// Returns the state that notifies about the finding, unless its symptom was already notified (PLAN-24).
 fn told(start: Start<'_>) -> Result<(DesiredState, Option<Limit>), Hold> {
     let since = start.finding.since;
     if start.target.records.get(start.policy).and_then(|record| record.told) == Some(since) {
@@ -127,23 +130,24 @@ fn told(start: Start<'_>) -> Result<(DesiredState, Option<Limit>), Hold> {
     changed(start.target.state, DesiredState::Told { policy, since })
 }
 
-/// PLAN-6, for states that no limit makes smaller.
+/// Returns `desired` unless it equals the current state (PLAN-6). Used for states that no limit can reduce.
 fn changed(present: DesiredState, desired: DesiredState) -> Result<(DesiredState, Option<Limit>), Hold> {
     if desired == present { Err(Hold::Noop) } else { Ok((desired, None)) }
 }
 
-/// How much the change asks for, whatever the limits.
+/// Returns the amount that the change requests, before any limit is applied.
 fn wanted(change: Change, amount: u32, observed: Option<Interval>) -> i64 {
     let present = i64::from(amount);
     match change {
         Change::AddSlots(more) => present + i64::from(more),
         Change::SetSlots(amount) => i64::from(amount),
-        // PLAN-11: up to what every choice asks for, down to what every choice is content with; in between nothing changes.
+        // PLAN-11: scale up to the interval's lower end or down to its upper end. Inside the interval,
+        // nothing changes.
         Change::Scale => observed.map_or(present, |asked| {
             let whole = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
             present.clamp(whole(asked.low), whole(asked.high).max(whole(asked.low)))
         }),
-        // They move no number.
+        // These changes do not affect an amount.
         Change::Pause
         | Change::Resume
         | Change::ResumeManualPause
@@ -161,7 +165,7 @@ struct Bounds {
     max_step: u32,
 }
 
-/// The one way in which slots or a number move.
+/// The direction in which a slot count or number changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Course {
     Up,
@@ -169,7 +173,7 @@ enum Course {
 }
 
 impl Course {
-    /// By how much a logged plan moved its target this way.
+    /// Returns how far a logged plan moved its target in this direction.
     const fn of(self, plan: &RecentPlan) -> u32 {
         let (Some(from), Some(to)) = (plan.from.amount(), plan.to.amount()) else { return 0 };
         match self {
@@ -186,7 +190,7 @@ impl Course {
     }
 }
 
-/// So far toward what the change asks for as the limits allow.
+/// Moves the amount as far towards the requested value as the limits allow.
 fn toward(
     action: &Action,
     amount: u32,
@@ -206,7 +210,7 @@ fn toward(
     let own = controls.max_step.map_or(max_step, |own| own.min(max_step)); // PLAN-13
     let left = left_of_hour(course, direction, start)?;
     let step = own.min(left);
-    // Both ranges hold the present amount, so what lies in one still lies in the other.
+    // Both ranges contain the current amount, so their intersection is not empty.
     let lowest = amount.saturating_sub(step).max(min);
     let highest = amount.saturating_add(step).min(max);
     let reached = wanted.clamp(i64::from(lowest), i64::from(highest));
@@ -230,7 +234,7 @@ fn toward(
     Ok((to, (reached != wanted).then_some(limit)))
 }
 
-/// PLAN-19: how many slots the policy may still move this way.
+/// Returns how many slots remain in the policy's hourly budget for this direction (PLAN-19).
 fn left_of_hour(course: Course, direction: &Direction, start: Start<'_>) -> Result<u32, Hold> {
     let Some(most) = direction.slots_per_hour else { return Ok(u32::MAX) };
     let this_hour = || {
@@ -247,7 +251,7 @@ fn left_of_hour(course: Course, direction: &Direction, start: Start<'_>) -> Resu
     }
 }
 
-/// PLAN-13 and PLAN-20: whether the policy may move its target this way now.
+/// Checks that the policy may move its target in this direction now (PLAN-13 and PLAN-20).
 fn open_way(course: Course, direction: &Direction, start: Start<'_>) -> Result<(), Hold> {
     match (direction.way, course) {
         (Way::Paused, Course::Up) => return Err(Hold::UpPaused),

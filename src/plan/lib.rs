@@ -1,91 +1,110 @@
-//! Planning: what to do about findings.
+//! Planning: turns findings into plans.
 //!
-//! It is a pure function of a snapshot and the findings in it, computed by every replica alone: equal inputs
-//! give equal plan bytes. It signs nothing and certifies nothing, and its plans mean nothing until a quorum
-//! has signed the very same bytes. Invariant: every plan that leaves this module has passed [`check`], which
-//! shares no code with the planner.
+//! Planning is a pure function of a snapshot and its findings. Every replica computes it independently, and
+//! equal inputs give identical plan bytes. This crate signs and certifies nothing: a plan has no effect until
+//! a quorum has signed exactly the same bytes. Invariant: every plan that leaves this crate has passed
+//! [`check`], which shares no code with the planner.
 //!
 //! # The rules
 //!
-//! - **PLAN-1** Policies are tried in the genesis' order, but for PLAN-16, and a target gets at most one plan a cycle:
-//!   the first. Of another policy that would have changed it as well, the report says what it wanted and why the first
-//!   one came first.
-//! - **PLAN-2** Only a `Threshold`, `Absence`, `Capacity` or `Expression` finding, or a detector's, of the snapshot's
-//!   own, confirmed window is acted on, and a `Blind` one by PLAN-23. `Disputed` and `Unconfirmed` ones are shown and
-//!   left to operators.
-//! - **PLAN-3** A policy without an action only finds.
-//! - **PLAN-4** A policy rests for its cooldown after its own last plan, a target for its cooldown after any plan
-//!   for it, and a target gets only so many plans in 60 minutes of agreed time. Logged plans count. What stands when
-//!   the rest ends is acted on in the next confirmed window: symptoms are found again in each window in which they last
-//!   (ANA-W2), and failures by PLAN-10.
-//! - **PLAN-5** The desired state is absolute, computed from the present state; slots move by at most the
-//!   target's largest step and stay within its bounds. A target that lies outside its bounds already is left
-//!   to operators: any plan for it would need a rollback that breaks them.
-//! - **PLAN-6** A desired state that is the present one is not a plan.
-//! - **PLAN-7** The plan's precondition and its rollback are the present state: the agent changes only what it
-//!   was decided on, and takes back exactly what it changed.
-//! - **PLAN-8** A plan that the checker refuses is not planned, and the report says which invariants it breaks.
-//! - **PLAN-9** Nothing is planned for a target that operators have stopped; the report names them.
-//! - **PLAN-10** A policy that retries acts on its newest remembered finding too (ANA-W6), in every window
-//!   after its own, while the target's retried span ends before that window's close and the window is not out of the
-//!   target's reach: tasks that failed are there until they are told to run again, whether or not more of them fail. So a
-//!   failure in a rest, under a stop, or of which the plan was not applied, is retried by the first plan that may be.
-//! - **PLAN-11** A policy that scales gives its target the present slots, raised to the lower end of what its capacity model
-//!   found, or lowered to the upper end: only what every choice of points asks for is done.
-//! - **PLAN-12** A policy in shadow is derived and checked like any other, up to the plan that it would make; the report tells
-//!   that plan as advice. It makes none and takes no target, so an acting policy after it is not held back by it. One advice
-//!   stands at a time: a new one is given when what the policy would do has changed, or the last one was scored (FOLD-E8).
-//!   Every policy is in shadow for a target that is.
-//! - **PLAN-13** A policy's own largest step bounds its plans where it is less than the target's, and a policy that is paused
-//!   in one direction makes no plan in that direction.
-//! - **PLAN-14** A policy of which k plans in a row made things worse at a target (FOLD-E3) rests there 2^k times its
-//!   cooldown, at most an hour. After four it makes no plan for it, until an operator stops and resumes the target
-//!   (FOLD-E6).
-//! - **PLAN-15** While a target's newest plan has made things worse and the target is as that plan left it, its
-//!   policy's plan in a confirmed window is to take it back: to the state that the failed plan carries as the way back.
-//!   It waits for no cooldown and no hour's budget, only for a stop to end. A policy may say `if_worse = "keep"`; a
-//!   retry cannot be taken back. Under rules 3 a pause is taken back only with `if_worse = "resume"`.
-//! - **PLAN-16** A failed plan's policy comes first. Then policies are tried by how many plans in a row of theirs made things
-//!   worse, fewest first: of several that could act on one target, the one that helps is chosen.
-//! - **PLAN-17** A change of fewer slots than the policy's dead band is not a plan.
-//! - **PLAN-18** A policy makes at most its own number of plans in 60 minutes.
-//! - **PLAN-19** A policy's plans of 60 minutes move at most so many slots up, and so many down, as it says; the last of them is
-//!   made smaller, like by any limit.
-//! - **PLAN-20** A policy waits, in each direction, so long as it says after any plan that moved its target the other way.
-//! - **PLAN-21** A policy waits until its last plan for the target is judged, if that is applied: otherwise a newer
-//!   plan would leave its effect inconclusive (FOLD-E1), for ever.
-//! - **PLAN-22** No plan but one that takes back is made when with its target more would be changing at once than its
-//!   policy, or the cluster, allows: a target is changing while its newest logged plan is applied and not judged, or
-//!   may be applied in time (FOLD-P6), or when it has a plan of this cycle. Telling people something changes no target.
-//!   The share of an instance that acts on its own target is one of its template's targets.
-//! - **PLAN-23** A policy with a fallback that is found blind goes to the state that the fallback says, in a confirmed
-//!   window and within all limits. Once a plan has got there and was applied, it does not go there again for 60
-//!   minutes: whoever moves the target after it had reasons.
-//! - **PLAN-24** People are told of a symptom once: a notice's state names the policy and since when its symptom lasts, and what
-//!   they were last told of that policy (FOLD-A5) is not a plan again. Like a retry, it cannot be taken back.
-//! - **PLAN-25** The rests of PLAN-4 and PLAN-14 are longer by up to a quarter, and still at most an hour: by the whole
-//!   windows in as many 1024ths of them as the first byte says of the SHA-256 over the target's name and the number and
-//!   digest of its newest logged plan. Whoever can drive a metric up and down cannot do it in step with plans whose
-//!   times nobody knows before the plan before them. Plans come with windows, so a rest of less than four windows has
-//!   no room for it.
-//! - **PLAN-26** Nothing is planned for a target while the metrics contradict what its agent says (FOLD-D3), no way
-//!   back either: a plan starts from the target's state, and nobody knows it.
-//! - **PLAN-27** A policy that names witnesses makes a plan for its symptom only in a window in which each of these policies has
-//!   a proven finding of its own. A source that lies to every replica alike is outvoted by none.
-//! - **PLAN-28** Above low risk, one of these must see other people's word: all series of both policies name sources
-//!   that are bound to owners, and no owner has some of either. Else the policy is in shadow, whatever its mode.
-//! - **PLAN-29** While a target's newest plan waits for operators' approvals (FOLD-G1), no policy whose own
-//!   plans need some makes one for it: what operators look at does not change under their eyes. Nor does one while the target's newest plan is applied and to
-//!   be judged: it may wait for long, and what is in force would never be judged. A plan that needs none does not wait for them. The time in which a plan may be applied, and that in which it must help, begin after that for approvals.
-//! - **PLAN-30** No instance of a halted template plans (FOLD-S9). Like PLAN-31 to PLAN-35, this does not hold for a rollback.
+//! - **PLAN-1** Policies are tried in genesis order, except as PLAN-16 reorders them. A target gets at most
+//!   one plan per cycle, and the first one wins. If another policy would also have changed the target, the
+//!   report shows the state that it wanted and why the first policy took precedence.
+//! - **PLAN-2** The planner acts only on findings from the snapshot's own window, and only if that window is
+//!   confirmed. It acts on `Threshold`, `Absence`, `Capacity`, `Expression` and detector findings, and on
+//!   `Blind` findings as PLAN-23 describes. `Disputed` and `Unconfirmed` findings are reported and left to
+//!   operators.
+//! - **PLAN-3** A policy without an action produces only findings.
+//! - **PLAN-4** A policy's cooldown starts with its own last plan. A target's cooldown starts with any plan
+//!   for it. A target also gets a limited number of plans per 60 minutes of agreed time. Only logged plans
+//!   count. A condition that persists after the cooldown is acted on in the next confirmed window: symptoms
+//!   are found again in every window in which they last (ANA-W2), and PLAN-10 covers failures.
+//! - **PLAN-5** The desired state is absolute and is computed from the current state. Slots change by at most
+//!   the target's maximum step and stay within its bounds. A target that is already outside its bounds is
+//!   left to operators, because the rollback of any plan for it would violate those bounds.
+//! - **PLAN-6** No plan is made if the desired state equals the current state.
+//! - **PLAN-7** A plan's precondition and rollback state both equal the current state. The agent therefore
+//!   changes only the state that the decision was based on, and rolls back exactly what it changed.
+//! - **PLAN-8** A plan that the checker rejects is dropped, and the report lists the invariants that it
+//!   violates.
+//! - **PLAN-9** No plan is made for a target that operators have stopped. The report names those operators.
+//! - **PLAN-10** A retry policy also acts on its newest remembered finding (ANA-W6) in every later window.
+//!   This holds while the target's retried period ends before the close of the finding's window, and that
+//!   window is within the target's retry horizon. Failed tasks stay failed until they are retried, whether or
+//!   not more tasks fail. So the first permitted plan retries a failure that happened during a cooldown or a
+//!   stop, or whose plan was not applied.
+//! - **PLAN-11** A scaling policy clamps the target's current slots to the interval that its capacity model
+//!   computed. It therefore makes only the change that every value in the input intervals calls for.
+//! - **PLAN-12** A policy in shadow mode is derived and checked like any other, but the report shows the
+//!   resulting plan as advice. It produces no plan and does not claim the target, so it does not block a
+//!   later acting policy. Only one piece of advice is pending at a time. New advice is issued when the
+//!   policy's proposed change differs, or when the previous advice has been scored (FOLD-E8). If a target is
+//!   in shadow mode, so is every policy for that target.
+//! - **PLAN-13** A policy's own maximum step limits its plans if it is smaller than the target's. A policy
+//!   that is paused in one direction makes no plans in that direction.
+//! - **PLAN-14** If k consecutive plans of a policy made things worse at a target (FOLD-E3), the policy's
+//!   cooldown for that target is multiplied by 2^k, up to one hour. After four such plans, the policy makes
+//!   no more plans for the target until an operator stops and resumes it (FOLD-E6).
+//! - **PLAN-15** If a target's newest plan made things worse and the target is still in the state that the
+//!   plan set, the plan's policy rolls it back in a confirmed window. The rollback restores the rollback
+//!   state of the failed plan. It ignores cooldowns and hourly budgets, and only a stop delays it. A policy
+//!   can opt out with `if_worse = "keep"`. A retry cannot be rolled back. Under rules 3, a pause is rolled
+//!   back only with `if_worse = "resume"`.
+//! - **PLAN-16** The policy of a failed plan is tried first. The others are tried in ascending order of how
+//!   many of their consecutive plans made things worse. If several policies could act on one target, the one
+//!   that helps is therefore chosen.
+//! - **PLAN-17** No plan is made for a change of fewer slots than the policy's dead band.
+//! - **PLAN-18** A policy makes at most its configured number of plans per 60 minutes.
+//! - **PLAN-19** Within 60 minutes, a policy's plans add and remove at most the number of slots configured
+//!   for each direction. As with any limit, the last plan is reduced to fit.
+//! - **PLAN-20** After any plan moves a target in one direction, a policy waits for its configured delay
+//!   before it moves the target in the opposite direction. Each direction has a separate delay.
+//! - **PLAN-21** If a policy's last plan for the target was applied, the policy waits until that plan has
+//!   been evaluated. Otherwise each new plan would leave the effect of the previous one inconclusive
+//!   (FOLD-E1), indefinitely.
+//! - **PLAN-22** No plan except a rollback is made if it would leave more targets changing at once than the
+//!   policy or the cluster allows. A target is changing while its newest logged plan is applied but not yet
+//!   evaluated or can still be applied in time (FOLD-P6), or when it has a plan in this cycle. A notification
+//!   changes no target. For an instance that acts on its own target, the limit is a fraction of its
+//!   template's targets.
+//! - **PLAN-23** If a policy with a fallback is found to be blind, it moves the target to the fallback state,
+//!   in a confirmed window and within all limits. Once a plan has reached that state and was applied, the
+//!   policy does not fall back again for 60 minutes. A later change to the target is assumed to be
+//!   deliberate.
+//! - **PLAN-24** Each symptom is notified once. A notice's state holds the policy's name and the symptom's
+//!   start time. No plan is made if these match the last notification for that policy (FOLD-A5). Like a
+//!   retry, a notification cannot be rolled back.
+//! - **PLAN-25** The cooldowns of PLAN-4 and PLAN-14 get jitter of up to a quarter, and are still capped at
+//!   one hour. The jitter is `cooldown * b / 1024`, rounded down to whole windows. `b` is the first byte of
+//!   the SHA-256 of the target's name and the sequence number and digest of its newest logged plan. A plan's
+//!   time is thus unpredictable until the previous plan exists, so an attacker who can drive a metric up and
+//!   down cannot synchronize with the plans. Plans are made once per window, so a cooldown shorter than four
+//!   windows gets no jitter.
+//! - **PLAN-26** No plan, not even a rollback, is made for a target while the metrics contradict the state
+//!   that its agent reports (FOLD-D3). A plan starts from the target's state, and that state is unknown.
+//! - **PLAN-27** A policy that names witness policies makes a plan for its symptom only in a window in which
+//!   each witness also has a proven finding. Voting among replicas cannot correct a source that sends the
+//!   same false data to all of them.
+//! - **PLAN-28** Above low risk, at least one witness must read independent data: every series of both
+//!   policies names a source that is bound to an owner, and the two policies have no owner in common.
+//!   Otherwise the policy runs in shadow mode, regardless of its configured mode.
+//! - **PLAN-29** While a target's newest plan awaits operator approval (FOLD-G1), policies that require
+//!   approval make no plan for that target, so the plan under review does not change. They also make none
+//!   while the target's newest plan is applied and awaits evaluation: the new plan could wait a long time,
+//!   and the applied plan would never be evaluated. A plan that requires no approval does not wait for
+//!   approvals. The periods in which a plan may be applied and in which it must help start after the approval
+//!   period.
+//! - **PLAN-30** Instances of a halted template make no plans (FOLD-S9). Rollbacks are exempt from this rule
+//!   and from PLAN-31 to PLAN-35.
 //! - **PLAN-31** A contested target gets no plan (FOLD-S5).
-//! - **PLAN-32** A target that is paused by hand (FOLD-S4) is resumed only by a policy with `undo_manual_pause`.
-//! - **PLAN-33** A target's cooldown also follows a manual change (FOLD-S3).
-//! - **PLAN-34** A target that backs off gets no plan (FOLD-S8). Afterwards its policies are tried after those of other targets, so that
-//!   it takes only a slot of `changing_at_once` that no other target needs.
-//! - **PLAN-35** A policy acts on a count only if the events that are not answered (FOLD-S6) reach its threshold.
+//! - **PLAN-32** A manually paused target (FOLD-S4) is resumed only by a policy with `undo_manual_pause`.
+//! - **PLAN-33** A manual change also starts the target's cooldown (FOLD-S3).
+//! - **PLAN-34** A target in backoff gets no plan (FOLD-S8). After the backoff, its policies are tried after
+//!   those of other targets, so it uses only `changing_at_once` capacity that no other target needs.
+//! - **PLAN-35** A policy acts on an event count only if the events that have not been answered yet (FOLD-S6)
+//!   reach its threshold.
 //!
-//! The report has one line for each policy, in the genesis' order, whether it acted or not.
+//! The report has one line for each policy, in genesis order, whether or not the policy acted.
 
 mod bundle;
 mod check;

@@ -1,6 +1,7 @@
-//! The planner: turns findings into plans (rules PLAN-1 to PLAN-29). It does not judge whether a plan is allowed: what
-//! it clamps and holds back, the checker judges again from the plan's own words. Invariant: at most one plan
-//! for each target.
+//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-29).
+//!
+//! It does not have the final say on whether a plan is allowed: the checker verifies every limit again from
+//! the plan's own fields. Invariant: there is at most one plan per target.
 
 use std::{
     cell::{LazyCell, OnceCell},
@@ -32,22 +33,25 @@ use quorate_knowledge::windows::snapshot::{
 };
 use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
-/// What planning gives: plans to sign, and an account for people.
+/// The result of planning: the plans to sign, and a human-readable report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Planned {
     /// At most one plan for each target, in the order in which the policies were tried.
     pub plans: Vec<Plan>,
-    /// What policies in shadow advise anew, by their names.
+    /// New advice from policies in shadow mode, by policy name.
     pub advice: BTreeMap<String, Advice>,
-    /// What each policy did.
+    /// The decision of each policy.
     pub report: PlanningReport,
-    /// The bytes of the [`EvidenceBundle`] that the plans name, if there are plans or advice and it is not too long to be kept.
+    /// The encoded [`EvidenceBundle`] that the plans refer to. `None` if there are no plans and no advice, or
+    /// if the bundle is too large to store.
     pub bundle: Option<Vec<u8>>,
 }
 
-/// Plans for one cycle. The findings are those that analysis made in the snapshot's window, all of them, and those that it
-/// remembers of earlier ones. The former, and of the latter those that a retry is owed for (PLAN-10), are part of the evidence
-/// that each plan names.
+/// Derives the plans for one cycle.
+///
+/// `findings` must contain all findings from the snapshot's window, plus those that analysis remembers from
+/// earlier windows. Each plan's evidence includes the current findings, and the earlier ones that still need
+/// a retry (PLAN-10).
 #[must_use]
 pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Planned {
     let policies: LazyCell<BTreeMap<&str, &Policy>, _> = LazyCell::new(|| {
@@ -83,7 +87,7 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Planned {
     planned
 }
 
-/// What a policy made of its symptom.
+/// The output of a policy that acted on its symptom.
 enum Made {
     Plan(Plan),
     Advice(Advice),
@@ -91,16 +95,17 @@ enum Made {
 
 struct Cycle<'a> {
     snapshot: &'a Snapshot<'a>,
-    /// Those of this window, and earlier ones that a retry is owed for.
+    /// The findings from this window, and earlier findings that still need a retry.
     findings: &'a [Finding],
-    /// The same by their policies' names.
+    /// The findings, grouped by policy name.
     by_policy: BTreeMap<&'a str, Vec<&'a Finding>>,
-    /// The bundle with its digest. Most cycles plan nothing, and need neither this nor the checker's facts.
+    /// The evidence bundle and its digest. Like the checker's index, it is computed lazily, because most
+    /// cycles make no plans.
     evidence: OnceCell<(Digest, Vec<u8>)>,
     facts: OnceCell<Facts<'a>>,
-    /// PLAN-22: the targets that are changing, by plans of this cycle too.
+    /// The targets that are changing, including those with a plan in this cycle (PLAN-22).
     changing: Changing,
-    /// Targets that have a plan, and by which policy.
+    /// The targets that have a plan in this cycle, each with the policy that made it.
     taken: BTreeMap<TargetId, &'a Policy>,
 }
 
@@ -149,7 +154,7 @@ impl<'a> Cycle<'a> {
         check_with(plan, self.facts.get_or_init(|| Facts::of(self.snapshot, self.findings)))
     }
 
-    /// PLAN-1 and PLAN-22: the target has its plan of this cycle.
+    /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
     fn take(&mut self, target: &TargetId, by: &'a Policy) {
         self.taken.insert(target.clone(), by);
         let changed = self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notice(state));
@@ -158,7 +163,8 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// PLAN-1 and PLAN-16: the policies in the order in which they are tried, with their places in the genesis.
+    /// Returns the policies in the order in which they are tried, each with its index in the genesis (PLAN-1
+    /// and PLAN-16).
     fn in_turn(&self) -> Vec<(usize, &'a Policy)> {
         let mut policies: Vec<(usize, &Policy)> = self.snapshot.genesis.policies.iter().enumerate().collect();
         let unapplied = |policy: &Policy| {
@@ -168,14 +174,15 @@ impl<'a> Cycle<'a> {
         policies
     }
 
-    /// Whether the policy has nothing to take back, and how many plans in a row of it made things worse: the lower comes first.
+    /// Returns the policy's sort key: whether it has nothing to roll back, and how many of its consecutive
+    /// plans made things worse. Lower keys come first.
     fn rank(&self, policy: &Policy) -> (bool, u32) {
         let state = policy.action.as_ref().and_then(|action| self.snapshot.targets.get(&action.target));
         let record = state.and_then(|state| state.records.get(&policy.name));
         (self.failed_plan(policy).is_none(), record.map_or(0, |record| record.failures_in_a_row))
     }
 
-    /// PLAN-1: whether another policy has planned for the target, which this one would change as well.
+    /// Checks that no other policy has already claimed the plan's target in this cycle (PLAN-1).
     fn free(&self, policy: &Policy, plan: &Plan) -> Result<(), Hold> {
         let Some(first) = self.taken.get(&plan.target) else { return Ok(()) };
         let ((first_is_idle, first_failed), (is_idle, failed)) = (self.rank(first), self.rank(policy));
@@ -189,7 +196,8 @@ impl<'a> Cycle<'a> {
         Err(Hold::TargetTaken { by: first.name.clone(), wanted: plan.desired, because })
     }
 
-    /// PLAN-15: the policy's plan that made things worse, if the target still is as that left it.
+    /// Returns the policy's plan that made things worse, if the target is still in the state that the plan
+    /// set (PLAN-15).
     fn failed_plan(&self, policy: &Policy) -> Option<&'a FailedPlan> {
         let action = policy.action.as_ref()?;
         match action.controls.if_worse {
@@ -207,7 +215,7 @@ impl<'a> Cycle<'a> {
             .then_some(failed)
     }
 
-    /// The policy's plan or advice and what the report says of it, or why there is none.
+    /// Returns the policy's plan or advice with its entry for the report, or the reason why there is none.
     fn decide(&self, index: usize, policy: &Policy) -> Result<(Made, Decision), Box<Decision>> {
         match self.failed_plan(policy) {
             Some(failed) => self.take_back(policy, failed),
@@ -215,7 +223,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// PLAN-15.
+    /// Builds the plan that rolls back the policy's failed plan (PLAN-15).
     fn take_back(&self, policy: &Policy, failed: &FailedPlan) -> Result<(Made, Decision), Box<Decision>> {
         let action = policy.action.as_ref().ok_or(Decision::Found)?;
         let (target, state) = self.target(action)?;
@@ -224,7 +232,7 @@ impl<'a> Cycle<'a> {
             Finality::Unconfirmed => return Err(Hold::Unconfirmed.into()),
         }
         let mut plan = self.build(policy, action, target, state, failed.back, Reason::Rollback)?;
-        // Its own way back leads to what made things worse: no agent takes that way by itself.
+        // Undoing this rollback would restore the harmful state, so the agent must never do that on its own.
         plan.on_stale = OnStale::Hold;
         self.check(&plan).map_err(|violations| Hold::Rejected { violations })?;
         let decision =
@@ -232,13 +240,13 @@ impl<'a> Cycle<'a> {
         Ok((Made::Plan(plan), decision))
     }
 
-    /// A plan for the policy's symptom, or advice.
+    /// Builds a plan for the policy's symptom, or advice if the policy is in shadow mode.
     fn act(&self, index: usize, policy: &Policy) -> Result<(Made, Decision), Box<Decision>> {
         let (reason, finding) = self.reason(index, policy)?;
         let action = policy.action.as_ref().ok_or(Decision::Found)?; // PLAN-3
         self.witnesses_agree(action)?;
         let (target, state) = self.target(action)?;
-        // PLAN-29.
+        // PLAN-29: a plan that needs approval waits for pending approvals and evaluations.
         if let Some(until) = self.snapshot.awaiting.get(&target.id)
             && action.controls.approvals.needed > 0
         {
@@ -264,11 +272,11 @@ impl<'a> Cycle<'a> {
         };
         restraint::allow(self.snapshot, (policy, action), target, (desired, reason))?;
         let plan = self.build(policy, action, target, state, desired, reason)?;
-        // PLAN-8.
+        // PLAN-8: the checker must accept the plan.
         let mut violations = self.check(&plan).err().unwrap_or_default();
         let shadow = self.shadow(policy, action);
         if shadow.is_some() {
-            // PLAN-12: it breaks this one alone.
+            // PLAN-12: advice may violate the shadow invariant, but no other.
             violations.retain(|violation| *violation != Violation::Shadow);
         }
         if !violations.is_empty() {
@@ -278,7 +286,7 @@ impl<'a> Cycle<'a> {
         let (target, from, to) = (plan.target.clone(), plan.preconditions.state, plan.desired);
         match shadow {
             None => Ok((Made::Plan(plan), Decision::Fired { target, from, to, limited_by })),
-            // PLAN-12.
+            // PLAN-12: issue advice only if it differs from the pending advice.
             Some(why) => {
                 let decision = Decision::Advised { target, from, to, limited_by, why };
                 let standing = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
@@ -291,7 +299,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// PLAN-12 and PLAN-28: why the policy only advises, if it does.
+    /// Returns the reason why the policy is in shadow mode, or `None` if it may act (PLAN-12 and PLAN-28).
     fn shadow(&self, policy: &Policy, action: &Action) -> Option<Shadow> {
         let genesis = self.snapshot.genesis;
         match action.controls.mode {
@@ -304,7 +312,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// PLAN-27.
+    /// Checks that every witness has a proven finding in this window (PLAN-27).
     fn witnesses_agree(&self, action: &Action) -> Result<(), Hold> {
         let sees = |witness: &String| {
             self.findings_of(witness).any(|finding| {
@@ -317,7 +325,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// PLAN-22.
+    /// Checks that a plan would not leave too many targets changing at once (PLAN-22).
     fn leaves_enough_alone(&self, policy: &Policy, action: &Action) -> Result<(), Hold> {
         if self.snapshot.targets.get(&action.target).is_some_and(is_notice) {
             return Ok(());
@@ -328,11 +336,12 @@ impl<'a> Cycle<'a> {
         too_many.map_or(Ok(()), |(others, most)| Err(Hold::TooManyChanging { others, most }))
     }
 
-    /// PLAN-2 and PLAN-10: why the policy may act, and on which finding, or why not.
+    /// Returns the finding that the policy may act on and the plan's reason, or the decision that explains
+    /// why it may not act (PLAN-2 and PLAN-10).
     fn reason(&self, index: usize, policy: &Policy) -> Result<(Reason, &Finding), Box<Decision>> {
         let (own, earlier): (Vec<&Finding>, Vec<&Finding>) =
             self.findings_of(&policy.name).partition(|finding| finding.window == self.snapshot.window);
-        // What is owed does not wait for what cannot be told of this window.
+        // An outstanding retry takes priority over an inconclusive finding in this window.
         let chosen = own
             .iter()
             .find(|finding| may_act(finding.symptom))
@@ -358,7 +367,7 @@ impl<'a> Cycle<'a> {
             Symptom::Expression => Reason::Expression,
             Symptom::Blind => Reason::Fallback,
             Symptom::Disputed => return Err(Hold::Disputed.into()),
-            // The latter two are not a policy's.
+            // `Gap` and `Contradicted` findings never belong to a policy.
             Symptom::Unconfirmed | Symptom::Gap | Symptom::Contradicted => {
                 return Err(Hold::Unconfirmed.into());
             }
@@ -388,7 +397,7 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// Which part of an expression keeps it from being decided, if one does.
+    /// Returns why an expression has no finding, naming the subexpression that has no value if there is one.
     fn lacks(&self, index: usize, expression: &Expression) -> Quiet {
         let readings = self.snapshot.genesis.readings_of(index, &self.snapshot.readings);
         let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
@@ -413,7 +422,8 @@ impl<'a> Cycle<'a> {
         }
     }
 
-    /// The target, when it is not stopped (PLAN-9) and its state is not contradicted (PLAN-26).
+    /// Returns the action's target and its state, unless the target is stopped (PLAN-9) or the metrics
+    /// contradict its state (PLAN-26).
     fn target(&self, action: &Action) -> Result<(&'a Target, &'a TargetState), Hold> {
         let snapshot = self.snapshot;
         let target = snapshot.genesis.target(&action.target);
@@ -459,11 +469,11 @@ impl<'a> Cycle<'a> {
             not_before: snapshot.now,
             expires_at: snapshot.now.plus(action.expiry),
             desired,
-            // PLAN-7.
+            // PLAN-7: the precondition and the rollback are both the current state.
             preconditions: Preconditions { state: state.state },
             rollback: state.state,
             limits: target.kind.limits(),
-            // PLAN-29.
+            // PLAN-29: the evaluation period starts after the approval period.
             verify: verify(policy, reason, snapshot.now.plus(waits).plus(action.verify_within))?,
             on_stale: action.on_stale,
             evidence: self.evidence(),
@@ -478,7 +488,8 @@ const fn is_notice(state: &TargetState) -> bool {
     matches!(state.state, DesiredState::Untold {} | DesiredState::Told { .. })
 }
 
-/// PLAN-12: whether the advice that stands leads from the same state to the same one. Each retry reaches up to its own moment.
+/// Returns whether the pending advice proposes the same state change (PLAN-12). Any two retries count as the
+/// same, because each retry period ends at its own issue time.
 fn says_the_same(standing: &StandingAdvice, from: DesiredState, to: DesiredState) -> bool {
     let is_retry = |state| match state {
         DesiredState::Retried { .. } => true,
@@ -493,12 +504,14 @@ fn says_the_same(standing: &StandingAdvice, from: DesiredState, to: DesiredState
     standing.from == from && (standing.to == to || (is_retry(standing.to) && is_retry(to)))
 }
 
-/// PLAN-2: whether it holds for every choice of points in the intervals, or the policy says what to do without sight.
+/// Returns whether a policy may act on this symptom (PLAN-2). The symptom must hold for all values in the
+/// intervals, or be `Blind`, which triggers the policy's fallback.
 fn may_act(symptom: Symptom) -> bool {
     symptom.certainty() == Certainty::Proven || symptom == Symptom::Blind
 }
 
-/// PLAN-10: whether it tells of failures in an earlier window that no retry has covered and one still may.
+/// Returns whether the finding reports failures in an earlier window that no retry has covered yet and that
+/// can still be retried (PLAN-10).
 fn is_owed(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
     let genesis = snapshot.genesis;
     let Some(action) = &policy.action else { return false };
@@ -517,7 +530,7 @@ fn is_owed(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> bool 
 
 fn verify(policy: &Policy, reason: Reason, by: UnixMillis) -> Result<Verify, Box<Decision>> {
     let (op, bound) = match (reason, &policy.condition) {
-        // PLAN-23: that it sees again is all that one can wish.
+        // PLAN-23: for a fallback, the only goal is that data arrives again.
         (Reason::Fallback, _) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Threshold { side: Side::Above, leave, .. }) => (VerifyOp::AtMost, *leave),
         (_, Condition::Threshold { side: Side::Below, leave, .. }) => (VerifyOp::AtLeast, *leave),
@@ -529,7 +542,7 @@ fn verify(policy: &Policy, reason: Reason, by: UnixMillis) -> Result<Verify, Box
             | Condition::Detection { .. },
         ) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Expression { .. }) => (VerifyOp::Ended, Quantity::ZERO),
-        // It has no action, so nobody asks.
+        // A conservation policy has no action, so no plan needs this.
         (_, Condition::Conservation { .. }) => return Err(Decision::Found.into()),
     };
     Ok(Verify {

@@ -1,5 +1,7 @@
-//! The planner's account of a cycle: for each policy what it did, or why it did nothing. It is for people,
-//! logs and the API; nothing is decided from it. Invariant: it has one line for each policy of the genesis.
+//! The planner's report on a cycle: what each policy did, or why it did nothing.
+//!
+//! It is used only for display, logs and the API, and no decision depends on it. Invariant: it has one line
+//! for each policy in the genesis.
 
 use serde::Serialize;
 use std::fmt;
@@ -8,76 +10,76 @@ use crate::check::Violation;
 use quorate_documents::{genesis::some_names, plan::DesiredState};
 use quorate_types::{TargetId, UnixMillis, Utc};
 
-/// What planning did in one cycle.
+/// The decisions of all policies in one cycle.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct PlanningReport {
-    /// One line for each policy, in the genesis' order.
+    /// One entry for each policy, in genesis order.
     pub policies: Vec<PolicyReport>,
 }
 
-/// What one policy did in one cycle.
+/// The decision of one policy in one cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PolicyReport {
     /// The policy's name.
     pub policy: String,
-    /// What it did.
+    /// The action that the policy took, or the reason why it took none.
     pub decision: Decision,
 }
 
-/// What a policy did.
+/// The outcome of evaluating a policy in one cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "decision", rename_all = "snake_case")]
 pub enum Decision {
-    /// It has nothing to act on.
+    /// The policy has no finding to act on.
     Quiet {
-        /// Why not.
+        /// The reason why there is no finding.
         why: Quiet,
     },
-    /// Its symptom is there, and it has no action: the finding is all it gives.
+    /// The symptom is present, but the policy has no action and produces only the finding.
     Found,
-    /// Its symptom is there, and it does not act now.
+    /// The symptom is present, but the policy does not act on it now.
     Held {
-        /// Why not.
+        /// The reason why the policy does not act.
         why: Hold,
     },
-    /// It made a plan.
+    /// The policy made a plan.
     Fired {
-        /// For which target.
+        /// The target of the plan.
         target: TargetId,
-        /// From which state.
+        /// The target's current state.
         from: DesiredState,
-        /// To which state.
+        /// The plan's desired state.
         to: DesiredState,
-        /// What made the change smaller than the policy asks, if anything did.
+        /// The limit that made the change smaller than the policy requested, if any.
         limited_by: Option<Limit>,
     },
-    /// Its last plan made things worse: it made one that takes it back.
+    /// The policy's last plan made things worse, so it made a rollback plan.
     TookBack {
-        /// For which target.
+        /// The target of the rollback.
         target: TargetId,
-        /// From which state.
+        /// The state that the failed plan set.
         from: DesiredState,
-        /// To which state.
+        /// The state that the rollback restores.
         to: DesiredState,
     },
-    /// It is in shadow: this is the plan that it would have made.
+    /// The policy is in shadow mode. The fields describe the plan that it would have made.
     Advised {
-        /// For which target.
+        /// The target of the advised plan.
         target: TargetId,
-        /// From which state.
+        /// The target's current state.
         from: DesiredState,
-        /// To which state.
+        /// The state that the advised plan would set.
         to: DesiredState,
-        /// What made the change smaller than the policy asks, if anything did.
+        /// The limit that made the change smaller than the policy requested, if any.
         limited_by: Option<Limit>,
-        /// Why it only advises.
+        /// The reason why the policy is in shadow mode.
         why: Shadow,
     },
 }
 
 impl Decision {
-    /// What keeps the policy from seeing anything until people have looked or its series comes: a name for metrics, and a line
-    /// for people.
+    /// Returns the reason why the policy cannot detect anything until its series arrives or an operator
+    /// intervenes. The result is a metric label and a human-readable description.
     #[must_use]
     pub fn hindrance(&self) -> Option<(&'static str, String)> {
         match self {
@@ -98,201 +100,204 @@ impl Decision {
     }
 }
 
-/// What makes a change smaller than a policy asks.
+/// A limit that makes a change smaller than the policy requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Limit {
-    /// The least or the most that the target may have.
+    /// The target's minimum or maximum.
     Bounds,
-    /// The target's largest change by one plan.
+    /// The target's maximum change per plan.
     TargetStep,
-    /// The policy's.
+    /// The policy's maximum change per plan.
     PolicyStep,
-    /// What the policy may still move in this direction in the hour.
+    /// The remainder of the policy's hourly slot budget in this direction.
     SlotsPerHour,
 }
 
-/// Why a policy only advises.
+/// The reason why a policy gives advice instead of making plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Shadow {
-    /// Its mode says so.
+    /// The policy's `mode` is shadow.
     Mode,
-    /// Its target's mode says so.
+    /// The target's `mode` is shadow.
     Target,
-    /// Its risk is above low, and no witness sees sources of another owner.
+    /// The policy's risk is above low, and none of its witnesses reads sources of another owner.
     Unwitnessed,
 }
 
-/// Why a policy has nothing to act on.
+/// The reason why a policy has no finding to act on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Quiet {
-    /// Its symptom is not there.
+    /// The policy's symptom is not present.
     NoSymptom,
-    /// Its series was never seen: it may not exist yet, or its name may be misspelt.
+    /// The policy's series has never been received. It may not exist yet, or its name may be misspelt.
     NeverSeen,
-    /// The interval between its series' samples is not learned yet, so that silence cannot be judged.
+    /// The series' sample interval has not been learned yet, so missing samples cannot be detected.
     IntervalNotLearned,
-    /// Its expression hangs on a part that has no value: a series without samples, or a division by what may be zero.
+    /// The expression depends on a part that has no value: a series without samples, or a division by a value
+    /// that may be zero.
     NoValue {
-        /// The part, as the expression says it.
+        /// The text of the subexpression that has no value.
         part: String,
-        /// Whether it is a series that never had samples.
+        /// Whether the subexpression is a series that has never had samples.
         never_seen: bool,
     },
 }
 
-/// Why one of two policies that want to change a target comes before the other.
+/// The reason why one policy takes precedence over another that wants to change the same target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Precedence {
-    /// It takes back its last plan, which made things worse.
+    /// The winning policy is rolling back its last plan, which made things worse.
     TakesBack,
-    /// Fewer of its last plans made things worse.
+    /// The winning policy has fewer consecutive plans that made things worse.
     FailedLess,
-    /// It stands before the other one in the genesis.
+    /// The winning policy is listed earlier in the genesis.
     StandsFirst,
 }
 
-/// Why a policy does not act on its symptom.
+/// The reason why a policy does not act on its symptom.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum Hold {
-    /// The symptom is there for some values that may be true and not for others.
+    /// The reading is a range, and the symptom holds for only part of it.
     Disputed,
-    /// Too few reports say so.
+    /// Too few replicas' reports confirm the symptom.
     Unconfirmed,
-    /// A detector found it, after more findings of its kind within an hour than are believed.
+    /// A detector found the symptom, but that kind of detector has exceeded its hourly budget of findings.
     Withheld,
-    /// One of its witnesses has not found anything in this window, or nothing that is proven.
+    /// One of the policy's witnesses has no proven finding in this window.
     Unwitnessed {
-        /// Which policy.
+        /// The name of the witness policy.
         by: String,
     },
-    /// The target's newest plan waits for operators' approvals.
+    /// The target's newest plan is waiting for operator approval.
     Awaiting {
-        /// Until when they may come.
+        /// The deadline for the approvals.
         until: UnixMillis,
     },
-    /// The genesis has no such target.
+    /// The policy's target is not in the genesis.
     UnknownTarget,
-    /// Another policy has planned for the target in this cycle, and this one would have as well.
+    /// This policy would have changed the target, but another policy already made a plan for it in this
+    /// cycle.
     TargetTaken {
-        /// Which policy.
+        /// The name of the policy that made the plan.
         by: String,
-        /// What this one would have made of the target.
+        /// The state that this policy would have set.
         wanted: DesiredState,
-        /// Why the other one came first.
+        /// The reason why the other policy took precedence.
         because: Precedence,
     },
     /// Operators have stopped the target.
     Stopped {
-        /// Which operators, by name.
+        /// The names of the operators who stopped the target.
         by: Vec<String>,
     },
-    /// The metrics say otherwise of the target than its agent.
+    /// The metrics contradict the state that the target's agent reports.
     Contradicted {
-        /// What the agent says.
+        /// The state that the agent reports.
         said: DesiredState,
-        /// What the metrics say: `low..high`, or one number when they are equal.
+        /// The value that the metrics show: `low..high`, or one number if both are equal.
         seen: String,
-        /// Since when.
+        /// The time at which the contradiction started.
         since: UnixMillis,
     },
-    /// The action is not one for this kind of target, or the target is in a state of another kind.
+    /// The action does not apply to this kind of target, or the target's state is of a different kind.
     WrongKind,
-    /// The target lies outside its bounds.
+    /// The target's current state is outside its bounds.
     OutOfBounds,
-    /// The policy would add slots, and operators have paused it in that direction.
+    /// The policy would add slots, but operators have paused it in that direction.
     UpPaused,
-    /// The policy would take slots away, and operators have paused it in that direction.
+    /// The policy would remove slots, but operators have paused it in that direction.
     DownPaused,
-    /// What is left of the change is less than the policy's dead band.
+    /// After limits are applied, the change is smaller than the policy's dead band.
     DeadBand {
-        /// The fewest slots that a plan of it moves.
+        /// The dead band: the minimum number of slots that a plan of this policy changes.
         slots: u32,
     },
-    /// The policy has moved as many slots in this direction as it may in an hour.
+    /// The policy has used up its hourly slot budget in this direction.
     SlotsPerHour {
-        /// Until when there is no room.
+        /// The time at which budget becomes available again, or `None` if the budget is zero.
         until: Option<UnixMillis>,
     },
-    /// The target was moved the other way a short while ago.
+    /// The target was recently moved in the opposite direction.
     Reversal {
-        /// Until when the policy waits.
+        /// The time at which the reversal delay ends.
         until: UnixMillis,
     },
-    /// The policy's last plan for the target, or another one where this needs approvals, is applied, and whether it helped is not
-    /// known yet.
+    /// The policy's last plan for the target was applied, but its effect has not been evaluated yet. If this
+    /// policy requires approval, another policy's plan also counts.
     Judging {
-        /// It is judged after the first window that ends then or later.
+        /// The evaluation time. The plan is evaluated with the first window that ends at or after it.
         by: UnixMillis,
     },
-    /// The policy is blind, and has been at its fallback a short while ago.
+    /// The policy is blind, but it already reached its fallback state recently.
     FellBack {
-        /// Until when it does not go there again.
+        /// The earliest time at which the policy may fall back again.
         until: UnixMillis,
     },
-    /// Other targets are changing, and with this one they would be too many.
+    /// Changing this target would exceed the limit on targets that are changing at once.
     TooManyChanging {
-        /// How many others are.
+        /// The number of other targets that are changing.
         others: usize,
-        /// How many may be, this one included.
+        /// The maximum number of targets that may be changing, including this one.
         most: usize,
     },
-    /// The policy's last plans made things worse: it rests longer.
+    /// The policy's last plans made things worse, so its cooldown is extended.
     BackedOff {
-        /// How many in a row.
+        /// The number of consecutive plans that made things worse.
         times: u32,
-        /// Until when.
+        /// The time at which the extended cooldown ends.
         until: UnixMillis,
     },
-    /// The policy's last plans made things worse, and it is not tried again before an operator stops and resumes
-    /// the target.
+    /// The policy's last plans made things worse, so it is suspended until an operator stops and resumes the
+    /// target.
     KeepsFailing {
-        /// How many in a row.
+        /// The number of consecutive plans that made things worse.
         times: u32,
     },
-    /// The policy had all its plans of the hour.
+    /// The policy has reached its hourly plan limit.
     PolicyPlansPerHour {
-        /// Until when there is no room.
+        /// The time at which the next plan is allowed, or `None` if the limit is zero.
         until: Option<UnixMillis>,
     },
-    /// The policy rests after its last plan.
+    /// The policy is in cooldown after its last plan.
     PolicyCooldown {
-        /// Until when.
+        /// The time at which the policy's cooldown ends.
         until: UnixMillis,
     },
-    /// The target rests after its last plan.
+    /// The target is in cooldown after its last plan.
     TargetCooldown {
-        /// Until when.
+        /// The time at which the target's cooldown ends.
         until: UnixMillis,
     },
-    /// The target has had its plans for the hour.
+    /// The target has reached its hourly plan limit.
     PlansPerHour {
-        /// Until when; never when it gets none.
+        /// The time at which the next plan is allowed, or `None` if the limit is zero.
         until: Option<UnixMillis>,
     },
-    /// The target already is as the policy wants it.
+    /// The target is already in the desired state.
     Noop,
-    /// People were told of this very symptom.
+    /// A notification for this symptom was already sent.
     Told,
     /// A threshold has more digits than a plan can carry.
     Unrepresentable,
-    /// The policy's template has stopped, because its plans were judged worse or undone on several targets.
+    /// The policy's template has halted, because its plans made things worse or were undone on several
+    /// targets.
     Halted {
-        /// When it stopped.
+        /// The time at which the template halted.
         since: UnixMillis,
-        /// Some of those targets.
+        /// Some of the targets that caused the halt.
         targets: Vec<TargetId>,
     },
-    /// Something else keeps resetting the target.
+    /// Something outside quorate keeps resetting the target.
     Contested {
-        /// How many plans it has undone.
+        /// The number of plans that were undone.
         times: u32,
     },
-    /// A person has paused the target, and the policy would resume it.
+    /// The policy would resume a target that was paused manually.
     PausedByHand,
     /// The target is in its cooldown after a manual change.
     ChangedByHand {
@@ -301,16 +306,17 @@ pub enum Hold {
     },
     /// The target's last plans were not applied.
     Unapplied {
-        /// How many in a row.
+        /// The number of consecutive plans that were not applied.
         times: u32,
         /// When the backoff ends.
         until: UnixMillis,
     },
-    /// The count reaches the threshold only with events that a plan or a person has already answered.
+    /// The count reaches the threshold only by including events that a plan or a manual change has already
+    /// responded to.
     Answered,
     /// The checker refused the plan.
     Rejected {
-        /// Which invariants it breaks.
+        /// The invariants that the plan violates.
         violations: Vec<Violation>,
     },
 }

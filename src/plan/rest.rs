@@ -1,6 +1,8 @@
-//! When a policy may plan again for its target (rules PLAN-4, PLAN-14, PLAN-18, PLAN-21 and PLAN-25): cooldowns, the
-//! longer ones after failures, and the plans of an hour. It does not look at what the plan would change. Invariant:
-//! what is counted are logged plans.
+//! Decides when a policy may plan again for its target (rules PLAN-4, PLAN-14, PLAN-18, PLAN-21 and PLAN-25).
+//! It covers cooldowns, backoff after failures, and hourly plan limits, and ignores what the plan would
+//! change.
+//!
+//! Invariant: only logged plans are counted.
 
 use crate::report::Hold;
 use quorate_documents::{
@@ -12,14 +14,14 @@ use quorate_types::{Digest, Millis, UnixMillis};
 
 pub(crate) const HOUR: Millis = Millis::from_secs(60 * 60);
 
-/// A policy that failed so often in a row is not tried again before people have looked: by then it has rested for one, two,
-/// four and eight cooldowns.
+/// The number of consecutive harmful plans after which a policy is suspended until an operator intervenes. By
+/// then it has waited for one, two, four and eight times its cooldown.
 pub const MOST_FAILURES: u32 = 4;
 
-/// Whether policy and target have rested.
+/// Checks the cooldowns and hourly plan limits of the policy and the target.
 ///
 /// # Errors
-/// [`Hold`] says what they wait for.
+/// Returns a [`Hold`] that describes what the policy must wait for.
 pub(crate) fn rested(
     snapshot: &Snapshot<'_>,
     policy: &Policy,
@@ -28,7 +30,7 @@ pub(crate) fn rested(
     state: &TargetState,
 ) -> Result<(), Hold> {
     let (now, window) = (snapshot.now, snapshot.genesis.parameters.window);
-    // PLAN-14.
+    // PLAN-14: back off after plans that made things worse.
     let failures = state.records.get(&policy.name).map_or(0, |record| record.failures_in_a_row);
     if failures >= MOST_FAILURES {
         return Err(Hold::KeepsFailing { times: failures });
@@ -42,7 +44,7 @@ pub(crate) fn rested(
             times => Hold::BackedOff { times, until },
         });
     }
-    // PLAN-21.
+    // PLAN-21: wait until the policy's last plan has been evaluated.
     if let Some(judging) = state.judging.as_ref().filter(|judging| judging.policy == policy.name) {
         return Err(Hold::Judging { by: judging.by });
     }
@@ -52,12 +54,13 @@ pub(crate) fn rested(
         return Err(Hold::TargetCooldown { until });
     }
     room_in_hour(now, of_any(), target.plans_per_hour).map_err(|until| Hold::PlansPerHour { until })?;
-    // PLAN-18.
+    // PLAN-18: apply the policy's own hourly limit.
     let most = action.controls.plans_per_hour.unwrap_or(u32::MAX);
     room_in_hour(now, of_policy(), most).map_err(|until| Hold::PolicyPlansPerHour { until })
 }
 
-/// PLAN-25: a rest with the windows that the target's newest plan adds to it.
+/// Returns the cooldown extended by jitter, in whole windows, derived from the target's newest plan
+/// (PLAN-25).
 fn drawn_out(rest: Millis, window: Millis, state: &TargetState, target: &Target) -> Millis {
     let drawn = Digest::of_value(&(&target.id, state.newest_seq, state.newest_plan));
     let parts = u64::from(drawn.as_bytes()[0]);
@@ -66,7 +69,8 @@ fn drawn_out(rest: Millis, window: Millis, state: &TargetState, target: &Target)
     rest.plus(window.times(windows)).min(REMEMBERED)
 }
 
-/// Whether one more fits in the hour; otherwise when it will, if ever.
+/// Checks that one more plan fits within the hourly limit. The error holds the time at which it will fit, or
+/// `None` if it never will.
 fn room_in_hour(
     now: UnixMillis,
     logged: impl Iterator<Item = UnixMillis>,
@@ -76,7 +80,7 @@ fn room_in_hour(
     ends.sort_unstable();
     match ends.len().checked_sub(usize::try_from(most).unwrap_or(usize::MAX)) {
         None => Ok(()),
-        // So many of the hour's plans must end before there is room for one more.
+        // `surplus + 1` plans must age out of the hour before another one fits.
         Some(surplus) => Err(ends.get(surplus).copied()),
     }
 }

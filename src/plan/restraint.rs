@@ -1,4 +1,4 @@
-//! What people and agents have done that keeps a policy from planning (rules PLAN-30 to PLAN-35).
+//! Blocks plans because of halts, manual changes and unapplied plans (rules PLAN-30 to PLAN-35).
 
 use crate::report::Hold;
 use quorate_documents::{
@@ -7,12 +7,12 @@ use quorate_documents::{
 };
 use quorate_knowledge::windows::{restraints::TargetRestraints, snapshot::Snapshot};
 
-/// Returns a target's restraints.
+/// Returns the restraints on the action's target.
 pub(crate) fn of(snapshot: &Snapshot<'_>, action: &Action) -> TargetRestraints {
     snapshot.restraints.targets.get(&action.target).copied().unwrap_or_default()
 }
 
-/// Checks that nothing keeps the policy from giving its target this state. Rollbacks are exempt.
+/// Checks that no restraint prevents the policy from moving its target to this state. Rollbacks are exempt.
 pub(crate) fn allow(
     snapshot: &Snapshot<'_>,
     (policy, action): (&Policy, &Action),

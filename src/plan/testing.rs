@@ -1,4 +1,5 @@
-//! What the tests of planner and checker share: a small genesis and a snapshot in which one policy fires.
+//! Fixtures shared by the planner and checker tests: a small genesis, and a snapshot in which one policy
+//! fires.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -42,7 +43,7 @@ pub(crate) fn target(name: &str, kind: TargetKind) -> Target {
 
 pub(crate) const POOL: TargetKind = TargetKind::Pool { initial: 3, min: 2, max: 10, max_step: 4 };
 
-/// Runs at once, from 2 to 10, by at most 4 a plan.
+/// Returns a number target for concurrent runs, with bounds of 2 to 10 and a maximum step of 4.
 pub(crate) fn number() -> TargetKind {
     TargetKind::Number { unit: "runs at once".to_owned(), initial: 3, min: 2, max: 10, max_step: 4 }
 }
@@ -51,14 +52,14 @@ pub(crate) fn name(name: &str) -> ShortName {
     ShortName::new(name).expect("a valid name")
 }
 
-/// Two versions.
+/// Returns a choice target with two versions.
 pub(crate) fn versions() -> TargetKind {
     TargetKind::Choice { initial: name("v12"), values: vec![name("v12"), name("v11")] }
 }
 
 pub(crate) const SWITCH: TargetKind = TargetKind::Switch { initially_paused: false };
 
-/// A retry of at most 20 tasks that failed within the last ten minutes.
+/// A target that retries at most 20 tasks that failed within the last ten minutes.
 pub(crate) const TASKS: TargetKind = TargetKind::Tasks { most: 20, within: Millis::from_secs(600) };
 
 pub(crate) fn policy(name: &str, target: &str, change: Change) -> Policy {
@@ -106,7 +107,7 @@ pub(crate) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
     }
 }
 
-/// A pool with three slots and a policy that adds three.
+/// Returns a genesis with a pool of three slots and a policy that adds three.
 pub(crate) fn backlog() -> Genesis {
     genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", Change::AddSlots(3))])
 }
@@ -115,7 +116,8 @@ pub(crate) fn owner(number: u8) -> String {
     format!("owner-{number}")
 }
 
-/// The same pool, whose policy is of high risk: it has a witness of another owner, and operators have ten minutes to approve.
+/// Returns the `backlog` genesis with a high-risk policy. Its witness reads another owner's source, and
+/// operators have ten minutes to approve.
 pub(crate) fn witnessed_backlog() -> Genesis {
     let mut genesis = backlog();
     let source = |name| SourceId::new(name).expect("a valid name");
@@ -142,9 +144,10 @@ pub(crate) fn value(of: i64) -> Interval {
     Interval { low: point, median: point, high: point }
 }
 
-/// Digest of a newest plan with the number zero after which a target's rests are longer by so many 1024ths (PLAN-25).
+/// Returns a digest for a newest plan with sequence number zero that extends the target's cooldowns by
+/// `parts` 1024ths (PLAN-25).
 pub(crate) fn followed_by_a_drawn_share(target: &TargetId, parts: u8) -> Digest {
-    /// What was found before: a search takes some 256 digests.
+    /// A cache of earlier results, because each search tries about 256 digests.
     static FOUND: Mutex<BTreeMap<(TargetId, u8), Digest>> = Mutex::new(BTreeMap::new());
     let mut found = FOUND.lock().expect("the search does not panic");
     *found.entry((target.clone(), parts)).or_insert_with(|| search(target, parts))
@@ -162,7 +165,8 @@ fn search(target: &TargetId, parts: u8) -> Digest {
     plans.find(draws).expect("every 256th draws it")
 }
 
-/// A confirmed cycle in which every target is as the genesis says and rests no longer than it must.
+/// Returns a snapshot of a confirmed window in which every target is in its initial state and has no cooldown
+/// jitter.
 pub(crate) fn snapshot(genesis: &Genesis) -> Snapshot<'_> {
     let state = |target: &Target| TargetState {
         state: target.kind.first_state(),
@@ -207,15 +211,15 @@ pub(crate) fn finding(policy: &str, symptom: Symptom) -> Finding {
     }
 }
 
-/// A logged plan that changed a target so.
+/// Returns a logged plan of the policy `by` that changed a target between the given states.
 pub(crate) fn recent(at: UnixMillis, by: &str, (from, to): (DesiredState, DesiredState)) -> RecentPlan {
     RecentPlan { at, policy: by.to_owned(), from, to, reason: Reason::Threshold, applied: true }
 }
 
-/// A change to a snapshot by a row of a table.
+/// A function with which a test case modifies a snapshot.
 pub(crate) type Alter = Box<dyn Fn(&mut Snapshot<'_>)>;
 
-/// Puts the pool into a state.
+/// Returns a mutation that puts every target into `state`.
 pub(crate) fn in_state(state: DesiredState) -> Alter {
     Box::new(move |snapshot| {
         for target in snapshot.targets.values_mut() {
@@ -224,7 +228,7 @@ pub(crate) fn in_state(state: DesiredState) -> Alter {
     })
 }
 
-/// Lets plans have been logged so many seconds ago, oldest first, by these policies.
+/// Returns a mutation that records earlier plans, given as (seconds ago, policy), oldest first.
 pub(crate) fn planned_before(plans: &'static [(u64, &'static str)]) -> Alter {
     Box::new(move |snapshot| {
         let now = snapshot.now;

@@ -1,7 +1,10 @@
-//! Whose word a policy acts on (rules PLAN-27 and PLAN-28): a source that lies to every replica alike is outvoted by
-//! none, so above low risk somebody else must see something as well. It does not say whether anything was found.
+//! Checks that a policy's witnesses read independent sources (rules PLAN-27 and PLAN-28).
 //!
-//! Invariant: a series that names no source, or one that nobody answers for, is independent of nothing.
+//! Voting among replicas cannot correct a source that sends the same false data to all of them. Above low
+//! risk, another owner's source must therefore show a symptom too. This module does not check whether the
+//! witnesses have findings.
+//!
+//! Invariant: a series that names no source, or whose source has no owner, never counts as independent.
 
 use std::collections::BTreeSet;
 
@@ -11,38 +14,39 @@ use quorate_documents::{
 };
 use quorate_types::SourceId;
 
-/// Why a policy above low risk stays in shadow, whatever its mode.
+/// The reason why a policy above low risk stays in shadow mode, regardless of its configured mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unwitnessed {
-    /// It names no witness.
+    /// The policy names no witness.
     #[error("it names no `witness`: another policy that sees a source of another owner")]
     NoWitness,
-    /// One of its series may come from anybody.
+    /// A series does not name its source, so it could come from any source.
     #[error("a series of policy {policy} names no `source`")]
     AnySource {
-        /// Which policy: itself or its witness.
+        /// The policy with that series: either the acting policy or its witness.
         policy: String,
     },
-    /// One of its series comes from a source that nobody answers for.
+    /// A series comes from a source that is not bound to an owner.
     #[error("source {source_id} of policy {policy} belongs to nobody: bind it with `[[source]]`")]
     Unbound {
-        /// Which policy.
+        /// The policy that reads the source.
         policy: String,
-        /// Which source.
+        /// The source that has no owner.
         source_id: SourceId,
     },
-    /// Its witnesses see sources of the same owner.
+    /// The policy and its witnesses read sources of the same owner.
     #[error("it and its witness see sources of one owner, {owner}")]
     SameOwner {
-        /// Whose.
+        /// The owner that they have in common.
         owner: String,
     },
 }
 
-/// PLAN-28: whether a policy's action is low in risk, or one of its witnesses sees sources of other owners than it does itself.
+/// Checks that the action is low risk, or that at least one witness has no source owner in common with the
+/// policy (PLAN-28).
 ///
 /// # Errors
-/// [`Unwitnessed`] says what is missing at the last witness.
+/// Returns [`Unwitnessed`] with the reason why the last witness does not qualify.
 pub fn witnessed(policy: &Policy, action: &Action, genesis: &Genesis) -> Result<(), Unwitnessed> {
     match action.risk {
         Risk::Low => return Ok(()),
@@ -61,7 +65,8 @@ pub fn witnessed(policy: &Policy, action: &Action, genesis: &Genesis) -> Result<
     Err(missing)
 }
 
-/// Who answers for the sources of a policy's series, and of the policies whose findings it asks for.
+/// Returns the owners of the sources that a policy reads, directly or through the policies whose findings it
+/// refers to.
 fn owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>, Unwitnessed> {
     let owner = |policy: &Policy, id: Option<&SourceId>| {
         let policy = || policy.name.clone();
@@ -76,7 +81,8 @@ fn owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&'a str>
     selectors.map(|(policy, selector)| owner(policy, selector.source.as_ref())).collect()
 }
 
-/// A policy and all whose findings its expression asks for, each once.
+/// Returns a policy and all policies whose findings its expression refers to, transitively and without
+/// duplicates.
 fn asked_by<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
     let mut heard = vec![policy];
     let mut read = 0;
@@ -108,7 +114,7 @@ mod tests {
         policy
     }
 
-    /// Engines a and b belong to one owner, c to another, d to nobody.
+    /// Sources a and b belong to one owner, c belongs to another, and d has no owner.
     #[test]
     fn above_low_risk_a_policy_needs_a_witness_of_another_owner() {
         let bound = [("a", "owner-0"), ("b", "owner-0"), ("c", "owner-1")];

@@ -1,4 +1,5 @@
-//! What a policy in shadow advises: derived and certified by all, scored by the metrics, applied by nobody.
+//! Tests of shadow mode advice, which all replicas derive and certify, which is scored against the metrics,
+//! and which is never applied.
 
 use super::{Cluster, FIRST, backlog, cycle_of, genesis};
 use quorate_documents::{
@@ -9,7 +10,8 @@ use quorate_documents::{
 use quorate_knowledge::log::change::{Change, Regret};
 use quorate_types::CycleNumber;
 
-/// The policy is in shadow; one that acts after it does something else for the same target, if it is to.
+/// Returns a genesis whose policy is in shadow mode. If `acts_as_well` is set, a second, acting policy makes
+/// a different change to the same target.
 fn shadowing(acts_as_well: bool) -> Genesis {
     let mut genesis = genesis();
     if acts_as_well {
@@ -20,7 +22,7 @@ fn shadowing(acts_as_well: bool) -> Genesis {
     genesis
 }
 
-/// The scores that a replica's state gave, with the cycles of the advice.
+/// Returns the advice scores that a replica produced, each with the cycle number of the advice.
 fn scores(cluster: &Cluster, place: usize) -> Vec<(u64, Regret)> {
     let score = |change: &Change| {
         let Change::AdviceScored { advice, regret, .. } = change else { return None };
@@ -29,7 +31,7 @@ fn scores(cluster: &Cluster, place: usize) -> Vec<(u64, Regret)> {
     cluster.said[place].changes.iter().filter_map(score).collect()
 }
 
-/// Windows of ten seconds; an advised plan would have had to help within a minute.
+/// Windows last ten seconds, and an advised plan would have had to help within a minute.
 #[test]
 fn one_advice_stands_until_it_is_scored_and_none_becomes_a_plan() {
     let genesis = shadowing(false);

@@ -1,5 +1,5 @@
-//! A policy of high risk: two owners' sources must agree before all derive its plan, and two owners' operators before a head
-//! lets an agent apply it.
+//! Tests of a high-risk policy. Sources of two owners must agree before the replicas derive its plan, and
+//! operators of two owners must approve before a head lets an agent apply it.
 
 use super::{Cluster, FIRST, genesis};
 use quorate_documents::{
@@ -20,7 +20,8 @@ fn source(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
-/// The backlog of the engine, with complaints at the desk of another owner as its witness. Operators have five minutes.
+/// Returns a genesis with a high-risk policy on the engine's backlog. Its witness reads complaints from
+/// another owner's help desk. Operators have five minutes to approve.
 fn risky() -> Genesis {
     let mut genesis = genesis();
     let mut witness = genesis.policies[0].clone();
@@ -53,7 +54,7 @@ fn seen(backlog: i64, complaints: i64) -> WindowSummary {
 }
 
 impl Cluster {
-    /// The target's mode and plan in the newest certified head.
+    /// Returns the target's mode and plan digest in the newest certified head.
     fn newest_line(&mut self) -> (Mode, Digest) {
         self.endorse(&[0, 1, 2, 3]);
         let newest = self.said[2].certified_heads.iter().max_by_key(|head| head.document().number);
@@ -87,7 +88,7 @@ fn a_plan_of_high_risk_takes_two_sources_and_two_operators() {
     assert_eq!(cluster.newest_line(), (Mode::Waiting, digest));
     cluster.approve(0, &plan);
     assert_eq!(cluster.newest_line(), (Mode::Waiting, digest));
-    // Its policy has rested for a minute, and waits for the operators all the same.
+    // The policy's one-minute cooldown passes, but it still waits for the operators.
     for index in 4..14 {
         assert_eq!(cluster.window(FIRST + index, &seen(37, 37)), None);
     }
@@ -101,6 +102,6 @@ fn a_plan_that_nobody_approves_makes_room_for_the_next() {
     cluster.window(FIRST, &seen(2, 2));
     let planned: Vec<u64> =
         (1..70).filter(|index| cluster.window(FIRST + index, &seen(37, 37)).is_some()).collect();
-    // Five minutes are thirty windows, and nothing counts as a failure.
+    // Five minutes are thirty windows, and an unapproved plan does not count as a failure.
     assert_eq!(planned, [1, 32, 63]);
 }

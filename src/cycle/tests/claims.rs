@@ -1,11 +1,13 @@
-//! An agent that says what the metrics deny: all replicas find it, and plan no further on it.
+//! Tests of an agent whose claim the metrics contradict. All replicas detect this and stop planning for the
+//! target.
 
 use super::{Cluster, FIRST, backlog, genesis};
 use quorate_documents::{finding::Symptom, observation::WindowSummary, policy::IfWorse, receipt::Outcome};
 use quorate_knowledge::log::change::Change;
 use quorate_types::Quantity;
 
-/// A backlog that grows, and a pool that its series say has 3 slots, whatever its agent says.
+/// Returns a summary with the given backlog and a series that shows 3 slots in the pool, regardless of what
+/// the agent reports.
 fn summary(waiting: i64) -> WindowSummary {
     let mut summary = backlog(waiting);
     let slots = backlog(3).series.into_iter().map(|(mut key, level)| {

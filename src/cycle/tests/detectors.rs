@@ -1,4 +1,5 @@
-//! A detector as a policy's condition, in four control cycles: its state is replicated, and what it finds becomes a plan.
+//! Tests of a detector as a policy's condition on four replicas: its state is replicated, and its findings
+//! become plans.
 
 use super::{Cluster, FIRST, backlog, genesis};
 use quorate_documents::{
@@ -7,7 +8,7 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity};
 
-/// The backlog grows by one a window and is at 100 after a hundred of them.
+/// The backlog grows by one per window and reaches 100 after a hundred windows.
 #[test]
 fn a_limit_that_comes_near_is_planned_for_by_all_and_by_one_that_joined_meanwhile() {
     let mut genesis = genesis();
@@ -21,7 +22,7 @@ fn a_limit_that_comes_near_is_planned_for_by_all_and_by_one_that_joined_meanwhil
     let mut cluster = Cluster::of(&genesis);
     for index in 0..60 {
         cluster.report(FIRST + index, |place| {
-            // One replica of four says that the limit was reached long ago.
+            // One of the four replicas reports a value far past the limit.
             backlog(if place == 3 { 1000 } else { i64::try_from(index).expect("small") })
         });
     }

@@ -1,4 +1,4 @@
-//! The end of an epoch as whoever was away gets to know it.
+//! Tests of how a party that missed the end of an epoch verifies it.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn first() -> VerifiedRoot {
     VerifiedRoot::first(&seal(ROOT_TYPE, first.to_bytes(), &owner_keys())).expect("all owners have signed")
 }
 
-/// A root that follows, trusted for so many days longer than another one.
+/// Returns a successor of the first root that expires `days` days later than the first root.
 fn next(days: u64) -> Root {
     let before = first();
     let (cluster, genesis) = (before.committee().cluster(), before.root().genesis);
@@ -25,7 +25,8 @@ fn next(days: u64) -> Root {
     Root { cluster, prev: cluster, genesis, not_after, ..next_root() }
 }
 
-/// The cluster after this root was ordered, with the state that its replicas certify then.
+/// Commits the root `next`. Returns the cluster and a checkpoint record of its final state, signed by
+/// `signers`.
 fn ended(next: &Root, signers: &[SecretKey]) -> (Cluster, Base) {
     let committee = first().committee().clone();
     let mut cluster = Cluster::in_epoch(&genesis(), committee);
@@ -55,7 +56,7 @@ fn whoever_trusts_a_root_is_led_to_the_one_that_took_effect() {
     let origin = root.committee().origin().expect("its epoch begins with a state");
     assert_eq!(origin.height, cluster.tip.height);
 
-    // The epoch goes on from that state, at every replica alike.
+    // Every replica starts the next epoch from that same state.
     let begin = |place: u16| {
         let mut cycle = Cycle::new(CycleConfig {
             former: vec![Arc::new(first())],
@@ -79,7 +80,7 @@ fn whoever_trusts_a_root_is_led_to_the_one_that_took_effect() {
 fn a_root_that_did_not_take_effect_leads_nowhere_though_all_owners_signed_it() {
     let (_, base_of_one) = ended(&next(0), &replica_keys()[..3]);
     let (_, base_of_other) = ended(&next(1), &replica_keys()[..3]);
-    // The certificate of one end with the root of the other.
+    // Combine the certificate from one ending with the root from the other.
     let mixed = Base { snapshot: base_of_other.snapshot, ..base_of_one };
     assert_eq!(Ending::of(&mixed).expect("it looks like one").verify(&first()), Err(EndingError::NotAnEnd));
 
@@ -87,7 +88,7 @@ fn a_root_that_did_not_take_effect_leads_nowhere_though_all_owners_signed_it() {
     let refused = Ending::of(&by_two).expect("it looks like one").verify(&first());
     assert!(matches!(refused, Err(EndingError::NotCertified { .. })), "{refused:?}");
 
-    // Even a quorum of replicas appoints nobody: owners do.
+    // Even a quorum of replicas cannot appoint a committee. Only the owners can.
     let forged = seal(ROOT_TYPE, next(0).to_bytes(), &owner_keys()[..2]);
     let chunk = [b"quorate end\0".to_vec(), borsh::to_vec(&forged).expect("in memory")].concat();
     let snapshot = Snapshot::of_chunks(vec![chunk.into()]).expect("it is small");
@@ -108,7 +109,7 @@ fn a_checkpoint_within_an_epoch_is_no_ending() {
 
 #[test]
 fn after_a_lost_quorum_the_owners_root_leads_on_from_the_newest_state_that_is_left() {
-    // The end was ordered, too, and no quorum is left to certify it.
+    // Also cover the case where the end was committed but no quorum remains to certify it.
     let (ended, _) = ended(&next(0), &replica_keys());
     let mut going_on = Cluster::in_epoch(&genesis(), first().committee().clone());
     going_on.report(FIRST, |_| backlog(2));
@@ -145,7 +146,7 @@ fn after_a_lost_quorum_the_owners_root_leads_on_from_the_newest_state_that_is_le
         cycle.install(&written).expect("a newcomer takes the epoch's later states, too");
         assert_eq!(cycle.root(), root, "cycles leap once");
     }
-    // Any other root needs a quorum.
+    // A root that is not a recovery root needs a quorum's certificate.
     let signed = seal(ROOT_TYPE, next(0).to_bytes(), &owner_keys());
     let other = VerifiedRoot::following(first().before(), &signed).expect("all owners have signed");
     assert_eq!(Ending::lost(&other).verify(&first()), Err(EndingError::NotAnEnd));

@@ -1,4 +1,5 @@
-//! A policy over two series: all derive its plans alike, and go to its fallback when one of them is gone.
+//! Tests of a policy over two series. All replicas derive the same plans, and use the policy's fallback when
+//! one series disappears.
 
 use super::{Cluster, FIRST, cycle_of, genesis};
 use quorate_documents::{
@@ -15,7 +16,8 @@ use quorate_documents::{
 use quorate_knowledge::log::change::{Change, Effect};
 use quorate_types::{Millis, Quantity, SourceId};
 
-/// `backlog / workers > 5` adds three slots; without sight for a minute there are to be eight.
+/// Returns a genesis in which `backlog / workers > 5` adds three slots. After a minute without data, the
+/// fallback sets eight slots.
 fn starved() -> Genesis {
     let steps = vec![
         Step::Input(0),
@@ -74,7 +76,8 @@ fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
             cluster.cycles[3] = joined;
         }
     }
-    // The value of window 11 is held in window 12; from 13 on there is none, and a minute later the policy falls back.
+    // Window 12 carries over the value of window 11. From window 13 there is no value, and a minute later the
+    // policy falls back.
     let expected =
         [(1, 6, Reason::Expression, VerifyOp::Ended), (19, 8, Reason::Fallback, VerifyOp::Present)];
     assert_eq!(tried, expected);

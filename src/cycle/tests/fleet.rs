@@ -1,4 +1,4 @@
-//! Many targets, each with a policy of its own, that all need a plan in one window.
+//! Tests with many targets, each with a separate policy, that all need a plan in the same window.
 
 use super::{Cluster, FIRST, WINDOW, backlog, genesis};
 use quorate_documents::{
@@ -26,7 +26,8 @@ fn fleet(rules: Rules, size: usize) -> Genesis {
     }
 }
 
-/// Has all targets planned for, and their plans ordered in one block. Gives the heads before that block, and those after it.
+/// Triggers a plan for every target and commits all plans in one block. Returns the heads before and after
+/// that block.
 fn heads_around_the_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
     let mut cluster = Cluster::of(genesis);
     let heads = |cluster: &mut Cluster| -> Vec<Head> {
@@ -54,7 +55,7 @@ fn a_block_of_plans_raises_the_number_for_each_and_only_the_newest_head_is_signe
     template.for_each = Some(Box::new(ForEach { target: "pool/*".to_owned(), except: [].into() }));
     template.action.as_mut().expect("it acts").target =
         TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
-    // More plans than a small cluster has room for, in three shards.
+    // Three shards, with more plans than the capacity used for a small cluster.
     let genesis = fleet(Rules::Two, 520).with_policies(&[template]).expect("it fits");
     let (before, after) = heads_around_the_plans(&genesis);
     assert_eq!((before.len(), after.len()), (3, 3));

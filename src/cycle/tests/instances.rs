@@ -1,4 +1,5 @@
-//! `examples/policies/fleet.toml` through four control cycles: each DAG has its own count, plan, judgement and evidence.
+//! Runs `examples/policies/fleet.toml` on four replicas. Each DAG has a separate count, plan, evaluation and
+//! evidence.
 
 mod observed;
 
@@ -24,7 +25,7 @@ use quorate_types::{Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex}
 
 const EXAMPLE: &str = include_str!("../../../examples/policies/fleet.toml");
 
-/// A table of DAGs; a name that ends in `?` is in shadow.
+/// Returns a TOML target table for these DAGs. A name that ends in `?` is in shadow mode.
 fn dags(names: &str) -> String {
     let row = |name: &str| match name.strip_suffix('?') {
         Some(name) => format!("{{ dag_id = '{name}', mode = 'shadow' }},"),
@@ -59,7 +60,8 @@ impl Fleet {
         fleet
     }
 
-    /// A window in which so many runs of these DAGs fail. Gives the plans that are logged.
+    /// Runs one window in which each listed DAG has the given number of failed runs. Returns the plans that
+    /// were logged.
     fn fail(&mut self, failures: &[(&str, i64)]) -> Vec<String> {
         let series = |(dag, tasks): &(&str, i64)| {
             let attributes = [("dag_id", *dag), ("run_type", "scheduled")];
@@ -134,7 +136,7 @@ impl Fleet {
         self.cluster.order();
     }
 
-    /// Returns a time after all earlier ones that it returned, in the window that is open.
+    /// Returns a time in the open window that is later than every time returned before.
     fn now(&self) -> UnixMillis {
         WindowIndex::new(self.window)
             .start(self.in_force().parameters.window)
@@ -145,7 +147,7 @@ impl Fleet {
         self.cluster.cycles[0].state().genesis()
     }
 
-    /// These operators sign for the policies and targets.
+    /// Makes these operators sign a change to the policies and targets in `wanted`.
     fn sign(&mut self, operators: &[usize], wanted: &Genesis) {
         let in_force = self.in_force();
         let action = OperatorAction::ChangePolicies {

@@ -1,4 +1,4 @@
-//! Policies that change while a symptom lasts.
+//! Tests of policy changes while a symptom is active.
 
 use super::{Cluster, FIRST, backlog, cycle_of, genesis};
 use quorate_documents::{
@@ -13,7 +13,7 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Millis, UnixMillis};
 
-/// The backlog must last for two windows.
+/// Returns a genesis in which the backlog must persist for two windows.
 fn patient() -> Genesis {
     let mut genesis = genesis();
     let Condition::Threshold { hold, .. } = &mut genesis.policies[0].condition else { panic!("a threshold") };
@@ -22,7 +22,7 @@ fn patient() -> Genesis {
 }
 
 impl Cluster {
-    /// Operators of two owners sign for these policies, and both requests are ordered.
+    /// Makes operators of two owners sign a change to these policies, and commits both requests.
     fn change_policies(&mut self, counter: u64, wanted: &[Policy]) {
         let in_force = self.cycles[1].state().genesis().policies.clone();
         let policies = PolicyList::between(&in_force, wanted);
@@ -58,7 +58,8 @@ fn a_symptom_lasts_on_when_its_policy_moves_and_begins_anew_when_it_changes() {
     assert_eq!(cluster.window(FIRST + 1, &backlog(37)), None);
     let kept = patient().policies[0].clone();
     cluster.change_policies(1, &[finding_policy("waiting"), kept.clone()]);
-    // A replica that comes from a snapshot goes by the policies in force, though it was founded with others.
+    // A replica restored from a snapshot uses the current policies, even though it was created with different
+    // ones.
     let mut joined = cycle_of(&patient(), &cluster.committee, 0);
     joined.install(&cluster.cycles[1].snapshot()).expect("it is this cluster's");
     assert_eq!(joined.root(), cluster.cycles[1].root());
@@ -87,7 +88,7 @@ fn a_certified_plan_whose_policy_is_gone_meanwhile_is_not_logged() {
     cluster.report(FIRST + 1, |_| backlog(37));
     cluster.endorse(&[0, 1, 2, 3]);
     assert!(cluster.said.iter().all(|said| said.certified_plans.len() == 1));
-    // Whoever has the certificate hands it in; the change is ordered before it.
+    // Hold back the submitted certificates so that the policy change is committed first.
     let certificates: Vec<_> =
         cluster.said.iter_mut().map(|said| std::mem::take(&mut said.submitted)).collect();
     cluster.change_policies(1, &[finding_policy("waiting")]);

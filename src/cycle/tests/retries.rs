@@ -1,4 +1,4 @@
-//! Failures that are counted once and stay until a plan has had them retried.
+//! Tests of task failures, which are counted once and stay outstanding until a plan retries them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const REST: Millis = Millis::from_secs(60);
 
-/// Failed tasks are told to run again, at most once a minute.
+/// Returns a genesis that retries failed tasks at most once a minute.
 fn retrying() -> Genesis {
     let mut genesis = genesis();
     genesis.targets[0].kind = TargetKind::Tasks { most: 20, within: Millis::from_secs(3600) };
@@ -34,7 +34,7 @@ fn retrying() -> Genesis {
     genesis
 }
 
-/// What a counter of failures gives every window: by how much it rose.
+/// Returns a window summary in which the failure counter increased by `tasks`.
 fn failed(tasks: i64) -> WindowSummary {
     let key = SeriesKey {
         source: SourceId::new("engine").expect("a valid name"),
@@ -59,7 +59,7 @@ fn a_failure_in_the_rest_after_a_retry_is_retried_when_the_rest_ends_though_noth
     cluster.answer(&first, 1, Outcome::Applied {});
     assert_eq!(cluster.window(FIRST + 2, &failed(1)), None, "one more failed, and the policy rests");
     assert_eq!(cluster.window(FIRST + 3, &failed(0)), None);
-    // A replica that comes from a snapshot knows what is owed.
+    // A replica restored from a snapshot also has the outstanding failure.
     let snapshot = cluster.cycles[1].snapshot();
     let mut joined = cycle_of(&retrying(), &cluster.committee, 0);
     joined.install(&snapshot).expect("it is this cluster's");
@@ -67,7 +67,7 @@ fn a_failure_in_the_rest_after_a_retry_is_retried_when_the_rest_ends_though_noth
     let mut plans = Vec::new();
     for index in FIRST + 4..FIRST + 30 {
         let Some(plan) = cluster.window(index, &failed(0)) else { continue };
-        // The agent could not do the second one, so it is owed still.
+        // The agent fails to apply the second plan, so the retry is still outstanding.
         let outcome = match plans.len() {
             0 => Outcome::Refused { why: Refusal::TargetFailed },
             _ => Outcome::Applied {},

@@ -1,4 +1,5 @@
-//! Plans that made things worse are taken back by all, and their policy rests longer each time.
+//! Tests that all replicas roll back a plan that made things worse, and that its policy backs off for longer
+//! each time.
 
 use super::{Cluster, FIRST, backlog, genesis};
 use quorate_documents::{
@@ -12,13 +13,13 @@ fn slots(plan: &Plan) -> u32 {
     slots
 }
 
-/// Windows of ten seconds; the policy's cooldown and the time by which a plan must have helped are a minute.
+/// Windows last ten seconds. The policy's cooldown is one minute, and a plan must help within one minute.
 #[test]
 fn what_made_things_worse_is_taken_back_by_all_and_its_policy_rests_twice_as_long() {
     let mut cluster = Cluster::new();
     let mut tried = Vec::new();
     for (index, counter) in (0..40).zip(1..) {
-        // The backlog grows whatever is done about it.
+        // The backlog grows regardless of any plan.
         let Some(plan) = cluster.window(FIRST + index, &backlog(20 * i64::try_from(index).expect("small")))
         else {
             continue;
@@ -29,7 +30,7 @@ fn what_made_things_worse_is_taken_back_by_all_and_its_policy_rests_twice_as_lon
     let (more, back) = (Reason::Threshold, Reason::Rollback);
     let plans: Vec<(u32, Reason)> = tried.iter().map(|(_, slots, reason)| (*slots, *reason)).collect();
     assert_eq!(plans, [(6, more), (3, back), (6, more), (3, back)]);
-    // Two minutes are twelve windows, and up to a quarter more.
+    // Two minutes are twelve windows, plus up to a quarter of jitter.
     let [first, taken_back, second, again] = [0, 1, 2, 3].map(|plan: usize| tried[plan].0);
     assert_eq!((first, taken_back, again), (1, 8, second + 7));
     assert!((20..=22).contains(&second), "{second}");
@@ -40,8 +41,9 @@ fn what_made_things_worse_is_taken_back_by_all_and_its_policy_rests_twice_as_lon
     assert_eq!(effects.collect::<Vec<_>>(), [Effect::Worse; 4], "what took it back did not help either");
 }
 
-/// How many plans in a row take the first one back while the backlog grows whatever is done. The agent applies the first; it
-/// answers the next with these outcomes, each with one after the other, and all further ones as the last of them.
+/// Returns how many consecutive plans try to roll back the first plan, while the backlog keeps growing. The
+/// agent applies the first plan. Each entry of `answers` lists the receipts for one later plan, in order, and
+/// the last entry is reused for all further plans.
 fn taken_back(answers: &[&[Outcome]]) -> usize {
     let mut genesis = genesis();
     genesis.targets[0].plans_per_hour = 10;

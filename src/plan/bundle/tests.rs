@@ -1,4 +1,4 @@
-//! Bundles as they are read, and plans as they are computed from them.
+//! Tests of decoding bundles and recomputing plans from them.
 
 use super::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
 use crate::{

@@ -1,4 +1,4 @@
-//! For each invariant, plans that break it and nothing else.
+//! Tests each invariant with plans that violate only that invariant.
 
 use super::Violation;
 use crate::{
@@ -25,14 +25,14 @@ const fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-/// A plan to break: 3 slots to 6, where bounds are 2 to 10 and the largest step is 4.
+/// Returns a valid plan for tests to corrupt: 3 slots to 6, with bounds of 2 to 10 and a maximum step of 4.
 fn good_plan() -> Plan {
     let genesis = backlog();
     let planned = plan(&snapshot(&genesis), &[finding("backlog", Symptom::Threshold)]);
     planned.plans.into_iter().next().expect("the policy fires")
 }
 
-/// What the checker says where every policy has found what its plans are for.
+/// Runs the checker with findings that justify the plans of every policy.
 fn check(plan: &Plan, snapshot: &Snapshot<'_>) -> Result<(), Vec<Violation>> {
     let found = [Symptom::Threshold, Symptom::Blind];
     let policies = snapshot.genesis.policies.iter();
@@ -42,10 +42,10 @@ fn check(plan: &Plan, snapshot: &Snapshot<'_>) -> Result<(), Vec<Violation>> {
 }
 
 type Break = Box<dyn Fn(&mut Plan)>;
-/// How a plan is broken, and what the checker says.
+/// A way to corrupt a plan, and the expected violations.
 type Broken = (Break, Vec<Violation>);
 
-/// Checks rows of what is wrong, how the plan is broken, and what the checker says.
+/// Checks each row, which has a description, a way to corrupt the plan, and the expected violations.
 fn refuses(rows: Vec<(&str, Break, Vec<Violation>)>) {
     let genesis = backlog();
     let snapshot = snapshot(&genesis);
@@ -101,7 +101,7 @@ fn a_plan_with_states_that_do_not_fit_is_refused() {
     ]);
 }
 
-/// Retries reach ten minutes back at most; the last one reached up to 100 s ago.
+/// A retry covers at most the last ten minutes. The previous retry covered up to 100 s ago.
 #[test]
 fn a_retry_of_other_failures_is_refused() {
     use Violation::{Bounds, Kind, Limits as OtherLimits, Rollback, Step};
@@ -198,7 +198,8 @@ fn a_plan_for_a_number_a_choice_or_people_is_held_to_its_own_bounds() {
     }
 }
 
-/// Each row: the share that the newest plan draws, who planned how many seconds ago, and what the checker says.
+/// Each row has the jitter in 1024ths, the earlier plans with their age in seconds, the policy that made
+/// them, and the expected result.
 #[test]
 fn a_plan_within_the_drawn_part_of_a_rest_is_refused() {
     let rows: [(u8, Moves, &str, Verdict); 5] = [
@@ -301,7 +302,8 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
     assert_eq!(check(&good_plan(), &snapshot), Ok(()), "an hour has passed");
 }
 
-/// A plan of high risk that its witness backs and that leaves time for its approvals; each row breaks one thing.
+/// Starts from a high-risk plan that its witness supports and that leaves time for approvals. Each row breaks
+/// one condition.
 #[test]
 fn a_plan_above_low_risk_needs_its_witness_and_its_approvals() {
     type Alter = fn(&mut Genesis, &mut Plan, &mut Vec<Finding>);
@@ -366,7 +368,7 @@ fn a_plan_by_another_targets_policy_is_refused() {
 #[test]
 fn a_plan_that_its_policys_controls_forbid_is_refused() {
     let acting = Controls::ACTING;
-    // Each row: the controls, what the plan makes of 3 slots, and what the checker says.
+    // Each row has the controls, the plan's desired slots (from 3), and the expected result.
     let rows = [
         ("in shadow", Controls { mode: Mode::Shadow, ..acting }, 6, Err(vec![Violation::Shadow])),
         ("at its own step", Controls { max_step: Some(3), ..acting }, 6, Ok(())),
@@ -388,12 +390,12 @@ fn a_plan_that_its_policys_controls_forbid_is_refused() {
     }
 }
 
-/// Seconds ago, from and to how many slots.
+/// Earlier plans as (seconds ago, slots before, slots after).
 type Moves = &'static [(u64, u32, u32)];
 type Verdict = Result<(), Vec<Violation>>;
 
-/// Each row: the controls, what was moved before (seconds ago, from, to), how often the policy failed in a row, what the plan
-/// makes of 3 slots, and what the checker says.
+/// Each row has the controls, the earlier changes (seconds ago, from, to), the policy's consecutive failures,
+/// the plan's desired slots (from 3), and the expected result.
 #[test]
 fn a_plan_beyond_what_its_policy_may_in_an_hour_is_refused() {
     let acting = Controls::ACTING;
@@ -499,7 +501,8 @@ fn a_plan_that_says_that_it_takes_back_must_take_back_the_one_that_failed() {
     let back = Plan { desired: slots(2), reason: Reason::Rollback, ..good_plan() };
     let other = FailedPlan { policy: Digest::ZERO, ..failed.clone() };
     let away = FailedPlan { made: slots(4), ..failed.clone() };
-    // Each row: what failed, the plan, and whether the checker takes it ten seconds after the failed one.
+    // Each row has the failed plan, the rollback, and whether the checker accepts it ten seconds after the
+    // failed plan.
     let rows = [
         ("the way back", Some(failed.clone()), back.clone(), true),
         ("nothing failed", None, back.clone(), false),

@@ -1,4 +1,4 @@
-//! What policies do about findings, case by case.
+//! Table tests of how policies respond to findings.
 
 mod before;
 mod blast_radius;
@@ -58,7 +58,7 @@ fn fired(from: DesiredState, to: DesiredState, limited_by: Option<Limit>) -> Dec
     Decision::Fired { target: id("pool"), from, to, limited_by }
 }
 
-/// Lets the pool's newest plan, by the first policy, have made things worse.
+/// Marks the pool's newest plan, made by the first policy, as having made things worse.
 fn has_failed(made: DesiredState, back: DesiredState) -> Alter {
     Box::new(move |snapshot| {
         let policy = Digest::of_value(&snapshot.genesis.policies[0]);
@@ -141,7 +141,7 @@ fn an_indicator_is_verified_in_the_direction_of_its_condition() {
     assert_eq!(verify(Condition::Absence { after_milli_intervals: 1500 }), Some((VerifyOp::Present, 0)));
 }
 
-/// Each row: what differs from a cycle in which the policy fires, and what becomes of it.
+/// Each row changes one input of a cycle in which the policy would fire, and gives the expected decision.
 #[test]
 fn a_policy_acts_only_on_its_own_proven_symptom() {
     let mut elsewhere = finding("backlog", Symptom::Threshold);
@@ -208,8 +208,8 @@ fn a_policy_without_an_action_only_finds() {
     assert_eq!(decisions(planned), [Decision::Found]);
 }
 
-/// Each row: what changes in a cycle in which a policy of high risk and its witness of another owner have found something,
-/// what the witness found, and what becomes of the policy.
+/// Starts from a cycle in which a high-risk policy has a finding and its witness reads another owner's
+/// source. Each row has a change to the genesis, the witness's finding, and the expected decision.
 #[test]
 fn above_low_risk_a_policy_acts_on_the_word_of_two_owners() {
     let fires = || fired(slots(3), slots(6), None);
@@ -275,14 +275,14 @@ fn a_plan_leaves_time_for_approvals_and_nothing_that_needs_some_overtakes_it() {
     let until = NOW.plus(Millis::from_secs(10));
     snapshot.awaiting.insert(id("pool"), until);
     assert_eq!(decisions(plan(&snapshot, &findings))[0], held(Hold::Awaiting { until }));
-    // What needs none does not wait.
+    // A plan that needs no approval does not wait.
     let quick = backlog();
     let mut quick = testing::snapshot(&quick);
     quick.awaiting.insert(id("pool"), until);
     assert_eq!(decisions(plan(&quick, &findings[..1])), [fired(slots(3), slots(6), None)]);
 }
 
-/// The policy rests for 300 s, the target for 60 s, and the target gets 3 plans an hour.
+/// The policy's cooldown is 300 s, the target's is 60 s, and the target gets 3 plans per hour.
 #[test]
 fn policies_and_targets_rest() {
     let in_secs = |secs| NOW.plus(Millis::from_secs(secs));
@@ -375,7 +375,7 @@ fn advised(from: DesiredState, to: DesiredState, limited_by: Option<Limit>) -> D
     Decision::Advised { target: id("pool"), from, to, limited_by, why: Shadow::Mode }
 }
 
-/// Each row: what the standing advice says, and whether there is a new one. The policy would make 6 of 3 slots.
+/// Each row has the pending advice and whether new advice is issued. The policy would go from 3 slots to 6.
 #[test]
 fn an_advice_is_given_anew_only_when_it_says_something_else() {
     let mut genesis = backlog();
@@ -414,7 +414,8 @@ fn a_policys_controls_hold_it_back() {
     let shadow = Controls::default();
     let (up, down) = (Controls { up: PAUSED, ..acting }, Controls { down: PAUSED, ..acting });
     let (add, set) = (Change::AddSlots, Change::SetSlots);
-    // Each row: what the policy asks for with 3 slots (bounds 2 to 10, largest step 4), its controls, what it does.
+    // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, and the
+    // expected decision.
     let rows = [
         ("shadow advises", add(3), shadow, advised(slots(3), slots(6), None)),
         ("and is clamped", set(9), shadow, advised(slots(3), slots(7), Some(Limit::TargetStep))),
@@ -456,7 +457,7 @@ fn a_policy_in_shadow_takes_no_target_and_keeps_to_its_limits() {
     let planned = plan(&snapshot(&genesis), &findings);
     let expected = [advised(slots(3), slots(4), None), fired(slots(3), slots(5), None)];
     assert_eq!(decisions(planned), expected);
-    // What the checker would refuse beside its shadow is not advice.
+    // A plan that violates any invariant besides the shadow one does not become advice.
     genesis.policies[0].action.as_mut().expect("it acts").expiry = Millis::ZERO;
     let planned = plan(&snapshot(&genesis), &findings);
     assert_eq!(decisions(planned)[0], held(Hold::Rejected { violations: vec![Violation::Expiry] }));

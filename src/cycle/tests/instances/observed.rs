@@ -1,4 +1,5 @@
-//! Observed states, manual changes, unanswered plans and halts (FOLD-S1 to FOLD-S10), from the log to the plans.
+//! Tests of observed states, manual changes, unanswered plans and halts (FOLD-S1 to FOLD-S10), from the log
+//! through to the plans.
 
 use super::{EXAMPLE, Fleet, NONE, genesis};
 use crate::tests::cycle_of;
@@ -30,7 +31,7 @@ fn paused(dag: &str) -> [String; 1] {
     [format!("{} paused", id(dag))]
 }
 
-/// The example with a cooldown of one minute, and these further keys of its action.
+/// Returns the example policy with a one-minute cooldown, and with `keys` appended to its action.
 fn quick(keys: &str) -> String {
     EXAMPLE.replace("\"10m\"", "\"1m\"") + keys + "\n"
 }
@@ -50,7 +51,7 @@ impl Fleet {
         Observation { seq: self.state().newest_seq(&id(dag)).expect("it exists"), at: self.now(), found }
     }
 
-    /// Orders a state report, and returns the names of the facts that follow from it.
+    /// Commits a state report and returns the names of the resulting facts.
     fn report(&mut self, dag: &str, observation: Observation, key: &SecretKey) -> Vec<&'static str> {
         let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.said[0].changes.len());
         let report =
@@ -75,7 +76,8 @@ impl Fleet {
         );
     }
 
-    /// Returns the first plans within so many windows, in each of which these DAGs fail three times.
+    /// Fails each of these DAGs three times per window, for up to `windows` windows. Returns the first plans
+    /// that are logged.
     fn keep_failing(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
         let failures: Vec<_> = dags.iter().map(|dag| (*dag, 3)).collect();
         (0..windows).map(|_| self.fail(&failures)).find(|plans| !plans.is_empty()).unwrap_or_default()

@@ -1,8 +1,8 @@
-//! What earlier plans did and what became of them holds policies back, or takes a plan back.
+//! Tests of how earlier plans and their effects block a policy or trigger a rollback.
 
 use super::*;
 
-/// A pool's plans so long ago in seconds, by which policy, and from and to how many slots.
+/// A pool's earlier plans as (seconds ago, policy, slots before, slots after).
 type Moves = &'static [(u64, &'static str, u32, u32)];
 
 fn moved_before(plans: Moves) -> Alter {
@@ -29,7 +29,8 @@ fn what_a_policy_has_moved_in_the_last_hour_holds_it_back() {
     let add = Change::AddSlots;
     const TWO: Moves = &[(3_000, "backlog", 1, 3), (600, "backlog", 4, 3)];
     const OTHERS: Moves = &[(3_000, "other", 1, 3)];
-    // Each row: what the policy asks for with 3 slots (bounds 2 to 10, largest step 4), its controls, what was logged.
+    // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, the
+    // logged plans, and the expected decision.
     let rows: Vec<(&str, Change, Controls, Moves, Decision)> = vec![
         ("room for one", add(3), up(3), TWO, fired(slots(3), slots(4), Some(Limit::SlotsPerHour))),
         ("no room", add(3), up(2), TWO, held(Hold::SlotsPerHour { until: Some(until(3_000, 3_600)) })),
@@ -77,7 +78,7 @@ fn what_a_policy_has_moved_in_the_last_hour_holds_it_back() {
     }
 }
 
-/// What the backlog's policy makes of its symptom, at 3 slots and after these plans.
+/// Returns the backlog policy's decision for its symptom, at 3 slots and after these earlier plans.
 fn decided(change: Change, controls: Controls, plans: Moves) -> Vec<Decision> {
     let mut genesis = genesis(vec![target("pool", POOL)], vec![policy("backlog", "pool", change)]);
     genesis.policies[0].action.as_mut().expect("it acts").controls = controls;
@@ -102,7 +103,7 @@ fn a_change_within_the_dead_band_of_its_direction_is_not_made() {
     }
 }
 
-/// Lets so many plans of a policy in a row have made things worse.
+/// Records that this many consecutive plans of a policy made things worse.
 fn failed_before(policy: &'static str, failures_in_a_row: u32) -> Alter {
     Box::new(move |snapshot| {
         for target in snapshot.targets.values_mut() {
@@ -116,7 +117,8 @@ fn failed_before(policy: &'static str, failures_in_a_row: u32) -> Alter {
 fn a_policy_that_fails_rests_twice_as_long_each_time_and_then_is_not_tried_again() {
     let genesis = backlog();
     let until = |secs| NOW.minus(Millis::from_secs(500)).plus(Millis::from_secs(secs));
-    // Each row: failures in a row, and what the policy does 500 s after its last plan. Its cooldown is 300 s.
+    // Each row has the consecutive failures and the policy's decision 500 s after its last plan. Its cooldown
+    // is 300 s.
     let rows = [
         (0, fired(slots(3), slots(6), None)),
         (1, held(Hold::BackedOff { times: 1, until: until(600) })),
@@ -177,7 +179,7 @@ fn a_plan_that_made_things_worse_is_taken_back_at_once() {
     planned_before(&[(10, "backlog")])(&mut snapshot);
     failed_before("backlog", 1)(&mut snapshot);
     has_failed(slots(3), slots(2))(&mut snapshot);
-    // Whether the symptom lasts makes no difference, and neither do cooldowns and budgets.
+    // The rollback does not depend on whether the symptom persists, or on cooldowns and budgets.
     for findings in [vec![], vec![finding("backlog", Symptom::Threshold)]] {
         let planned = plan(&snapshot, &findings);
         let [back] = &planned.plans[..] else { panic!("one plan: {:?}", planned.report) };
@@ -187,7 +189,8 @@ fn a_plan_that_made_things_worse_is_taken_back_at_once() {
         let took_back = Decision::TookBack { target: id("pool"), from: slots(3), to: slots(2) };
         assert_eq!(decisions(planned), [took_back]);
     }
-    // Not where the target is as something else left it, nor where operators look first, nor in doubt.
+    // There is no rollback if something else changed the target, if operators stopped it, or if the window is
+    // unconfirmed.
     let resting = |decision: &Decision| matches!(decision, Decision::Held { why: Hold::BackedOff { .. } });
     let planned = |alter: &dyn Fn(&mut Snapshot<'_>)| {
         let mut snapshot = snapshot.clone();

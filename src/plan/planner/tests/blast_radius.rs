@@ -1,10 +1,11 @@
-//! PLAN-22 and I25: how many targets may be changing at once.
+//! Tests of PLAN-22 and I25, which limit how many targets may be changing at once.
 
 use super::*;
 use crate::Violation;
 use quorate_documents::policy::ForEach;
 
-/// Four pools with a policy each; the policies allow these shares, in thousandths, and the cluster that one.
+/// Returns a genesis with four pools and one policy each. `own` has each policy's limit on changing targets
+/// and `cluster` has the cluster's, in thousandths.
 fn pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {
     let names = ["p0", "p1", "p2", "p3"];
     let mut genesis = genesis(
@@ -19,7 +20,8 @@ fn pools(own: [Option<u32>; 4], cluster: u32) -> Genesis {
     genesis
 }
 
-/// What is shown, the policies' shares, the cluster's, which targets are changing, and which get a plan in the cycle.
+/// A test case: its description, the policies' limits, the cluster's limit, the targets that are changing,
+/// and the targets expected to get a plan.
 type Row = (&'static str, [Option<u32>; 4], u32, &'static [usize], &'static [usize]);
 
 #[test]

@@ -1,8 +1,9 @@
-//! What each kind of target is changed to.
+//! Tests of the desired state for each kind of target.
 
 use super::*;
 
-/// Bounds are 2 to 10, the largest step is 4. Each row: present slots, the change, and what becomes of it.
+/// The bounds are 2 to 10 and the maximum step is 4. Each row has the current slots, the change, and the
+/// expected decision.
 #[test]
 fn slots_stay_within_the_bounds_and_the_largest_step() {
     let rows = [
@@ -30,7 +31,8 @@ fn slots_stay_within_the_bounds_and_the_largest_step() {
     }
 }
 
-/// Bounds are 2 to 10, the largest step is 4. Each row: present slots, what the model found, and what becomes of it.
+/// The bounds are 2 to 10 and the maximum step is 4. Each row has the current slots, the capacity model's
+/// interval, and the expected decision.
 #[test]
 fn a_pool_is_scaled_to_what_every_choice_asks_for_and_no_further() {
     let rows = [
@@ -76,8 +78,7 @@ fn a_switch_is_paused_and_resumed() {
     }
 }
 
-/// At most ten minutes back, and never twice over the same failure.
-/// Bounds are 2 to 10, the largest step is 4, as for the pool above.
+/// The bounds are 2 to 10 and the maximum step is 4, as for the pool above.
 #[test]
 fn a_number_keeps_to_its_bounds_steps_and_controls_like_slots() {
     let number = |value| DesiredState::Number { value };
@@ -150,7 +151,7 @@ fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
     let since = |secs| NOW.minus(Millis::from_secs(secs));
     let of = |policy, secs| Finding { since: since(secs), ..finding(policy, Symptom::Threshold) };
     let mut snapshot = snapshot(&genesis);
-    // Each row: since how many seconds the two symptoms last, and of which one people are told.
+    // Each row has the age of the two symptoms in seconds, and the symptom that is expected to be notified.
     let rows = [
         (100, 50, Some(("silent", 100))),
         (100, 50, Some(("broken", 50))),
@@ -165,7 +166,7 @@ fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
         let expected: Vec<DesiredState> =
             expected.into_iter().map(|(policy, secs)| told(policy, since(secs))).collect();
         assert_eq!(desired, expected, "{silent}, {broken}: {:?}", planned.report);
-        // The agent has told them.
+        // Simulate the agent sending the notification.
         let state = snapshot.targets.get_mut(&id("pool")).expect("it is there");
         if let Some(DesiredState::Told { policy, since }) = desired.first() {
             state.state = desired[0];
@@ -176,7 +177,8 @@ fn people_are_told_once_of_each_symptom_whatever_else_they_were_told() {
     }
 }
 
-/// The target rests for 60 s and the policy for 300 s; a newest plan may make both a quarter longer, in windows of 10 s.
+/// The target's cooldown is 60 s and the policy's is 300 s. Jitter from the newest plan extends each by up to
+/// a quarter, in whole 10 s windows.
 #[test]
 fn rests_are_longer_by_a_share_that_the_newest_plan_draws() {
     let genesis = backlog();
@@ -226,11 +228,12 @@ fn a_retry_reaches_from_the_last_one_up_to_now() {
     }
 }
 
-/// What a row is about, what is remembered, how the target is, how many windows ago that was, what else is different, and
-/// the desired state of the plan.
+/// A test case: its description, the remembered symptom, the target's state, the symptom's age in windows,
+/// any other change to the snapshot, and the expected desired state.
 type Owed = (&'static str, Symptom, DesiredState, u64, Alter, Option<DesiredState>);
 
-/// Each row: what is remembered of 30 s ago, how the target is, and what becomes of it. The retry reaches back 600 s.
+/// Each row has a finding remembered from 30 s ago, the target's state, and the expected plan. A retry covers
+/// at most the last 600 s.
 #[test]
 fn a_retry_is_owed_for_a_remembered_failure_until_one_has_covered_it() {
     let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", Change::Retry)]);
@@ -280,7 +283,7 @@ fn a_retry_is_owed_for_a_remembered_failure_until_one_has_covered_it() {
         let desired = planned.plans.first().map(|plan| plan.desired);
         assert_eq!(desired, expected, "{what}: {:?}", decisions(planned));
     }
-    // What is owed does not wait until the reports agree on this window.
+    // An outstanding retry does not wait for the reports to agree on the current window.
     let mut snapshot = snapshot(&genesis);
     (snapshot.window, snapshot.now) = (WindowIndex::new(183), now(3));
     let disputed = Finding { window: snapshot.window, ..finding("failures", Symptom::Disputed) };
@@ -297,7 +300,7 @@ fn a_pool_is_not_changed_for_what_is_over() {
     let without = plan(&snapshot, &[]);
     let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(planned, without);
-    // Nor does it leave a trace in another policy's plan.
+    // The old finding does not affect the evidence of another plan either.
     let own = |policy| Finding { window: snapshot.window, ..finding(policy, Symptom::Threshold) };
     let alone = plan(&snapshot, &[own("backlog")]);
     assert_eq!(plan(&snapshot, &[own("backlog"), finding("backlog", Symptom::Threshold)]), alone);

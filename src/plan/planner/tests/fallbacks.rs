@@ -1,4 +1,4 @@
-//! PLAN-23 and I26: where a blind policy takes its target.
+//! Tests of PLAN-23 and I26: the fallback state to which a blind policy moves its target.
 
 use super::*;
 use crate::Violation;
@@ -11,7 +11,7 @@ fn with_fallback(kind: TargetKind, change: Change, fallback: Change) -> Genesis 
     genesis
 }
 
-/// Lets the policy have fallen back so long ago, to this state.
+/// Records that the policy fell back to the state `to`, `secs` seconds ago.
 fn fell_back(secs: u64, to: DesiredState) -> Alter {
     Box::new(move |snapshot| {
         let at = snapshot.now.minus(Millis::from_secs(secs));
@@ -22,7 +22,7 @@ fn fell_back(secs: u64, to: DesiredState) -> Alter {
     })
 }
 
-/// The same, but no agent has done it.
+/// Records a fallback plan like `fell_back`, but one that no agent applied.
 fn would_have_fallen_back(secs: u64, to: DesiredState) -> Alter {
     let alter = fell_back(secs, to);
     Box::new(move |snapshot| {
@@ -37,7 +37,8 @@ fn a_blind_policy_goes_to_its_fallback_once_and_within_all_limits() {
     let again = |secs: u64| Hold::FellBack {
         until: NOW.minus(Millis::from_secs(secs)).plus(Millis::from_secs(3600)),
     };
-    // Each row: how many slots there are (bounds 2 to 10, largest step 4), what was before, what a fallback to 8 gives.
+    // Each row has the current slots (bounds 2 to 10, maximum step 4), the earlier plans, and the expected
+    // decision for a fallback to 8.
     let rows: Vec<(&str, u32, Alter, Decision)> = vec![
         ("up", 5, Box::new(|_| {}), fired(slots(5), slots(8), None)),
         ("down", 10, Box::new(|_| {}), fired(slots(10), slots(8), None)),

@@ -1,4 +1,4 @@
-//! Nothing at all makes the planner go astray.
+//! Property tests that run the planner on arbitrary inputs.
 
 use super::*;
 
@@ -125,7 +125,7 @@ prop_compose! {
         });
         let mut genesis = genesis(targets.collect(), policies.collect());
         let source = |number: u8| SourceId::new(format!("s{number}")).expect("a valid name");
-        // The first two belong to different owners, the third to nobody.
+        // The first two sources belong to different owners, and the third has no owner.
         genesis.sources = (0..2).map(|number| BoundSource { id: source(number), owner: owner(number) }).collect();
         for (policy, number) in genesis.policies.iter_mut().zip([0, 1, 0, 2]) {
             policy.indicator.selector.source = Some(source(number));
@@ -135,7 +135,8 @@ prop_compose! {
 }
 
 type AnyPlan = (u64, usize, DesiredState, DesiredState);
-/// Its state, its newest number, its plans, and which policy failed how often, with the way back.
+/// A generated target: its state, its newest sequence number, its earlier plans, and a failing policy with
+/// its failure count and rollback state.
 type AnyTarget = (DesiredState, u64, Vec<AnyPlan>, (usize, u32, DesiredState));
 type AnyFinding = (usize, u8, bool);
 
@@ -217,7 +218,7 @@ fn findings_of(drawn: &[AnyFinding]) -> Vec<Finding> {
     drawn.iter().map(finding).collect()
 }
 
-/// The nearest genesis that holds: bounds in order, and no action that it refuses.
+/// Returns the closest valid genesis, by fixing the bounds and removing invalid actions.
 fn mended(mut genesis: Genesis) -> Genesis {
     for target in &mut genesis.targets {
         target.cooldown = target.cooldown.min(REMEMBERED);
@@ -255,7 +256,7 @@ fn mended(mut genesis: Genesis) -> Genesis {
     genesis
 }
 
-/// Whether its policy could have made the plan that failed.
+/// Returns whether the failed plan could have been made by its policy.
 fn was_possible(failed: &FailedPlan, target: &Target, genesis: &Genesis) -> bool {
     let policy = genesis.policies.iter().find(|policy| Digest::of_value(*policy) == failed.policy);
     let Some(action) = policy.and_then(|policy| policy.action.as_ref()) else { return false };
@@ -277,14 +278,14 @@ fn was_possible(failed: &FailedPlan, target: &Target, genesis: &Genesis) -> bool
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Within what a genesis allows and the fold leads to, planner and checker never disagree.
+    /// For any valid genesis and any state that the fold can reach, the planner and the checker agree.
     #[test]
     fn the_checker_refuses_nothing_in_a_world_that_can_be(
         (genesis, mut states, findings, is_confirmed, _) in any_cycle(),
     ) {
         let genesis = mended(genesis);
         for (state, target) in states.iter_mut().zip(&genesis.targets) {
-            // The fold takes no state of another kind, and no plan of a later cycle.
+            // The fold rejects states of the wrong kind and plans from a later cycle.
             if !target.kind.can_be(state.0) {
                 state.0 = target.kind.first_state();
             }
@@ -301,7 +302,7 @@ proptest! {
         }
     }
 
-    /// Whatever the snapshot says: what the checker refuses is not a plan, and stands in the report.
+    /// For any snapshot, a plan that the checker refuses is dropped and appears in the report.
     #[test]
     fn every_plan_passes_the_checker_and_every_policy_has_its_line(
         (genesis, states, findings, is_confirmed, now) in any_cycle(),
@@ -332,8 +333,8 @@ proptest! {
     }
 }
 
-/// What happens around one window: whether tasks fail in it, whether it is confirmed, whether the target is stopped, and
-/// whether the agent carries a plan out.
+/// The events of one window: whether tasks fail, whether the window is confirmed, whether the target is
+/// stopped, and whether the agent applies a plan.
 type AnyWindow = (bool, bool, bool, bool);
 
 fn any_window() -> impl Strategy<Value = AnyWindow> {
@@ -342,8 +343,8 @@ fn any_window() -> impl Strategy<Value = AnyWindow> {
 }
 
 proptest! {
-    /// The loop around a target whose failures are retried, against an account of all windows: a plan comes exactly when
-    /// one may come and some failure is not covered.
+    /// Runs the control loop for a retry target against a model that records all windows. A plan must be made
+    /// exactly when one is allowed and some failure is not covered yet.
     #[test]
     fn a_failure_is_retried_as_soon_as_a_plan_may_be_and_no_plan_comes_without_one(
         windows in proptest::collection::vec(any_window(), 1..400),
@@ -372,7 +373,7 @@ proptest! {
             let known = snapshot.targets.get_mut(&id("pool")).expect("it is there");
             known.state = state;
             known.recent_plans = logged.iter().map(|at| recent(*at, "failures", (state, state))).collect();
-            // Analysis remembers the newest, and only of confirmed windows.
+            // Analysis remembers only the newest failure, and only from confirmed windows.
             let at = |window| Finding { window, ..finding("failures", Symptom::Threshold) };
             let earlier = failures.last().copied().map(at);
             if fails && is_confirmed {
