@@ -1,7 +1,7 @@
-//! What stands between clients and a server's routes: TLS, tokens, and the bounds of the HTTP server.
+//! The HTTP listener in front of a server's routes: TLS, token checks and the HTTP server's limits.
 //!
-//! It knows no route. Invariant: an address that other machines can reach is never served without both a
-//! certificate and tokens.
+//! It is independent of the routes. Invariant: an address that other machines can reach is never served
+//! without both a certificate and tokens.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -18,45 +18,45 @@ use crate::tokens::{Denial, Guard, GuardCounters, ListFileError};
 use quorate_runtime::http::server::{HttpCounters, HttpMetrics, Server, Tls, TlsError, TlsFiles};
 use quorate_types::UnixMillis;
 
-/// What a server was told about those who may come.
+/// The TLS and token settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EntranceConfig {
-    /// The server's certificate; without one, nothing is encrypted.
+    /// The server's certificate and key. Without them, connections are not encrypted.
     pub tls: Option<TlsFiles>,
-    /// The file of tokens; without one, everything is open.
+    /// The token file. Without one, every route is open.
     pub tokens: Option<PathBuf>,
 }
 
-/// The flags of an entrance, each with its environment variable; every command that serves has them.
+/// The listener flags and their environment variables, shared by every command that serves HTTP.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct EntranceFlags {
-    /// The server's certificate (PEM), with what leads to its authority
+    /// The server's TLS certificate (PEM), including its intermediate certificates
     #[arg(long, env = "QUORATE_TLS_CERTIFICATE", value_name = "FILE", requires = "tls_key")]
     pub tls_certificate: Option<PathBuf>,
-    /// The certificate's key (PEM), readable by its user alone
+    /// The certificate's private key (PEM); only its owner may have read access
     #[arg(long, env = "QUORATE_TLS_KEY", value_name = "FILE", requires = "tls_certificate")]
     pub tls_key: Option<PathBuf>,
-    /// The file of tokens that let clients in; `quorate token` keeps it
+    /// The file of tokens that clients authenticate with; manage it with `quorate token`
     #[arg(long, env = "QUORATE_TOKENS", value_name = "FILE")]
     pub tokens: Option<PathBuf>,
 }
 
 impl EntranceFlags {
-    /// The flags' certificate.
+    /// Returns the certificate and key files, if both flags are set.
     #[must_use]
     pub fn tls(&self) -> Option<TlsFiles> {
         let files = self.tls_certificate.clone().zip(self.tls_key.clone());
         files.map(|(certificate, key)| TlsFiles { certificate, key })
     }
 
-    /// What the flags say.
+    /// Returns the listener configuration that the flags describe.
     #[must_use]
     pub fn config(&self) -> EntranceConfig {
         EntranceConfig { tls: self.tls(), tokens: self.tokens.clone() }
     }
 }
 
-/// An address that other machines can reach, and no protection against them.
+/// The error for an address that other machines can reach but that lacks TLS or tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{address} can be reached from other machines, and {missing}: listen on 127.0.0.1, or give a certificate \
@@ -68,10 +68,11 @@ pub struct Unprotected {
 }
 
 impl EntranceConfig {
-    /// Whether an address may be served so: on this machine anything goes, beyond it both are needed.
+    /// Checks that `address` may be served with this configuration. A loopback address needs nothing. Any
+    /// other address needs both TLS and tokens.
     ///
     /// # Errors
-    /// [`Unprotected`] says what is missing.
+    /// Returns [`Unprotected`], which names what is missing.
     pub fn allows(&self, address: SocketAddr) -> Result<(), Unprotected> {
         let missing = match (&self.tls, &self.tokens) {
             _ if address.ip().to_canonical().is_loopback() => return Ok(()),
@@ -83,7 +84,7 @@ impl EntranceConfig {
         Err(Unprotected { address, missing })
     }
 
-    /// What clients call this address.
+    /// Returns the URL at which clients reach `address`.
     #[must_use]
     pub fn url(&self, address: SocketAddr) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
@@ -91,21 +92,21 @@ impl EntranceConfig {
     }
 }
 
-/// Why an entrance cannot be opened.
+/// A failure to set up a listener.
 #[derive(Debug, thiserror::Error)]
 pub enum EntranceError {
-    /// The address is not protected.
+    /// The address is reachable from other machines but lacks TLS or tokens.
     #[error(transparent)]
     Unprotected(#[from] Unprotected),
-    /// The certificate or its key.
+    /// The certificate or its key cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The file of tokens.
+    /// The token file cannot be loaded.
     #[error(transparent)]
     Tokens(#[from] ListFileError),
 }
 
-/// An entrance that is ready.
+/// An HTTP listener whose certificate and tokens are loaded.
 #[derive(Debug)]
 pub struct Entrance {
     server: Server,
@@ -114,10 +115,10 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    /// Reads certificate and tokens, and follows their changes.
+    /// Loads the certificate and the tokens, and watches their files for changes.
     ///
     /// # Errors
-    /// [`EntranceError`] says what is missing or wrong.
+    /// Returns [`EntranceError`] if one of them is missing or invalid.
     pub fn open(config: &EntranceConfig, address: SocketAddr) -> Result<Self, EntranceError> {
         config.allows(address)?;
         let metrics = EntranceMetrics::default();
@@ -129,13 +130,13 @@ impl Entrance {
         Ok(Self { server, guard, metrics })
     }
 
-    /// `https` or `http`.
+    /// Returns `https` or `http`.
     #[must_use]
     pub const fn scheme(&self) -> &'static str {
         if self.server.tls.is_some() { "https" } else { "http" }
     }
 
-    /// What is counted here.
+    /// Returns the listener's metrics.
     #[must_use]
     pub fn metrics(&self) -> EntranceMetrics {
         self.metrics.clone()
@@ -151,7 +152,7 @@ impl Entrance {
     }
 }
 
-/// The counters of an entrance, for a registry of metrics.
+/// A listener's counters, as a Prometheus collector.
 #[derive(Clone, Debug, Default)]
 pub struct EntranceMetrics {
     http: Arc<HttpCounters>,
@@ -160,18 +161,18 @@ pub struct EntranceMetrics {
     tokens: Option<Guard>,
 }
 
-/// Something that is not taken any more after its time.
+/// The expiry time of a certificate, a token or the root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Expiry {
-    /// What: `certificate`, `root`, or `token NAME`.
+    /// The item that expires: `certificate`, `root`, or `token NAME`.
     pub what: String,
-    /// When.
+    /// The time at which it expires.
     pub at_ms: UnixMillis,
 }
 
 impl EntranceMetrics {
-    /// What of the entrance expires.
+    /// Returns the expiry times of the listener's certificate and tokens.
     #[must_use]
     pub fn expiries(&self) -> Vec<Expiry> {
         let certificate = self.tls.as_ref().and_then(Tls::expires);
@@ -182,7 +183,7 @@ impl EntranceMetrics {
     }
 }
 
-/// Writes when things expire, for an alert weeks ahead.
+/// Encodes the expiry times as a gauge, so that an alert can fire weeks in advance.
 pub fn encode_expiries(
     encoder: &mut DescriptorEncoder<'_>,
     expiries: &[Expiry],

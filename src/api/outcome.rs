@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_types::{Digest, HeadNumber, Height, Shard};
 
-/// What became of a request that was ordered.
+/// The outcome of an operator request that consensus has ordered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RequestOutcome {
@@ -13,10 +13,10 @@ pub struct RequestOutcome {
     pub digest: Digest,
     /// The operator's name.
     pub operator: String,
-    /// The height of the block that it stands in; `None` when this replica never saw the block.
+    /// The height of the block that contains the request. Absent if this replica never received that block.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub height: Option<Height>,
-    /// What became of it.
+    /// Whether the request took effect.
     #[serde(flatten)]
     pub outcome: Outcome,
 }
@@ -26,29 +26,30 @@ pub struct RequestOutcome {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "status", rename_all = "snake_case")]
 pub enum Outcome {
-    /// It took effect: it stands in a committed block, and the fold accepted it.
+    /// The request took effect: it is in a committed block, and the state machine accepted it.
     Committed {
-        /// What was asked for.
+        /// The requested action.
         request: OperatorAction,
-        /// The first heads that tell of it, one a shard; none when it changes no head.
+        /// The first head of each shard that reflects the request. Empty if the request changes no head.
         heads: Vec<HeadMark>,
     },
-    /// It stands in a committed block and changed nothing.
+    /// The request is in a committed block, but was rejected and changed nothing.
     Refused {
-        /// The reason's name.
+        /// The machine-readable reason.
         reason: String,
-        /// The reason, for people.
+        /// The human-readable reason.
         why: String,
     },
-    /// It was ordered before what this replica remembers of requests, whose state tells only this of it.
+    /// The request is older than this replica's request history. The replica stores only whether it took
+    /// effect.
     OrderedBefore {
-        /// Whether it took effect.
+        /// Whether the request took effect.
         took_effect: bool,
     },
 }
 
 impl Outcome {
-    /// Whether the request took effect.
+    /// Returns whether the request took effect.
     #[must_use]
     pub const fn took_effect(&self) -> bool {
         match self {
@@ -59,12 +60,12 @@ impl Outcome {
     }
 }
 
-/// A head by its number.
+/// A reference to a head, by shard and number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeadMark {
-    /// Its shard.
+    /// The head's shard.
     pub shard: Shard,
-    /// Its number.
+    /// The head's number.
     pub number: HeadNumber,
 }

@@ -4,15 +4,15 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::TargetId;
 
-/// The active agents that cannot follow some rules.
+/// The active agents that do not support a given rules version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OutdatedAgents {
-    /// The first 100 of the targets that such agents serve.
+    /// The first 100 of the targets that outdated agents serve.
     pub targets: Vec<TargetId>,
-    /// The number of targets that such agents serve.
+    /// The number of targets that outdated agents serve.
     pub count: usize,
-    /// Whether such an agent sent no name. Agents of the first release never send one.
+    /// Whether an outdated agent did not identify itself. Agents of the first release never do.
     pub unnamed: bool,
     /// Whether the replica has run long enough to have seen every active agent.
     pub complete: bool,

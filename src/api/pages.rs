@@ -1,7 +1,7 @@
 //! Responses of bounded size, for data that grows with the fleet.
 //!
-//! A client reads the pages one after the other, so they can be from different moments. Lists are paged by name, which ensures that a
-//! change between two pages neither hides nor repeats another target.
+//! A client reads the pages one after another, so they can reflect different points in time. Lists are paged
+//! by name, so a change between two pages cannot hide or repeat another target.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +9,11 @@ use crate::status::{PoliciesStatus, StatusSnapshot, TargetStatus};
 use quorate_knowledge::operator_request::target_list::TargetList;
 use quorate_types::{Digest, TargetId};
 
-/// The most targets on one page. A target's status usually has less than 1 KB, and 16 KB if every operator has stopped it.
+/// The maximum number of targets on one page. A target's status is usually below 1 KB, and 16 KB if every
+/// operator has stopped it.
 pub const PAGE_TARGETS: usize = 256;
 
-/// The most bytes of policy text on one page.
+/// The maximum number of bytes of policy text on one page.
 pub const PAGE_TEXT_BYTES: usize = 1024 * 1024;
 
 /// One page of the targets' status.
@@ -29,7 +30,7 @@ pub struct TargetPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PoliciesPage {
-    /// The policies in force, and the signatures for others.
+    /// The policies in force, and the signatures for proposed changes.
     pub status: PoliciesStatus,
     /// SHA-256 of the whole text. If the joined pages have another digest, the policies changed while they were read.
     pub digest: Digest,
@@ -39,7 +40,7 @@ pub struct PoliciesPage {
     pub next: Option<usize>,
 }
 
-/// One page of the entries that removed targets have left in the genesis.
+/// One page of the entries that remain in the genesis for removed targets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RemovedPage {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::status::{EvidenceStatus, PoliciesStatus};
 use quorate_types::Envelope;
 
-/// Heads in the order of their shards; none when there is no news.
+/// The newest heads, in shard order. Empty if there is no newer head.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Heads {
@@ -14,7 +14,8 @@ pub struct Heads {
     pub heads: Vec<Envelope>,
 }
 
-/// Plans, oldest first; none when there is no news. A client that wants more asks again after the last.
+/// A target's plans, oldest first. Empty if there is no newer plan. To get more, repeat the request with
+/// `after` set to the last plan.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Plans {
@@ -30,27 +31,28 @@ pub struct PlanPage {
     /// The signed plans, not yet verified.
     #[cfg_attr(feature = "schema", schemars(description = ""))]
     pub plans: Vec<Envelope>,
-    /// Why plans are missing from the requested range. Absent if none are, and always absent if the request has `after`.
+    /// The reason why plans are missing from the requested range. Absent if none are missing, and always
+    /// absent if the request has `after`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<String>,
 }
 
-/// What is served of them.
+/// The policies in force, with their status and text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServedPolicies {
-    /// Which are in force, and who wants others.
+    /// The policies in force, and the signatures for proposed changes.
     #[serde(flatten)]
     pub status: PoliciesStatus,
-    /// The policy file of the genesis with the policies in force.
+    /// The policy file, consisting of the genesis with the policies in force.
     pub text: String,
 }
 
-/// What is proven, by replica and kind.
+/// The proven protocol violations, by replica and kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProvenOffences {
-    /// One a proof.
+    /// One entry per proof.
     pub evidence: Vec<EvidenceStatus>,
 }
 
@@ -58,6 +60,7 @@ pub struct ProvenOffences {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StateNews {
-    /// The targets whose observations differ from what the cluster believes, and are not being ordered.
+    /// The targets whose observed state differs from the cluster's recorded state and has not been submitted
+    /// to consensus.
     pub news: Vec<quorate_types::TargetId>,
 }

@@ -1,10 +1,11 @@
-//! The paths that servers route, each with the scopes that may use it. Routers and the guard both take them from here.
+//! The API's paths, each with the token scopes that may use it. Both the routers and the guard use these
+//! definitions.
 //!
-//! The paths for telemetry belong to `quorate_ingest`, and need the scope `ingest`.
+//! The telemetry paths are defined in `quorate_ingest`, and need the scope `ingest`.
 
 use crate::tokens::Scope;
 
-/// A supervisor holds no token, and these answers hold nothing worth one.
+/// No token is needed. Process supervisors have none, and these responses contain nothing sensitive.
 const OPEN: &[Scope] = &[];
 const READERS: &[Scope] = &[Scope::Read, Scope::Operator];
 const AGENTS_AND_READERS: &[Scope] = &[Scope::Agent, Scope::Read, Scope::Operator];
@@ -48,7 +49,8 @@ routes! {
     OPERATOR_REQUEST = "/v1/operator-requests/{digest}", OPERATORS;
 }
 
-/// Returns the scopes of the route that serves a path, or `None` if none is listed. They are empty if no token is needed.
+/// Returns the scopes of the route that serves `path`, or `None` if no listed route does. The slice is empty
+/// if no token is needed.
 #[must_use]
 pub fn scopes(path: &str) -> Option<&'static [Scope]> {
     let serves = |route: &str| {

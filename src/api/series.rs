@@ -9,26 +9,26 @@ use quorate_documents::{
 };
 use quorate_types::SourceId;
 
-/// A series, as a policy can name it.
+/// A series, with the fields by which a policy can select it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServedSeries {
-    /// The engine that posts it.
+    /// The source that sends the series.
     pub source: SourceId,
     /// The metric's name.
     pub name: String,
-    /// Its attributes and those of its resource; left out are those that no policy can name: numbers with a fraction, lists
-    /// and maps.
+    /// The attributes of the series and of its resource. Fractional numbers, lists and maps are omitted,
+    /// because policies cannot match them.
     pub attributes: Map<String, Value>,
-    /// The statistics that it has, by their names in policy files.
+    /// The statistics available for the series, named as in policy files.
     pub statistics: Vec<String>,
-    /// How long the last two windows with samples lie apart, once there were two.
+    /// The time between the last two windows that had samples. Absent until there are two such windows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart_ms: Option<u64>,
 }
 
 impl ServedSeries {
-    /// The identity with which selectors are compared.
+    /// Returns the key that selectors are matched against.
     #[must_use]
     pub fn key(&self) -> SeriesKey {
         let attributes: Attributes = (self.attributes.iter())
@@ -45,33 +45,33 @@ fn attribute(value: &Value) -> Option<AttributeValue> {
         .or_else(|| value.as_i64().map(AttributeValue::Integer))
 }
 
-/// What is served.
+/// The series that a replica has received recently.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SeriesList {
-    /// By which rules the cluster compares their attributes with those that a policy names.
+    /// The rules version, which determines how series attributes are matched against those in a policy.
     #[serde(default = "first_rules")]
     pub rules: u32,
-    /// The reported series, sorted by source and name, then those that no policy or target names.
+    /// The reported series, sorted by source and name, followed by those that no policy or target selects.
     pub series: Vec<ServedSeries>,
     /// The histograms that have explicit bounds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub histograms: Vec<ServedHistogram>,
 }
 
-/// The bucket bounds with which a histogram arrives.
+/// The bucket bounds of a received histogram.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ServedHistogram {
-    /// The source that posts it.
+    /// The source that sends the histogram.
     pub source: SourceId,
     /// The metric's name.
     pub name: String,
-    /// The upper bounds of its buckets, in rising order.
+    /// The upper bounds of the buckets, in ascending order.
     pub bounds: Vec<f64>,
 }
 
-/// A replica that does not say them knows no others.
+/// Returns the default for `rules`. A replica that omits the field supports only the oldest rules.
 const fn first_rules() -> u32 {
     Rules::OLDEST.number()
 }

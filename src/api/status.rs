@@ -1,8 +1,8 @@
 //! The response of `GET /v1/status`: [`StatusSnapshot`] and its parts.
 //!
-//! The snapshot is this replica's own word, unsigned: it is for operators, and no decision rests on it. The
-//! wiring makes it and publishes it through a `watch` channel; `/metrics`, `/readyz` and the console read
-//! the same one. Invariant: a snapshot's size is bounded by the committee, the targets and the policies.
+//! The snapshot is one replica's unsigned view. It is meant for operators, and no decision depends on it. The
+//! replica builds it and publishes it through a `watch` channel, from which `/metrics`, `/readyz` and the
+//! console all read. Invariant: a snapshot's size is bounded by the number of replicas, targets and policies.
 
 use std::collections::BTreeMap;
 
@@ -38,33 +38,33 @@ use quorate_types::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatusSnapshot {
-    /// The product's version.
+    /// The version of quorate that the replica runs.
     pub version: String,
-    /// The replica's name: its place in the committee, such as `r0`.
+    /// The replica's name, which is its index in the committee, such as `r0`.
     pub replica: String,
-    /// The cluster.
+    /// The cluster's identifier.
     pub cluster: Digest,
-    /// The epoch.
+    /// The current epoch.
     pub epoch: Epoch,
-    /// How many replicas the committee has.
+    /// The number of replicas in the committee.
     pub replicas: usize,
-    /// How many of them decide.
+    /// The number of replicas that form a quorum.
     pub quorum: usize,
     /// The consensus view.
     pub view: View,
     /// The newest committed height.
     pub height: Height,
-    /// The newest checkpoint: the state that a quorum has certified and that this replica has as well.
+    /// The newest checkpoint, which is a state that a quorum has certified and that this replica also has.
     pub checkpoint: Option<CheckpointStatus>,
-    /// How far the transfer of a certified state has come, while peers give it to this replica.
+    /// The progress of the state transfer, while this replica fetches a certified state from its peers.
     pub transfer: Option<TransferStatus>,
-    /// Agreed time; zero before the first report was ordered.
+    /// The agreed time. Zero until the first report has been ordered.
     pub agreed_time_ms: UnixMillis,
     /// The newest control cycle.
     pub cycle: CycleNumber,
-    /// How far the windows are.
+    /// The progress of the telemetry windows.
     pub windows: WindowStatus,
-    /// What analysis found in the newest closed window.
+    /// The findings of the newest closed window.
     #[serde(default)]
     pub findings: Vec<FindingStatus>,
     /// The links to the other replicas.
@@ -73,130 +73,134 @@ pub struct StatusSnapshot {
     pub store: StoreStatus,
     /// The newest head of the first shard.
     pub head: Option<HeadStatus>,
-    /// The newest logged plan of each target.
+    /// The status of each target, with its newest logged plan.
     pub targets: Vec<TargetStatus>,
-    /// Documents that were refused.
+    /// Counts of rejected documents.
     pub refused: Vec<RefusedStatus>,
-    /// What is proven of replicas that broke a rule.
+    /// The proven protocol violations of replicas.
     #[serde(default)]
     pub evidence: Vec<EvidenceStatus>,
-    /// The policies in force, and who wants others.
+    /// The policies in force, and the signatures for proposed changes.
     #[serde(default)]
     pub policies: PoliciesStatus,
-    /// The newest counter of each operator's key that signed a request.
+    /// The newest request counter of each operator key that has signed a request.
     #[serde(default)]
     pub counters: BTreeMap<KeyId, u64>,
-    /// The policies that do nothing as things are.
+    /// The policies that currently cannot act.
     #[serde(default)]
     pub hindered: Vec<HinderedPolicyStatus>,
-    /// What this replica's door took of each source.
+    /// The telemetry that this replica has received from each source.
     #[serde(default)]
     pub sources: Vec<SourceStatus>,
-    /// Why the replica is not ready; empty when it is.
+    /// The reasons why the replica is not ready. Empty if it is ready.
     pub not_ready: Vec<NotReady>,
-    /// What operators should look at.
+    /// The alarms that need an operator's attention.
     pub alarms: Vec<Alarm>,
-    /// The alarm that a peer has followed a recovery root which this replica refuses. It is apart from `alarms`, because clients of earlier
-    /// releases cannot read a status with a new kind there.
+    /// An alarm raised when a peer has followed a recovery root that this replica rejects. It is separate
+    /// from `alarms`, because clients of earlier releases cannot parse a new alarm kind there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_alarm: Option<String>,
-    /// How much works.
+    /// The overall service level.
     #[serde(default)]
     pub works: Working,
-    /// Without what; empty when everything works.
+    /// The things that the replica currently lacks. Empty if everything works.
     #[serde(default)]
     pub without: Vec<String>,
-    /// What the replica depends on beside its peers, and whether it answers.
+    /// The replica's dependencies other than its peers, and whether each one responds.
     #[serde(default)]
     pub edges: Vec<EdgeStatus>,
-    /// What expires, and when.
+    /// The expiry times of the certificate, the tokens and the root.
     #[serde(default)]
     pub expires: Vec<Expiry>,
-    /// What the committee holds of its members; absent under rules 1.
+    /// The committee's agreed assessment of each replica's conduct. Absent under rules 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conduct: Option<Overview>,
-    /// How many more faults the committee bears.
+    /// How many more faults the committee can tolerate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub margin: Option<Margin>,
     /// The health of consensus, links and replicas.
     #[serde(default)]
     pub vitals: Vec<Vital>,
-    /// What this replica has measured of the newest drill.
+    /// This replica's measurements of the newest drill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<DrillReport>,
 }
 
-/// A certified state.
+/// A checkpoint that a quorum has certified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CheckpointStatus {
-    /// The height of the block after which it is the state.
+    /// The height of the last block included in the checkpoint.
     pub height: Height,
-    /// Its root: equal at all replicas.
+    /// The root hash of the state, which is the same on all replicas.
     pub state: Digest,
 }
 
-/// A certified state on its way.
+/// The progress of a state transfer from peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TransferStatus {
-    /// The height of the block after which it is the state.
+    /// The height of the last block included in the transferred state.
     pub height: Height,
-    /// How many of its chunks are here.
+    /// The number of chunks received so far.
     pub here: u32,
-    /// How many it has.
+    /// The total number of chunks.
     pub chunks: u32,
-    /// Who was asked last.
+    /// The peer from which chunks were last requested.
     pub from: Option<String>,
 }
 
-/// A program that does not tell its newest whole window never will, so nobody may wait for it.
+/// Returns the default for `whole`. A release that omits the field will never report it, so clients must not
+/// wait for it.
 const fn first_window() -> Option<WindowIndex> {
     Some(WindowIndex::new(0))
 }
 
-/// How far the windows are.
+/// The progress of the telemetry windows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct WindowStatus {
     /// The newest window that this replica reported.
     pub reported: Option<WindowIndex>,
-    /// The newest one of which it missed nothing; null after its start until there is one.
+    /// The newest window of which this replica missed nothing. Null after a start, until there is such a
+    /// window.
     #[serde(default = "first_window")]
     pub whole: Option<WindowIndex>,
     /// The newest window that closed.
     pub closed: Option<WindowIndex>,
-    /// How far that one's end lay behind agreed time when it closed; once the next one is overdue, how long ago that ended.
+    /// The time from the end of the newest closed window to the agreed time at which it closed. Once the next
+    /// window is overdue, the time since that window ended.
     pub lag_ms: Millis,
-    /// Since when, in agreed time, windows close without any series; absent while they have some.
+    /// The agreed time since which windows have closed without any series. Absent while windows contain
+    /// series.
     #[serde(default)]
     pub without_series_since_ms: Option<UnixMillis>,
 }
 
-/// A symptom that lasts: it leaves with the first window that does not show it.
+/// An ongoing symptom. It is removed with the first window that does not show it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct FindingStatus {
-    /// The policy; absent for findings about the loop itself.
+    /// The policy that detected the symptom. Absent for findings about the control loop itself.
     pub policy: Option<String>,
     /// The symptom's name.
     pub symptom: String,
-    /// The window that shows it.
+    /// The window that shows the symptom.
     pub window: WindowIndex,
-    /// Since when, in agreed time.
+    /// The agreed time at which the symptom started.
     pub since_ms: UnixMillis,
-    /// What was seen; absent where the symptom is that nothing was.
+    /// The observed value. Absent if the symptom is the absence of data.
     pub observed: Option<String>,
-    /// What it was compared with: the bound that starts the symptom in its first window, and the one that ends it afterwards. For an
-    /// absence, the longest allowed silence in seconds.
+    /// The threshold that the value was compared with: the one that starts the symptom in its first window,
+    /// and the one that ends it afterwards. For an absence, the longest allowed silence in seconds.
     pub against: Option<String>,
-    /// What an agent said that the series contradict; absent for every other symptom.
+    /// The agent's claim that the series contradict. Absent for all other symptoms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
 }
 
 impl FindingStatus {
-    /// What analysis found.
+    /// Converts a finding of the analysis to its status.
     #[must_use]
     pub fn of(finding: &Finding) -> Self {
         Self {
@@ -215,14 +219,15 @@ impl FindingStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PeerStatus {
-    /// The other replica.
+    /// The peer's name.
     pub replica: String,
-    /// Where it is dialled.
+    /// The address at which this replica connects to the peer.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
     /// Whether the link is up.
     pub connected: bool,
-    /// Whether its votes have been missing here for five seconds. Only this replica observes it, and it changes no standing.
+    /// Whether this replica has received no votes from the peer for five seconds. This is a local observation
+    /// and does not affect the peer's standing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub not_voting: bool,
 }
@@ -237,42 +242,42 @@ impl PeerStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StoreStatus {
-    /// What it does, or what is wrong with it.
+    /// The store's current activity or failure.
     pub state: StoreState,
-    /// The newest height that it holds; until that is known, what the journal held at the start.
+    /// The newest height in the store. Until the store has been read, the journal's height at startup.
     pub applied_height: Height,
-    /// How many committed heights it lacks.
+    /// The number of committed heights that are not stored yet.
     pub lag_heights: u64,
-    /// Agreed time from the newest block that it holds to the newest committed one.
+    /// The agreed time between the newest stored block and the newest committed block.
     #[serde(default)]
     pub lag_ms: Millis,
-    /// How many it may lack before the replica signs no plans.
+    /// The number of heights that the store may lag before the replica stops signing plans.
     pub lag_max_heights: u64,
-    /// Whether the replica signs no plans, because the store lacks more than that.
+    /// Whether the replica has stopped signing plans because the lag exceeds `lag_max_heights`.
     pub holds_plans: bool,
-    /// The particulars of what is wrong, for people; none when nothing is.
+    /// A human-readable description of the current failure, if there is one.
     pub failure: Option<String>,
-    /// The newest heights below the applied one that it does not hold; none when it holds all of them.
+    /// The newest range of heights below `applied_height` that the store lacks, if there is one.
     pub gap: Option<GapStatus>,
-    /// How often something was tried again since the start.
+    /// The number of retries since the replica started.
     pub retries: u64,
-    /// How many tables of old days were dropped since the start.
+    /// The number of expired daily tables that were dropped since the replica started.
     pub tables_dropped: u64,
-    /// How often old days could not be dropped since the start.
+    /// The number of failed attempts to drop expired daily tables since the replica started.
     pub sweeps_failed: u64,
 }
 
-/// Heights that a store does not hold, because the replica went on from a checkpoint.
+/// A range of heights that the store lacks because the replica resumed from a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct GapStatus {
-    /// The first of them.
+    /// The first missing height.
     pub first: Height,
-    /// The last of them.
+    /// The last missing height.
     pub last: Height,
 }
 
-/// What a replica's store does, or what is wrong with it: by name in JSON.
+/// The current activity or failure of a replica's store. It is serialized as a name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(extend("enum" = Self::all().map(Self::as_str).collect::<Vec<_>>())))]
@@ -281,23 +286,23 @@ pub enum StoreState {
     /// The replica has no database.
     #[default]
     Absent,
-    /// It was not reached yet.
+    /// The replica has not connected to the database yet.
     Connecting,
-    /// It stores what is committed.
+    /// Committed blocks are being stored.
     Storing,
-    /// It does not.
+    /// The store is failing.
     Trouble(StoreTrouble),
 }
 
 impl StoreState {
-    /// All of them, in order.
+    /// Returns all states, in order.
     pub fn all() -> impl Iterator<Item = Self> {
         [Self::Absent, Self::Connecting, Self::Storing]
             .into_iter()
             .chain(StoreTrouble::ALL.into_iter().map(Self::Trouble))
     }
 
-    /// Its name in JSON and as a label.
+    /// Returns the name used in JSON and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -329,44 +334,44 @@ impl TryFrom<String> for StoreState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeadStatus {
-    /// Its number.
+    /// The head's number.
     pub number: HeadNumber,
-    /// Its agreed time.
+    /// The head's agreed time.
     pub time_ms: UnixMillis,
 }
 
-/// How many documents of a kind were refused for one reason since the replica's start.
+/// The number of documents of one kind that were rejected for one reason since the replica started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RefusedStatus {
-    /// `receipt` or `operator_request`.
+    /// The kind of document: `receipt` or `operator_request`.
     pub document: String,
-    /// `api` when it was not queued, `fold` when it was ordered and changed nothing.
+    /// Where it was rejected: `api` if it was never queued, or `fold` if it was ordered and changed nothing.
     pub stage: String,
-    /// The reason's name.
+    /// The machine-readable reason.
     pub reason: String,
-    /// How many.
+    /// The number of rejected documents.
     pub count: u64,
 }
 
-/// An offence that is proven: `GET /v1/evidence/{digest}` serves the proof.
+/// A proven protocol violation. `GET /v1/evidence/{digest}` serves the proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct EvidenceStatus {
-    /// The replica whose key signed.
+    /// The replica whose key signed the offending statements.
     pub replica: String,
-    /// What it did.
+    /// The kind of violation.
     pub kind: EvidenceKind,
-    /// What the statements are about, for people.
+    /// A human-readable description of what the statements refer to.
     pub about: String,
     /// SHA-256 of the evidence.
     pub digest: Digest,
-    /// Agreed time of its logging; absent when it came before the first agreed time.
+    /// The agreed time at which the evidence was logged. Absent if there was no agreed time yet.
     pub at_ms: Option<UnixMillis>,
 }
 
 impl EvidenceStatus {
-    /// A logged proof.
+    /// Converts a logged proof to its status.
     #[must_use]
     pub fn of(proven: Proven<'_>) -> Self {
         Self {
@@ -379,46 +384,48 @@ impl EvidenceStatus {
     }
 }
 
-/// Why a replica does not take part fully.
+/// A reason why a replica is not fully participating.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NotReady {
     /// The kind of reason.
     pub reason: NotReadyReason,
-    /// The particulars, for people.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// The kinds of reasons for which a replica is not ready.
+/// The kinds of reasons why a replica is not ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum NotReadyReason {
-    /// It recovers its journal.
+    /// The replica is recovering its journal.
     Starting,
-    /// It fetches blocks that a quorum has committed.
+    /// The replica is fetching blocks that a quorum has committed.
     CatchingUp,
-    /// Fewer than a quorum of replicas, itself counted, are linked.
+    /// Fewer than a quorum of replicas are connected, counting this one.
     NoQuorum,
-    /// Its journal is refused: it does not vote.
+    /// The replica rejected its journal, so it does not vote.
     JournalRefused,
-    /// It has closed its epoch, which had lost its quorum: it does not vote until the next root comes.
+    /// The replica closed its epoch after the quorum was lost. It does not vote until it receives the next
+    /// root.
     EpochClosed,
-    /// Another process has its key: it does not vote until it is started again.
+    /// Another process is using the replica's key. The replica does not vote until it is restarted.
     KeyInUse,
-    /// A quorum certified another state than its own: it endorses nothing and takes the certified one.
+    /// A quorum certified a state that differs from the replica's own. It endorses nothing and fetches the
+    /// certified state.
     Diverged,
-    /// The store does not store: the status says in which state it is.
+    /// The store is failing. `store.state` has the details.
     StoreFailing,
-    /// The store works and is far behind.
+    /// The store works but lags far behind.
     StoreBehind,
-    /// Its clock is further from the others' than it may be: it does not report.
+    /// The replica's clock differs too much from the other replicas' clocks, so it sends no reports.
     ClockOff,
 }
 
 impl NotReadyReason {
-    /// All of them, in order.
+    /// All reasons, in order.
     pub const ALL: [Self; 10] = [
         Self::Starting,
         Self::CatchingUp,
@@ -432,28 +439,28 @@ impl NotReadyReason {
         Self::ClockOff,
     ];
 
-    /// Its name in JSON and as a label.
+    /// Returns the name used in JSON and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// Something that operators should look at. Equal alarms are counted, not repeated.
+/// A problem that needs an operator's attention. A repeated alarm is counted instead of being listed again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Alarm {
-    /// What kind.
+    /// The kind of alarm.
     pub kind: AlarmKind,
-    /// The replica that it names.
+    /// The replica that the alarm is about.
     pub replica: String,
-    /// The newest occurrence, for people.
+    /// A human-readable description of the newest occurrence.
     pub detail: String,
-    /// When it was first seen, by this replica's clock.
+    /// The time of the first occurrence, by this replica's clock.
     pub first_ms: UnixMillis,
-    /// When it was last seen.
+    /// The time of the newest occurrence.
     pub last_ms: UnixMillis,
-    /// How often it was seen.
+    /// The number of occurrences.
     pub count: u64,
 }
 
@@ -463,22 +470,23 @@ pub struct Alarm {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum AlarmKind {
-    /// The replica signed another plan, or another advice, than this one derived.
+    /// The named replica signed a plan or advice that differs from the one that this replica derived.
     OtherPlan,
-    /// The replica signed another head than this one derived.
+    /// The named replica signed a head that differs from the one that this replica derived.
     OtherHead,
-    /// The replica sent something whose signature does not verify.
+    /// The named replica sent a message with an invalid signature.
     BadSignature,
-    /// This replica derived something else than it had signed before: it signs nothing for it.
+    /// This replica derived a document that differs from the one it signed earlier. It does not sign the new
+    /// one.
     OwnContradiction,
-    /// A quorum certified another state than this replica's own.
+    /// A quorum certified a state that differs from this replica's own.
     Diverged,
-    /// Two processes connect with the replica's key.
+    /// Two processes are connecting with the named replica's key.
     KeyInUse,
 }
 
 impl AlarmKind {
-    /// Its name in JSON and as a label.
+    /// Returns the name used in JSON and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -486,7 +494,7 @@ impl AlarmKind {
 }
 
 impl StatusSnapshot {
-    /// What a replica says of itself until it has read its journal.
+    /// Returns the status of a replica that has not read its journal yet.
     #[must_use]
     pub fn starting(
         committee: &Committee,
@@ -537,13 +545,13 @@ impl StatusSnapshot {
         }
     }
 
-    /// Whether the replica takes part fully.
+    /// Returns whether the replica is fully participating.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
         self.not_ready.is_empty()
     }
 
-    /// Raises an alarm, or counts it once more.
+    /// Raises an alarm, or increments its count if it is already raised.
     pub fn raise(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
         match self.alarms.iter_mut().find(|alarm| alarm.kind == kind && alarm.replica == replica) {
             Some(alarm) => {

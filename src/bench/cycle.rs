@@ -1,8 +1,8 @@
-//! The whole loop under measurement: a private development cluster, an anomaly in every window, and the time
-//! from a window's last sample to what follows from it.
+//! The end-to-end benchmark of the control loop. It runs a private development cluster with an anomaly in
+//! every window, and measures the time from a window's last sample to the resulting plan.
 //!
-//! Everything is taken from what the cluster's processes say, when it is heard here. Invariant: a cycle that
-//! did not come to its end is counted as missed, never left out.
+//! All times are taken when this process receives the cluster's events. Invariant: a cycle that did not
+//! complete is counted as missed, never omitted.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
@@ -19,7 +19,7 @@ use quorate_runtime::{
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis, WindowIndex};
 
-/// An anomaly that never ends, and a target that every cycle may change.
+/// A policy file with a permanent anomaly, and a target that every cycle may change.
 const POLICY: &str = r#"
 [cycle]
 grace = "2s"
@@ -48,73 +48,77 @@ on_stale = "hold"
 verify_within = "5m"
 "#;
 
-/// The last sample comes so long before its window's close: enough to be there, too little to matter.
+/// How long before the close of a window its last sample is sent. This is early enough for the sample to
+/// arrive, and too short to affect the results.
 const BEFORE_CLOSE: Millis = Millis::new(20);
 
-/// The first windows of a cluster, and of one that has just lost a replica, are not counted.
+/// The number of initial windows that are not measured, while a new cluster or one that just lost a replica
+/// settles.
 const SETTLING: u64 = 5;
 
-/// A cycle that takes longer than this many windows and the default deadline is missed.
+/// How long to wait for outstanding cycles after the last sample. A cycle that takes longer counts as missed.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
-/// What is measured.
+/// The parameters of a control loop benchmark run.
 #[derive(Clone, Debug)]
 pub struct CycleSetting {
-    /// Where the cluster lies. It must be new.
+    /// The cluster's directory, which must be new.
     pub folder: PathBuf,
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: u16,
     /// The first of the replicas' ports.
     pub base_port: u16,
     /// The relay's port.
     pub otlp_port: u16,
-    /// How many times shorter than the default all times are.
+    /// The factor by which all durations are shorter than their defaults.
     pub speed: u32,
-    /// How many windows are measured.
+    /// The number of windows to measure.
     pub cycles: u64,
-    /// Whether the last replica is killed first.
+    /// Whether the last replica is killed before the measurement.
     pub one_down: bool,
 }
 
-/// What was measured. All times run from the last sample of a window, which is sent just before its close.
+/// The results of a control loop benchmark run. All latencies start at a window's last sample, which is sent
+/// just before the window closes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CycleFigures {
     /// Whether a replica was down.
     pub one_down: bool,
     /// A window's length.
     pub window_ms: u64,
-    /// How long after its close a window waits for late samples: part of every time below.
+    /// How long a closed window waits for late samples. This is included in every latency.
     pub grace_ms: u64,
-    /// How long a quorum of reports waits for the others: part of every time below while a replica is down.
+    /// How long a quorum of reports waits for the remaining reports. This is included in every latency while
+    /// a replica is down.
     pub settle_ms: u64,
-    /// How many windows brought no plan to the agent's application.
+    /// The number of windows for which the agent applied no plan.
     pub missed: usize,
-    /// To the first replica's certificate.
+    /// The latency until the first replica has the plan's certificate.
     pub certified: Quantiles,
-    /// To the plan being logged at the first replica.
+    /// The latency until the first replica has logged the plan.
     pub logged: Quantiles,
-    /// To the agent's application.
+    /// The latency until the agent has applied the plan.
     pub applied: Quantiles,
 }
 
-/// Why nothing was measured.
+/// A failed control loop benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum CycleBenchError {
-    /// The cluster does not start.
+    /// The cluster failed to start.
     #[error(transparent)]
     Cluster(#[from] DevError),
     /// The policy file cannot be written.
     #[error("{}: {error}", path.display())]
     Policy {
-        /// Where.
+        /// The path of the policy file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         error: std::io::Error,
     },
-    /// The relay does not take a sample.
+    /// The relay did not accept a sample.
     #[error("the relay does not take a sample: {0}")]
     Sample(String),
     /// A replica cannot be stopped.
@@ -128,10 +132,10 @@ impl From<HttpError> for CycleBenchError {
     }
 }
 
-/// Starts a cluster, measures its cycles and ends it.
+/// Starts a cluster, measures its control cycles and stops it.
 ///
 /// # Errors
-/// [`CycleBenchError`].
+/// Returns [`CycleBenchError`] if the cluster cannot start or does not accept the samples.
 pub async fn measure_cycles(setting: &CycleSetting) -> Result<CycleFigures, CycleBenchError> {
     let policy = setting.folder.join("bench-policy.toml");
     std::fs::create_dir_all(&setting.folder)
@@ -214,7 +218,7 @@ fn kill_last(setting: &CycleSetting, info: &ReadyInfo) -> Result<(), CycleBenchE
         .ok_or(CycleBenchError::Kill(name))
 }
 
-/// When what was first heard.
+/// The time at which each event was first received.
 #[derive(Debug, Default)]
 struct Seen {
     sent: BTreeMap<WindowIndex, Instant>,
@@ -253,7 +257,7 @@ impl Seen {
                 | ReplicaEvent::Conduct { .. }
                 | ReplicaEvent::Alarm { .. },
             ) => {}
-            // What is not a replica's event is the agent's.
+            // An event that is not from a replica is from the agent.
             Err(_) => {
                 if let Ok(AgentEvent::Applied { seq, .. }) = serde_json::from_str(json) {
                     self.applied.entry(seq).or_insert(now);
@@ -319,7 +323,7 @@ mod tests {
         seen.sent.insert(window, start);
         seen.windows.insert(CycleNumber::new(3), window);
         seen.applied.insert(CycleNumber::new(3), start + Duration::from_millis(12));
-        // A cycle of a window that was not sent to, and one of an unknown window.
+        // One cycle whose window has no recorded sample, and one whose window is unknown.
         seen.windows.insert(CycleNumber::new(4), WindowIndex::new(8));
         seen.applied.extend([4, 5].map(|cycle| (CycleNumber::new(cycle), start + Duration::from_secs(9))));
         let quantiles = seen.since_sent(&seen.applied);

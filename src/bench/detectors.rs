@@ -1,5 +1,8 @@
-//! The default detector over clean series, alone on one thread: time a sample, bytes of state, false alarms. It
-//! measures no pipeline around it. Invariant: all series have the same length, so figures of kinds compare.
+//! Benchmarks the default detector on series without anomalies, on one thread: time per sample, state size
+//! and false alarms.
+//!
+//! The surrounding pipeline is not measured. Invariant: all series have the same length, so the results for
+//! different kinds are comparable.
 
 use std::fmt;
 
@@ -14,7 +17,7 @@ use quorate_runtime::clock::Stopwatch;
 const SERIES: u64 = 100;
 const SAMPLES: u64 = 10_000;
 
-/// What was measured over one kind of clean series.
+/// The results for one kind of anomaly-free series.
 #[derive(Debug, Serialize)]
 pub struct Figures {
     #[serde(serialize_with = "as_debug")]
@@ -45,7 +48,7 @@ impl fmt::Display for Figures {
     }
 }
 
-/// Runs it over the series of this kind with the seeds from 0 on.
+/// Runs the detector on series of this kind, generated with consecutive seeds from 0.
 #[must_use]
 pub fn measure(kind: CleanSeries) -> Figures {
     let length = usize::try_from(SAMPLES).expect("it is small");

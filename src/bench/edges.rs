@@ -1,4 +1,5 @@
-//! What an edge costs an attempt: the decision to begin, and the note of its end. It measures no network.
+//! Benchmarks the circuit breaker's overhead per attempt: admitting the attempt and recording its result. No
+//! network is involved.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use quorate_types::Millis;
 
 const ATTEMPTS: u64 = 2_000_000;
 
-/// What was measured.
+/// The results of the circuit breaker benchmark.
 #[derive(Debug, Serialize)]
 pub struct Figures {
     attempts: u64,
@@ -22,7 +23,7 @@ impl fmt::Display for Figures {
     }
 }
 
-/// Begins and ends attempts, one after another.
+/// Starts and finishes attempts sequentially, and measures the mean time per attempt.
 #[must_use]
 pub fn measure() -> Figures {
     let second = Millis::from_secs(1);

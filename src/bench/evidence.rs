@@ -1,4 +1,5 @@
-//! What it costs the fold to verify evidence: of two statements, and of a proposal whose certificate has ever more signatures.
+//! Benchmarks the verification of evidence in the fold, for two contradicting statements and for proposals
+//! with invalid certificates of increasing size.
 
 use serde::Serialize;
 use std::fmt;
@@ -12,20 +13,20 @@ use quorate_types::{
 
 const REPEATS: u64 = 2_000;
 
-/// What was measured.
+/// The results of the evidence benchmark.
 #[derive(Debug, Serialize)]
 pub struct Figures {
     two_statements_us: u64,
     false_certificates: Vec<FalseCertificate>,
 }
 
-/// Its last signature is the false one.
+/// The verification times for a certificate whose last signature is invalid.
 #[derive(Debug, Serialize)]
 struct FalseCertificate {
     signatures: usize,
-    /// As the fold verifies it, which is told where to look.
+    /// The time in the fold, which is given the index of the invalid signature.
     fold_us: u64,
-    /// As `quorate evidence verify` does, which looks at all.
+    /// The time in `quorate evidence verify`, which checks every signature.
     offline_us: u64,
 }
 
@@ -95,7 +96,7 @@ impl Members {
     }
 }
 
-/// Verifies each piece many times.
+/// Verifies each piece of evidence many times, and returns the mean times.
 #[must_use]
 pub fn measure() -> Figures {
     let (four, offender) = (Members::new(4), ReplicaIndex::new(0));

@@ -1,6 +1,6 @@
-//! A folder for the time of a measurement.
+//! A temporary directory for the duration of a benchmark.
 //!
-//! Invariant: it is new when it is given, and it goes when it is dropped.
+//! Invariant: the directory is always newly created, and it is removed on drop.
 
 use std::{
     io,
@@ -9,11 +9,11 @@ use std::{
 
 const LOG_TARGET: &str = "quorate::bench::folder";
 
-/// A folder that goes, with all that is in it, when it is dropped.
+/// A directory that is removed with all of its contents when it is dropped.
 #[derive(Debug)]
 pub struct TemporaryFolder(PathBuf);
 
-/// Why there is none.
+/// A failure to create the temporary directory.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {error}", path.display())]
 pub struct FolderError {
@@ -23,10 +23,10 @@ pub struct FolderError {
 }
 
 impl TemporaryFolder {
-    /// A new folder below this one, named after this process.
+    /// Creates a directory inside `below`, named after this process's ID.
     ///
     /// # Errors
-    /// [`FolderError`] when it cannot be created, or is there already.
+    /// Returns [`FolderError`] if the directory cannot be created or already exists.
     pub fn new(below: &Path) -> Result<Self, FolderError> {
         let path = below.join(format!("quorate-bench-{}", std::process::id()));
         match std::fs::create_dir(&path) {
@@ -35,7 +35,7 @@ impl TemporaryFolder {
         }
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0

@@ -1,6 +1,7 @@
-//! What a whole cluster costs while it stands: processors and memory of each of its processes.
+//! Measures the CPU and memory usage of each process of a running cluster.
 //!
-//! Postgres is not counted. Invariant: a process that ended is an error, never a zero.
+//! Postgres is not included. Invariant: a process that has exited is reported as an error, never as zero
+//! usage.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
@@ -12,49 +13,49 @@ use crate::{
 };
 use quorate_dev::{Asked, DevCluster, DevConfig, DevError, DevFolder, Shown};
 
-/// How long before anything is counted: start-up is over, and the first windows are closed.
+/// The warm-up time before measuring, after which startup is complete and the first windows have closed.
 const SETTLING: Duration = Duration::from_secs(30);
 
-/// What is measured.
+/// The parameters of a footprint benchmark run.
 #[derive(Clone, Debug)]
 pub struct FootprintSetting {
-    /// Where the cluster lies. It must be new.
+    /// The cluster's directory, which must be new.
     pub folder: PathBuf,
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: u16,
     /// The first of the replicas' ports.
     pub base_port: u16,
     /// The relay's port.
     pub otlp_port: u16,
-    /// How long.
+    /// The duration of the measurement.
     pub measure: Duration,
-    /// Whether every series of [`ingest::SERIES`] is posted once in each window.
+    /// Whether each of the [`ingest::SERIES`] series is posted once per window.
     pub telemetry: bool,
 }
 
-/// What a process used.
+/// The resource usage of one process.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Footprint {
-    /// The process.
+    /// The process's name.
     pub process: String,
-    /// How much of one processor it kept busy, in percent.
+    /// The CPU usage, in percent of one core.
     pub core_percent: f64,
-    /// Its resident memory at the end, in bytes.
+    /// The resident memory at the end of the measurement, in bytes.
     pub resident_bytes: u64,
-    /// The most that was resident, in bytes.
+    /// The peak resident memory, in bytes.
     pub peak_bytes: u64,
 }
 
-/// Why nothing was measured.
+/// A failed footprint benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum FootprintError {
-    /// The cluster does not start.
+    /// The cluster failed to start.
     #[error(transparent)]
     Cluster(#[from] DevError),
-    /// A process.
+    /// The resource usage of a process cannot be read.
     #[error(transparent)]
     Usage(#[from] UsageError),
-    /// The relay.
+    /// The relay did not accept the telemetry.
     #[error(transparent)]
     Telemetry(#[from] IngestBenchError),
 }
@@ -62,7 +63,7 @@ pub enum FootprintError {
 /// Starts a cluster with the default policies and agents, and measures its processes.
 ///
 /// # Errors
-/// [`FootprintError`].
+/// Returns [`FootprintError`] if the cluster cannot start or a process fails.
 pub async fn measure_footprint(setting: &FootprintSetting) -> Result<Vec<Footprint>, FootprintError> {
     let folder = DevFolder::take(&setting.folder).map_err(DevError::from)?;
     let config = DevConfig {
@@ -120,7 +121,7 @@ async fn measure(
     Ok(footprints)
 }
 
-/// Lets time pass; what the processes say meanwhile is read, or they would wait for it.
+/// Waits for `time` while draining the processes' output, because they would otherwise block on writing it.
 async fn pass(cluster: &mut DevCluster, time: Duration) {
     let until = Instant::now() + time;
     while tokio::time::timeout_at(until, cluster.next()).await.is_ok() {}

@@ -43,8 +43,9 @@ use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, 
 
 const WINDOW: Millis = Millis::new(500);
 
-/// Appended to the fleet's policy file. The backlog never falls, so judged plans would be rolled back. Short windows keep rounds short,
-/// and a short deadline limits how many empty windows the replica reports after a skip.
+/// Settings appended to the fleet's policy file. The backlog never falls, so plans would be rolled back if
+/// their effect were evaluated. Short windows keep rounds short, and a short deadline limits how many empty
+/// windows the replica reports after a clock skip.
 const SETTINGS: &str = r#"judged = false
 
 [cycle]
@@ -61,7 +62,8 @@ longest_hold = "500ms"
 /// The simulated time between rounds. It is the fastest pace that the targets' `plans_per_hour = 4` allows.
 const ROUND_INTERVAL: Millis = Millis::from_secs(15 * 60);
 
-/// How long before a window's start a skip ends. The monitor treats a skip as a suspension, which must not reach into the window.
+/// How long before the start of a window a clock skip ends. The monitor treats a skip as a process
+/// suspension, which must not overlap the window.
 const SKIP_MARGIN: Millis = Millis::new(150);
 
 /// How long the driver waits for plans before it posts the backlog again.
@@ -74,7 +76,7 @@ const CONNECTIONS: usize = 32;
 
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
 
-/// The size of a run.
+/// The parameters of a history benchmark run.
 #[derive(Clone, Debug)]
 pub struct HistorySetting {
     /// An empty directory for the replica.
@@ -104,7 +106,7 @@ pub struct HistoryFigures {
     pub elapsed_ms: u64,
 }
 
-/// A failed run.
+/// A failed history benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The policy file or the replica's configuration is invalid.
@@ -136,10 +138,11 @@ pub enum HistoryError {
     Incomplete(String),
 }
 
-/// Runs all rounds and calls `show` after each. It moves the clock of the whole process, so nothing else may run in it.
+/// Runs all rounds and calls `show` after each. It moves the clock of the whole process, so nothing else may
+/// run in that process.
 ///
 /// # Errors
-/// [`HistoryError`].
+/// Returns [`HistoryError`] if the replica fails or a round does not complete.
 pub async fn measure(setting: &HistorySetting, show: impl FnMut(HistoryFigures)) -> Result<(), HistoryError> {
     let agent = SecretKey::from_seed(&[7; 32]);
     let (mut flags, cluster) = create_cluster(setting, &agent)?;
@@ -195,7 +198,7 @@ fn create_cluster(
     Ok((flags, root.committee().cluster()))
 }
 
-/// The engine and the agent of all targets.
+/// Simulates the engine and the agent of all targets.
 struct Driver {
     url: String,
     client: HttpClient,

@@ -1,7 +1,8 @@
-//! Ingest under load: OTLP bodies into windows, by the decoder and the monitor alone and through the door.
+//! The ingest benchmark, which aggregates OTLP requests into windows. It runs either the decoder and the
+//! monitor alone, or the full HTTP ingest endpoint.
 //!
-//! The bodies are made once; only their times move. Invariant: every point that was sent was counted, or
-//! there are no figures.
+//! The request bodies are built once, and only their timestamps change. Invariant: there are results only if
+//! every point that was sent was counted.
 
 use std::{fmt, io, process::Stdio, time::Duration};
 
@@ -36,57 +37,57 @@ use quorate_runtime::{
 };
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// Points in one request: what a collector's batch processor makes of a fast engine's.
+/// The number of points per request, typical of a collector that batches the output of a fast engine.
 pub const POINTS_PER_REQUEST: usize = METRICS * POINTS_PER_METRIC;
 
-/// Different series: what one source may have at most.
+/// The number of distinct series, which is the maximum for one source.
 pub const SERIES: usize = POINTS_PER_REQUEST * REQUESTS;
 
 const METRICS: usize = 20;
 const POINTS_PER_METRIC: usize = 100;
 const REQUESTS: usize = 5;
 
-/// The default window.
+/// The default window length.
 pub(crate) const WINDOW: Millis = Millis::from_secs(10);
 
-/// How often every series is exported: what fast engines do.
+/// The export interval of every series, typical of fast engines.
 const EXPORT_INTERVAL: Millis = Millis::from_secs(1);
 
-/// Stands in the bodies where a point's time belongs; no other field has this value.
+/// A placeholder for a point's timestamp in the encoded bodies. No other field has this value.
 pub(crate) const TIME_MARK: u64 = 0x0123_4567_89ab_cdef;
 
-/// A start long before: the streams are old.
+/// A start time far in the past, so that the cumulative streams count as old.
 const STREAM_START_NANOS: u64 = 1_000_000_000_000_000_000;
 
 pub(crate) const PROTOBUF: &str = "application/x-protobuf";
 
 pub(crate) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
-/// What was measured without HTTP, on one thread.
+/// The results of decoding and counting on one thread, without HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct AloneFigures {
     /// Always `decode_and_count`.
     pub what: &'static str,
-    /// Points counted in a second of the clock.
+    /// Points counted per second of wall-clock time.
     pub points_per_second: f64,
-    /// Seconds of a processor for a million points.
+    /// CPU seconds per million points.
     pub processor_seconds_per_million: f64,
 }
 
-/// What was measured through the door.
+/// The results of posting to the HTTP ingest endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct DoorFigures {
     /// Always `door`.
     pub what: &'static str,
-    /// How many connections posted.
+    /// The number of connections that posted.
     pub connections: usize,
-    /// Points counted in a second.
+    /// Points counted per second.
     pub points_per_second: f64,
-    /// Seconds of a processor for a million points, in the door's process.
+    /// CPU seconds per million points, in the endpoint's process.
     pub processor_seconds_per_million: f64,
-    /// From sending a request to its whole answer.
+    /// The time from sending a request to receiving the complete response.
     pub latency: Quantiles,
-    /// The most memory that the door's process took, in bytes.
+    /// The peak memory of the endpoint's process, in bytes.
     pub peak_bytes: u64,
 }
 
@@ -121,48 +122,48 @@ impl fmt::Display for DoorFigures {
     }
 }
 
-/// Why nothing was measured.
+/// A failed ingest benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum IngestBenchError {
-    /// Points were not counted, so the figures would lie.
+    /// Some points were not counted, so the results would be misleading.
     #[error("{0}")]
     NotCounted(String),
-    /// The door's process.
+    /// The ingest endpoint's process failed.
     #[error("the door's process {what}")]
     Door {
-        /// What happened.
+        /// A description of the failure.
         what: String,
     },
-    /// The door does not answer.
+    /// The ingest endpoint did not respond.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// The door's address.
+    /// The ingest endpoint cannot listen on its address.
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// A system call failed.
     #[error(transparent)]
     System(#[from] io::Error),
-    /// What a process used.
+    /// The resource usage of a process cannot be read.
     #[error(transparent)]
     Usage(#[from] UsageError),
 }
 
-/// Requests that together carry every series once, with the places of their times.
+/// Encoded requests that together contain every series once, each with the byte offsets of its timestamps.
 #[derive(Clone, Debug)]
 pub(crate) struct Bodies(Vec<(Vec<u8>, Vec<usize>)>);
 
 impl Bodies {
-    /// Requests of [`METRICS`] metrics with so many points each.
+    /// Builds requests that each have [`METRICS`] metrics with `points_per_metric` points.
     pub(crate) fn new(points_per_metric: usize) -> Self {
         Self::of((0..REQUESTS).map(|request| request_of(request, points_per_metric)))
     }
 
-    /// Requests of [`POINTS_PER_REQUEST`] different series each.
+    /// Builds `requests` requests that each have [`POINTS_PER_REQUEST`] distinct series.
     pub(crate) fn many(requests: usize) -> Self {
         Self::of((0..requests).map(|request| request_of(request, POINTS_PER_METRIC)))
     }
 
-    /// These requests, whose points have [`TIME_MARK`] as their time.
+    /// Encodes these requests, whose points must have [`TIME_MARK`] as their timestamp.
     pub(crate) fn of(requests: impl Iterator<Item = ExportMetricsServiceRequest>) -> Self {
         let body = |request: ExportMetricsServiceRequest| {
             let bytes = request.encode_to_vec();
@@ -173,7 +174,7 @@ impl Bodies {
         Self(requests.map(body).collect())
     }
 
-    /// These, then those.
+    /// Appends the requests of `others`.
     pub(crate) fn and(mut self, others: Self) -> Self {
         self.0.extend(others.0);
         self
@@ -183,12 +184,12 @@ impl Bodies {
         self.0.len()
     }
 
-    /// How many points each has.
+    /// Returns the number of points in each request.
     pub(crate) fn points_per_request(&self) -> usize {
         self.0.first().map_or(0, |(_, places)| places.len())
     }
 
-    /// A request's body with this time.
+    /// Returns the body of a request, with all timestamps set to `time`.
     pub(crate) fn at(&mut self, request: usize, time: UnixMillis) -> &[u8] {
         let request = request % self.requests();
         let (bytes, places) = &mut self.0[request];
@@ -254,11 +255,11 @@ fn new_monitor(started_at: UnixMillis) -> Monitor {
     Monitor::new(MonitorParameters::of(Rules::NEWEST, &Parameters::for_window(WINDOW)), started_at)
 }
 
-/// Decodes and counts on this thread, as fast as it goes: each pass over all series is one second of event
-/// time, and windows close as in a replica.
+/// Decodes and counts points on this thread as fast as possible. Each pass over all series is one second of
+/// event time, and windows close as they do in a replica.
 ///
 /// # Errors
-/// [`IngestBenchError`].
+/// Returns [`IngestBenchError`] if a point is not counted.
 pub fn measure_alone(measure: Duration) -> Result<AloneFigures, IngestBenchError> {
     let (mut bodies, process) = (Bodies::new(POINTS_PER_METRIC), std::process::id());
     let mut time = clock::wall_clock();
@@ -301,17 +302,17 @@ fn per_million(processor: Duration, points: usize) -> f64 {
     processor.as_secs_f64() * 1e6 / points as f64
 }
 
-/// Where the door's process listens.
+/// The address on which the ingest endpoint's process listens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DoorAddress {
-    /// Its URL.
+    /// The URL to which metrics are posted.
     pub url: String,
 }
 
-/// Serves the telemetry door until standard input closes; windows close as in a replica.
+/// Serves the ingest endpoint until standard input closes. Windows close as they do in a replica.
 ///
 /// # Errors
-/// [`IngestBenchError`].
+/// Returns [`IngestBenchError`] if it cannot listen or report its address.
 pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> Result<(), IngestBenchError> {
     let listener = server::listen(([127, 0, 0, 1], 0).into()).await?;
     let url = format!("http://{}/v1/metrics", listener.local_addr()?);
@@ -324,7 +325,7 @@ pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> R
         loop {
             let wait = open.close(WINDOW).since(clock::wall_clock());
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
-            // A late sample of the closed window is refused and then told; there is no grace to wait for.
+            // There is no grace period here. A late sample for the closed window is rejected and reported.
             if monitor.close(open).await.is_err() {
                 return;
             }
@@ -338,17 +339,17 @@ pub async fn serve_door<E>(say: impl FnOnce(&DoorAddress) -> Result<(), E>) -> R
         _ = input.read_u8() => {}
     }
     stop.send_replace(true);
-    // The server ends by itself; a task that failed was told of already.
+    // The server shuts down by itself, and a task failure has already been reported.
     drop(server.await);
     Ok(())
 }
 
-/// A door in a process of its own.
+/// An ingest endpoint that runs in a child process.
 #[derive(Debug)]
 pub(crate) struct DoorProcess {
     child: Child,
     id: u32,
-    /// Where it takes metrics.
+    /// The URL to which metrics are posted.
     pub(crate) url: String,
 }
 
@@ -383,13 +384,13 @@ impl DoorProcess {
     }
 }
 
-/// Posts to a door in a process of its own, each connection one request at a time.
+/// Posts to an ingest endpoint in a child process, with one request in flight per connection.
 ///
 /// # Errors
-/// [`IngestBenchError`].
+/// Returns [`IngestBenchError`] if the process fails or a point is not counted.
 pub async fn measure_door(measure: Duration, connections: usize) -> Result<DoorFigures, IngestBenchError> {
     let door = DoorProcess::start().await?;
-    // The series are known before anything is measured.
+    // Register all series before the measurement starts.
     let mut bodies = Bodies::new(POINTS_PER_METRIC);
     for request in 0..REQUESTS {
         post(&HttpClient::new(), &door.url, bodies.at(request, clock::wall_clock())).await?;
@@ -417,7 +418,7 @@ pub async fn measure_door(measure: Duration, connections: usize) -> Result<DoorF
     })
 }
 
-/// Posts every series once in each window, until it fails.
+/// Posts every series once per window, until a request fails.
 pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infallible, IngestBenchError> {
     let (client, mut bodies) = (HttpClient::new(), Bodies::new(POINTS_PER_METRIC));
     loop {
@@ -434,7 +435,7 @@ async fn post_for(
     mut bodies: Bodies,
     first: usize,
 ) -> Result<Durations, IngestBenchError> {
-    // A client of its own keeps a connection of its own.
+    // A separate client has its own connection.
     let client = HttpClient::new();
     let (began, mut durations) = (Instant::now(), Durations::default());
     for request in first.. {

@@ -1,7 +1,8 @@
-//! Load drivers: what this program does on this machine, measured on its own production parts.
+//! Benchmarks that measure quorate's production components on this machine.
 //!
-//! They report and judge nothing: no test rests on their figures. Invariant: what is measured is the code
-//! that replicas run, in processes of their own wherever processors are counted.
+//! They only report results. They have no pass or fail thresholds, and no test depends on their numbers.
+//! Invariant: the measured code is the code that replicas run, and it runs in separate processes wherever CPU
+//! time is measured.
 
 pub mod consensus;
 pub mod cycle;

@@ -1,6 +1,8 @@
-//! OpenLineage events through the HTTP door, one a request, by the processor time of the door's process.
+//! Posts OpenLineage events to the HTTP ingest endpoint, one per request, and measures the CPU time of the
+//! endpoint's process.
 //!
-//! The events are a real Airflow's, with new times, runs and tables. Invariant: the time includes the analysis of every event.
+//! The events were recorded from a real Airflow, and get new times, run IDs and tables. Invariant: the
+//! measured time includes the analysis of every event.
 
 use flate2::read::GzDecoder;
 use serde::Serialize;
@@ -17,14 +19,14 @@ use quorate_runtime::{
 
 const RECORDING: &[u8] = include_bytes!("../../examples/lineage/airflow-races.jsonl.gz");
 
-/// In how many databases the recording is repeated. It writes five tables.
+/// The number of databases across which the recording is repeated. The recording writes five tables.
 const DATABASES: usize = 200;
 
-/// What all run ids of the recording begin with, and what stands for an event's time.
+/// The common prefix of all run IDs in the recording. `TIME` is the placeholder for an event's time.
 const RUN_PREFIX: &str = "01a2940";
 const TIME: &str = "@time";
 
-/// What lineage costs.
+/// The results of the lineage benchmark.
 #[derive(Clone, Debug, Serialize)]
 pub struct LineageFigures {
     events: u32,
@@ -56,10 +58,10 @@ fn templates() -> io::Result<Vec<String>> {
     io::read_to_string(GzDecoder::new(RECORDING))?.lines().map(template).collect()
 }
 
-/// Posts up to so many events a second, and waits until all have counted.
+/// Posts up to `rate` events per second, and waits until all of them have been processed.
 ///
 /// # Errors
-/// [`IngestBenchError`].
+/// Returns [`IngestBenchError`] if the process fails or an event is not accepted.
 pub async fn measure(measure: Duration, rate: u32) -> Result<LineageFigures, IngestBenchError> {
     let (templates, door, client) = (templates()?, DoorProcess::start().await?, HttpClient::new());
     let url = door.url.replace("/v1/metrics", LINEAGE_PATHS[0]);

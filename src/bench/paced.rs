@@ -1,8 +1,9 @@
-//! The door at a given rate: requests are sent when they are due, whether earlier ones were answered or not.
+//! An open-loop benchmark of the ingest endpoint. Requests are sent at a fixed rate, whether or not earlier
+//! ones have completed.
 //!
-//! A request is what a task's process posts when it ends: few points, one connection. What the door turns away is
-//! measured beside what it takes; nothing is sent again. Invariant: every request that was sent was answered with
-//! 200 or 429, failed, or there are no figures.
+//! Each request resembles what a task's process posts on exit: a few points over one connection. Rejected and
+//! accepted requests are measured separately, and nothing is retried. Invariant: there are results only if
+//! every request got status 200 or 429, or got no response.
 
 use std::{
     fmt,
@@ -24,29 +25,30 @@ use crate::{
 };
 use quorate_runtime::{clock, http::client::HttpClient};
 
-/// The most connections that post at once; the server allows some more. Below it one is there for every 10
-/// requests a second, so that none is
-/// late because others wait for their answers.
+/// The maximum number of concurrent connections, which is slightly below the server's limit. Up to this limit
+/// there is one connection per 10 requests per second, so that no request is delayed by others that await
+/// their responses.
 const MAX_CONNECTIONS: usize = 200;
 
-/// What was measured at one rate.
+/// The results at one request rate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct PacedFigures {
     /// Always `paced`.
     pub what: &'static str,
-    /// How many points a request had.
+    /// The number of points per request.
     pub points_per_request: usize,
-    /// How many requests a second were to be sent.
+    /// The target number of requests per second.
     pub due_per_second: u32,
-    /// And how many were: fewer where this machine could not send them in time.
+    /// The achieved number of requests per second. It is lower than the target if this machine could not keep
+    /// up.
     pub sent_per_second: f64,
-    /// From sending a request that was taken to its whole answer.
+    /// The latency of accepted requests, from sending to the complete response.
     pub taken: Quantiles,
-    /// The same of those that were answered with 429.
+    /// The latency of requests that were rejected with status 429.
     pub turned_away: Quantiles,
-    /// Requests without an answer.
+    /// The number of requests that got no response.
     pub failed: u64,
-    /// The most memory that the door's process took, in bytes.
+    /// The peak memory of the endpoint's process, in bytes.
     pub peak_bytes: u64,
 }
 
@@ -72,10 +74,10 @@ impl fmt::Display for PacedFigures {
     }
 }
 
-/// Posts at a rate to a door in a process of its own.
+/// Posts at a fixed rate to an ingest endpoint in a child process.
 ///
 /// # Errors
-/// [`IngestBenchError`].
+/// Returns [`IngestBenchError`] if the process fails or responds with an unexpected status.
 pub async fn measure_paced(
     measure: Duration,
     due_per_second: u32,
@@ -117,7 +119,7 @@ pub async fn measure_paced(
     })
 }
 
-/// When which request is due.
+/// The schedule by which requests are sent.
 #[derive(Clone)]
 struct Plan {
     began: Instant,
@@ -127,7 +129,8 @@ struct Plan {
 }
 
 impl Plan {
-    /// The next request and when it is due; none when all were sent.
+    /// Claims the next request, and returns its number and due time. Returns `None` once all requests are
+    /// claimed.
     fn take(&self) -> Option<(u64, Instant)> {
         let number = self.next.fetch_add(1, Relaxed);
         let after = self.apart.saturating_mul(u32::try_from(number).unwrap_or(u32::MAX));
@@ -143,7 +146,7 @@ struct Sent {
 }
 
 async fn post_when_due(url: String, mut bodies: Bodies, plan: Plan) -> Result<Sent, IngestBenchError> {
-    // A client of its own keeps a connection of its own.
+    // A separate client has its own connection.
     let (client, mut sent) = (HttpClient::new(), Sent::default());
     while let Some((number, due)) = plan.take() {
         tokio::time::sleep_until(due).await;

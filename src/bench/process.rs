@@ -1,51 +1,50 @@
-//! What a process has used, as the kernel counts it in `/proc`.
+//! The resource usage of a process, read from `/proc`.
 //!
-//! Invariant: a usage never goes back while the process lives.
+//! Invariant: the cumulative values never decrease while the process is alive.
 
 use std::{fs, io, time::Duration};
 
-/// The kernel shows processor time to programs in hundredths of a second on every architecture that this
-/// program is built for.
+/// The unit of CPU time in `/proc`. It is 10 ms on every architecture that this program is built for.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What a process has used since it began.
+/// The resource usage of a process since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Time on a processor, in the program and in the kernel for it.
+    /// The CPU time, in user and kernel mode together.
     pub processor: Duration,
-    /// Memory that is resident now.
+    /// The current resident memory.
     pub resident_bytes: u64,
-    /// The most memory that was resident at once.
+    /// The peak resident memory.
     pub peak_bytes: u64,
 }
 
-/// Why a process's usage cannot be told.
+/// A failure to read the resource usage of a process.
 #[derive(Debug, thiserror::Error)]
 pub enum UsageError {
-    /// It has ended, or this system has no `/proc`.
+    /// The process has exited, or this system has no `/proc`.
     #[error("{path}: {error}")]
     Unreadable {
-        /// The file.
+        /// The path of the file in `/proc`.
         path: String,
-        /// Why.
+        /// The I/O error.
         #[source]
         error: io::Error,
     },
-    /// The kernel writes another form.
+    /// The file has an unexpected format.
     #[error("{path}: {field} is not where it is expected")]
     Form {
-        /// The file.
+        /// The path of the file in `/proc`.
         path: String,
-        /// What was looked for.
+        /// The field that was not found.
         field: &'static str,
     },
 }
 
 impl Usage {
-    /// What the process with this identifier has used.
+    /// Reads the resource usage of the process with this ID.
     ///
     /// # Errors
-    /// [`UsageError`] when it has ended.
+    /// Returns [`UsageError`] if the process has exited.
     pub fn of(process: u32) -> Result<Self, UsageError> {
         let stat = read(format!("/proc/{process}/stat"))?;
         let status = read(format!("/proc/{process}/status"))?;
@@ -56,7 +55,7 @@ impl Usage {
     }
 
     fn parse(stat: &str, status: &str) -> Result<Self, (bool, &'static str)> {
-        // The name, in brackets, may hold anything; the fields after it are numbered from 3.
+        // The process name, in parentheses, may contain any character. The fields after it are numbered from 3.
         let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
         let field = |number: usize| fields.split_whitespace().nth(number - 3)?.parse::<u32>().ok();
         let user = field(14).ok_or((true, "the time in the program"))?;

@@ -1,32 +1,33 @@
-//! Quantiles of measured durations, exact: every one is kept.
+//! Exact quantiles of measured durations. Every duration is stored.
 //!
-//! Invariant: a quantile is a duration that was measured, never one in between.
+//! Invariant: a quantile is always a measured duration, never an interpolated one.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How many durations are kept: an hour at a thousand a second. Later ones are not counted.
+/// The maximum number of stored durations, enough for one hour at 1,000 per second. Later durations are
+/// ignored.
 const MOST: usize = 4_000_000;
 
-/// Durations that were measured, in microseconds.
+/// A collection of measured durations, in microseconds.
 #[derive(Clone, Debug, Default)]
 pub struct Durations(Vec<u32>);
 
-/// What they amount to, in microseconds.
+/// A summary of measured durations, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quantiles {
-    /// How many were measured.
+    /// The number of measured durations.
     pub count: usize,
-    /// Half of them are at most this.
+    /// The median.
     pub p50_us: u32,
-    /// All but a hundredth are at most this.
+    /// The 99th percentile.
     pub p99_us: u32,
-    /// The longest.
+    /// The maximum.
     pub max_us: u32,
 }
 
 impl Durations {
-    /// Takes one more.
+    /// Records one duration.
     pub fn add(&mut self, duration: Duration) {
         if self.0.len() < MOST {
             self.0.push(u32::try_from(duration.as_micros()).unwrap_or(u32::MAX));
@@ -37,12 +38,13 @@ impl Durations {
         self.0.extend(others.0);
     }
 
-    /// What they amount to.
+    /// Computes the quantiles of the recorded durations.
     #[must_use]
     pub fn quantiles(mut self) -> Quantiles {
         self.0.sort_unstable();
         let at = |hundredths: usize| {
-            // The nearest rank: the smallest one that this share of all does not exceed.
+            // The nearest-rank method: the smallest value that at least this percentage of all values do not
+            // exceed.
             let rank = (self.0.len() * hundredths).div_ceil(100).max(1);
             self.0.get(rank - 1).copied().unwrap_or_default()
         };

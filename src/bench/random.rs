@@ -1,6 +1,7 @@
-//! Bytes that no compressor makes shorter, for a load.
+//! Incompressible pseudorandom bytes for benchmark loads.
 //!
-//! They are no secret: whoever knows the seed knows them all. Invariant: equal seeds give equal bytes.
+//! They are not cryptographically secure, because the seed determines all of them. Invariant: equal seeds
+//! produce equal bytes.
 
 /// SplitMix64 (Steele, Lea and Flood, "Fast splittable pseudorandom number generators", 2014).
 #[derive(Clone, Copy, Debug)]

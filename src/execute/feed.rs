@@ -1,9 +1,12 @@
-//! The feed: what a replica serves — to agents roots, the newest certified head of each shard, and logged
-//! plans; to people what the newest plans were derived from. It is data; the HTTP API reads it and waits for its changes
-//! elsewhere.
+//! The feed: the documents that a replica serves from memory.
 //!
-//! Invariant: only verified documents are in it, and what this replica derived plans from itself; neither a shard's head
-//! nor a target's newest plan ever goes back. History is evicted to stay within [`FEED_BYTES`].
+//! Agents fetch roots, the newest certified head of each shard and logged plans. Operators fetch the evidence
+//! bundles from which the newest plans were derived. This module only holds the data. The HTTP API reads it
+//! and waits for changes.
+//!
+//! Invariant: the feed contains only verified documents and this replica's own evidence bundles. A shard's
+//! head and a target's newest plan are never replaced by older ones. History is evicted to stay within
+//! [`FEED_BYTES`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,18 +23,23 @@ use quorate_documents::{
 };
 use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, Shard, Signature, TargetId};
 
-/// The header in which an agent names its target when it asks for heads, so that replicas notice when nobody does. It lets nobody in.
+/// The header in which an agent names its target when it requests heads, so that replicas can detect targets
+/// without an agent. It is not used for authentication.
 pub const TARGET_HEADER: &str = "quorate-target";
 
-/// The header in which an agent of many targets names its key instead: it then counts as the agent of all that the key is bound to.
+/// The header in which an agent with many targets sends its key ID instead. It then counts as the agent of
+/// every target that the key is bound to.
 pub const AGENT_HEADER: &str = "quorate-agent";
 
-/// The header in which an agent lists the number of its newest head for each shard from 0 on, such as `41,17,0`. It is no
-/// parameter because the first released replicas refuse unknown ones; they ignore this and send all heads at once.
+/// The header in which an agent lists its newest head number for each shard, starting at shard 0, such as
+/// `41,17,0`.
+///
+/// It is not a query parameter because replicas of the first release reject unknown parameters. They ignore
+/// this header and return all heads immediately.
 pub const HEADS_HEADER: &str = "quorate-heads-after";
 
-/// The header in which an agent states the number of the newest rules that it can follow. Replicas use it to refuse a root that
-/// would leave a running agent behind.
+/// The header in which an agent sends the newest rules version that it supports. Replicas use it to reject a
+/// root that a running agent could not follow.
 pub const RULES_HEADER: &str = "quorate-rules";
 
 /// The memory budget for plans, evidence bundles, heads and advice, except for each target's newest plan. It holds the full history
@@ -39,19 +47,20 @@ pub const RULES_HEADER: &str = "quorate-rules";
 /// bundle count towards the budget but are never evicted.
 pub const FEED_BYTES: usize = 16 * 1024 * 1024;
 
-/// How many cycles' evidence bundles are kept. Older ones are in the knowledge base.
+/// The number of cycles whose evidence bundles are kept in memory. Older bundles are in the database.
 pub const BUNDLES_KEPT: usize = 64;
 
-/// The most bytes of them, the newest one aside: a bundle of a hundred targets and policies has some 100 KiB.
+/// The size limit for the evidence bundles in memory. The newest bundle is kept even if it exceeds the limit.
+/// A bundle for 100 targets and policies is about 100 KiB.
 pub const BUNDLE_BYTES_KEPT: usize = 8 * 1024 * 1024;
 
-/// The most plans of one target in the feed, so that a busy target cannot use up [`FEED_BYTES`].
+/// The maximum number of plans per target in the feed, so that a busy target cannot use up [`FEED_BYTES`].
 pub const PLANS_KEPT_PER_TARGET: usize = 64;
 
-/// How many plans one answer carries, so that an answer stays under 2 MiB even with the largest plans.
+/// The maximum number of plans in one response. It keeps a response under 2 MiB even with the largest plans.
 pub const PLANS_PER_ANSWER: usize = 16;
 
-/// What a replica serves to agents. Copies share the documents.
+/// The documents that a replica serves to agents. Clones share the documents.
 #[derive(Clone, Debug)]
 pub struct Feed {
     roots: Roots,
@@ -59,16 +68,16 @@ pub struct Feed {
     plans: BTreeMap<TargetId, TargetPlans>,
     /// The targets with an evictable plan, ordered by the cycle in which that plan was superseded.
     evictable: BTreeSet<(CycleNumber, TargetId)>,
-    /// The newest advice of each policy in shadow, by its name.
+    /// The newest advice of each policy in shadow mode, by policy name.
     advice: BTreeMap<String, Arc<Certified<Advice>>>,
-    /// The newest evidence bundles by their digests, oldest first.
+    /// The newest evidence bundles with their digests, oldest first.
     bundles: VecDeque<(Digest, Arc<[u8]>)>,
     /// The estimated size of everything that counts towards the budget.
     bytes: usize,
     budget_bytes: usize,
 }
 
-/// What a replica served before its restart, oldest first.
+/// The documents that a replica served before its restart, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Recalled {
     /// Logged plans.
@@ -78,13 +87,13 @@ pub struct Recalled {
 }
 
 impl Feed {
-    /// A feed with its first root, for these targets.
+    /// Creates a feed for these targets, with one root.
     #[must_use]
     pub fn new(root: VerifiedRoot, targets: impl IntoIterator<Item = TargetId>) -> Self {
         Self::of(Roots::new(root), targets)
     }
 
-    /// A feed with these roots, for these targets.
+    /// Creates a feed for these targets, with a chain of roots.
     #[must_use]
     pub fn of(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
         Self {
@@ -99,7 +108,7 @@ impl Feed {
         }
     }
 
-    /// Serves the plans of these targets, too.
+    /// Adds these targets to the ones that the feed serves.
     pub fn know(&mut self, targets: impl IntoIterator<Item = TargetId>) {
         for target in targets {
             self.plans.entry(target).or_default();
@@ -117,7 +126,7 @@ impl Feed {
         self.know(targets);
     }
 
-    /// Takes up what the plans of a cycle were derived from, by the digest that they name.
+    /// Adds a cycle's evidence bundle, under the digest by which its plans refer to it.
     pub fn keep_bundle(&mut self, bundle: Arc<[u8]>) {
         let digest = Digest::of(&bundle);
         self.bytes -= self.bundle_bytes();
@@ -136,14 +145,14 @@ impl Feed {
         self.bundles.iter().map(|(_, bundle)| bundle.len()).sum()
     }
 
-    /// The evidence bundle with this digest, if it is one of the newest.
+    /// Returns the evidence bundle with this digest, if it is still in memory.
     #[must_use]
     pub fn bundle(&self, digest: Digest) -> Option<&Arc<[u8]>> {
         self.bundles.iter().rev().find(|(kept, _)| *kept == digest).map(|(_, bundle)| bundle)
     }
 
-    /// Takes up a logged plan. Returns whether it changed anything: a plan for an unknown target, or one that
-    /// is not newer than the target's newest, does not.
+    /// Adds a logged plan, and returns whether the feed changed. The plan is ignored if its target is
+    /// unknown, or if it is not newer than the target's newest plan.
     pub fn log_plan(&mut self, plan: Certified<Plan>) -> bool {
         let Plan { target, seq, .. } = plan.document();
         let is_newer = |plans: &TargetPlans| plans.kept.back().is_none_or(|it| it.document().seq < *seq);
@@ -186,8 +195,8 @@ impl Feed {
         }
     }
 
-    /// Begins the plans anew with each target's newest one, as a checkpoint gave them: what was served before may
-    /// not be what was logged.
+    /// Replaces all plans with each target's newest plan from a checkpoint, because the plans served so far
+    /// may differ from the logged ones.
     pub fn restart_plans(&mut self, newest: impl IntoIterator<Item = Arc<Certified<Plan>>>) {
         let targets: Vec<_> = self.plans.keys().cloned().collect();
         for target in targets {
@@ -196,14 +205,15 @@ impl Feed {
         newest.into_iter().for_each(|plan| self.insert_plan(plan));
     }
 
-    /// Takes up what was served before a restart, oldest first, beside the newest plans that the state gave back.
+    /// Adds the documents that were served before a restart, oldest first, alongside the newest plans from
+    /// the restored state.
     pub fn recall(&mut self, documents: Recalled) {
         documents.bundles.into_iter().for_each(|bundle| self.keep_bundle(bundle));
         documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
     }
 
-    /// Takes up a head. Returns whether it changed anything: one that is not newer than its shard's newest
-    /// does not.
+    /// Adds a head, and returns whether the feed changed. The head is ignored if it is not newer than its
+    /// shard's newest head.
     pub fn publish_head(&mut self, head: Certified<Head>) -> bool {
         let rank = |head: &Head| (head.epoch, head.number);
         let shard = head.document().shard;
@@ -221,7 +231,8 @@ impl Feed {
         true
     }
 
-    /// Takes up what a policy in shadow advises, unless something newer is here.
+    /// Adds the advice of a policy in shadow mode, unless the feed already has advice from the same or a
+    /// later cycle.
     pub fn publish_advice(&mut self, policy: &str, advice: Certified<Advice>) {
         let cycle = |advice: &Certified<Advice>| advice.document().plan().seq;
         if self.advice.get(policy).is_none_or(|newest| cycle(newest) < cycle(&advice)) {
@@ -232,14 +243,14 @@ impl Feed {
         }
     }
 
-    /// These policies are in force: what others advised is advice no more.
+    /// Drops the advice of all policies that are not in `in_force`.
     pub fn keep_advice_of(&mut self, in_force: &[Policy]) {
         let in_force: BTreeSet<Digest> = in_force.iter().map(Digest::of_value).collect();
         let outdated = self.advice.extract_if(.., |_, it| !in_force.contains(&it.document().plan().policy));
         self.bytes -= outdated.map(|(_, advice)| estimate_bytes(&advice)).sum::<usize>();
     }
 
-    /// The newest advice of each policy in shadow, in the order of their names.
+    /// Returns the newest advice of each policy in shadow mode, sorted by policy name.
     pub fn advice(&self) -> impl Iterator<Item = (&str, &Certified<Advice>)> {
         self.advice.iter().map(|(policy, advice)| (policy.as_str(), &**advice))
     }
@@ -250,25 +261,25 @@ impl Feed {
         &self.roots
     }
 
-    /// The root in force.
+    /// Returns the root in force.
     #[must_use]
     pub const fn newest_root(&self) -> &Arc<VerifiedRoot> {
         self.roots.newest()
     }
 
-    /// The root that began this epoch.
+    /// Returns the root that started this epoch.
     #[must_use]
     pub fn root(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
         self.roots.of(epoch)
     }
 
-    /// The newest head of a shard.
+    /// Returns the newest head of a shard.
     #[must_use]
     pub fn head(&self, shard: Shard) -> Option<&Arc<Certified<Head>>> {
         self.heads.get(&shard)
     }
 
-    /// The newest heads above this number, of one shard or of all, in the order of shards.
+    /// Returns the newest heads whose number is above `after`, for one shard or for all, in shard order.
     #[must_use]
     pub fn heads_after(&self, shard: Option<Shard>, after: HeadNumber) -> Vec<Arc<Certified<Head>>> {
         self.heads
@@ -278,8 +289,8 @@ impl Feed {
             .collect()
     }
 
-    /// A target's logged plans above this sequence number, oldest first, at most [`PLANS_PER_ANSWER`];
-    /// `None` when there is no such target.
+    /// Returns up to [`PLANS_PER_ANSWER`] logged plans of a target whose sequence number is above `after`,
+    /// oldest first. Returns `None` if the target is unknown.
     #[must_use]
     pub fn plans_after(&self, target: &TargetId, after: CycleNumber) -> Option<Vec<Arc<Certified<Plan>>>> {
         let newer = self.plans(target)?.iter().filter(|plan| plan.document().seq > after);
@@ -296,7 +307,7 @@ impl Feed {
 /// One target's plans in memory.
 #[derive(Clone, Debug, Default)]
 struct TargetPlans {
-    /// Oldest first.
+    /// The plans, oldest first.
     kept: VecDeque<Arc<Certified<Plan>>>,
     /// The plan that the served head names. A head is certified after its plans are logged, so this may be a superseded plan.
     named: CycleNumber,
@@ -322,8 +333,8 @@ impl TargetPlans {
         self.older().position(|plan| plan.document().seq != self.named)
     }
 
-    /// Returns the cycle in which the next plan to evict was superseded. Its own age is no guide: an agent may still want the
-    /// month-old plan that was replaced a second ago.
+    /// Returns the cycle in which the next plan to evict was superseded. The plan's own age is irrelevant,
+    /// because an agent may still need a month-old plan that was replaced a second ago.
     fn superseded_in(&self) -> Option<CycleNumber> {
         self.kept.get(self.next_to_evict()? + 1).map(|successor| successor.document().seq)
     }

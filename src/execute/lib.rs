@@ -1,8 +1,9 @@
-//! Execute: what replicas serve to agents, and how an agent decides what to do with it.
+//! The execute stage: the documents that replicas serve to agents, and the logic by which an agent decides
+//! what to do with them.
 //!
-//! Everything here is pure: the HTTP interface, the agent's files, its network and its actuators are the
-//! service's. Invariant: only a [`Certified`](quorate_documents::certified::Certified) plan is served or acted
-//! upon.
+//! This crate performs no I/O. The HTTP interface and the agent's files, network access and actuators are in
+//! the service crates. Invariant: only a [`Certified`](quorate_documents::certified::Certified) plan is
+//! served or applied.
 
 pub mod agent;
 pub mod feed;

@@ -1,7 +1,8 @@
-//! Verifying documents without a cluster: a root that was handed over, a plan, and perhaps the head that
-//! names it. It reads no clock, so whether a plan's time has come is not judged here.
+//! Verifies documents without a cluster: a trusted root, a plan, and optionally the head that names the plan.
+//! It reads no clock, so it does not check whether the plan is currently valid.
 //!
-//! Invariant: what passes here is what AGENT-1 and AGENT-7 would pass, but for time.
+//! Invariant: documents pass here exactly if they would pass AGENT-1 and AGENT-7, apart from the checks
+//! against the current time.
 
 use crate::agent::{entry_of, keeps_limits, times_in_order};
 use quorate_documents::{
@@ -12,36 +13,36 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// Documents that belong together.
+/// A root, a plan and an optional head that were verified against each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedDocuments {
     /// The root of the plan's epoch.
     pub root: VerifiedRoot,
-    /// The plan.
+    /// The certified plan.
     pub plan: Certified<Plan>,
-    /// The head that names it.
+    /// The head that names the plan, if one was given.
     pub head: Option<Certified<Head>>,
 }
 
-/// Why documents are refused.
+/// The reason why documents fail verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentsRefusal {
-    /// The root.
+    /// The root is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The plan.
+    /// The plan's certificate is invalid.
     #[error("plan: {0}")]
     Plan(CertificateError),
     /// The plan contradicts itself or the head.
     #[error("plan: {0}")]
     PlanFields(&'static str),
-    /// The plan breaks the limits it carries.
+    /// The plan's states violate its own limits.
     #[error("plan: it breaks the limits it carries")]
     Limits,
-    /// The head.
+    /// The head's certificate is invalid.
     #[error("head: {0}")]
     Head(CertificateError),
-    /// The head is about other targets.
+    /// The head does not name the plan's target exactly once.
     #[error("head: it does not name target {0} exactly once")]
     NotNamed(TargetId),
     /// The head names another plan.
@@ -49,10 +50,11 @@ pub enum DocumentsRefusal {
     OtherPlan(TargetId),
 }
 
-/// Verifies envelopes' JSON against each other, from the root down.
+/// Verifies a root, a plan and an optional head against each other, starting with the root. Each argument is
+/// a JSON envelope.
 ///
 /// # Errors
-/// [`DocumentsRefusal`] says which document is refused and why.
+/// Returns a [`DocumentsRefusal`] that names the invalid document and the reason.
 pub fn verify_documents(
     root: &[u8],
     plan: &[u8],
@@ -61,10 +63,10 @@ pub fn verify_documents(
     verify_by(&Roots::new(VerifiedRoot::pinned(root)?), plan, head)
 }
 
-/// As [`verify_documents`], where the documents may be of any of these roots' epochs.
+/// Works like [`verify_documents`], for documents from the epoch of any of these roots.
 ///
 /// # Errors
-/// [`DocumentsRefusal`] says which document is refused and why.
+/// Returns a [`DocumentsRefusal`] that names the invalid document and the reason.
 pub fn verify_by(
     roots: &Roots,
     plan: &[u8],

@@ -1,6 +1,8 @@
-//! Conduct: the overview that replicas agree on, a case that f + 1 of them have signed, and what each has measured of a drill.
+//! Conduct queries: the overview that replicas agree on, a case that f + 1 replicas have signed, and each
+//! replica's drill measurements.
 //!
-//! Invariant: what a single replica says of its own links or of a drill is handed on under its name, never as agreed.
+//! Invariant: what a single replica reports about its own links or a drill is returned under that replica's
+//! name, never as an agreed value.
 
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
@@ -12,17 +14,18 @@ use quorate_knowledge::conduct::{Overview, VerifiedCase};
 use quorate_types::{Envelope, KeyId, ReplicaIndex};
 
 impl OperatorClient {
-    /// The same client with so much more time, from when it would have given up or from now.
+    /// Returns a copy of this client whose deadline is `by` later. If the deadline has passed, the extension
+    /// counts from now.
     #[must_use]
     pub fn extended(&self, by: Duration) -> Self {
         Self { deadline: self.deadline.max(Instant::now()) + by, ..self.clone() }
     }
 
-    /// The overview of conduct once enough replicas say the same and it is what is waited for, with the status of each that has
-    /// answered. There is none under rules 1.
+    /// Waits until enough replicas return the same conduct overview and `is_awaited` accepts it. Also returns
+    /// the status of each replica that responded. The overview is `None` under rules 1.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn conduct(
         &self,
         root: &VerifiedRoot,
@@ -32,10 +35,10 @@ impl OperatorClient {
         self.conduct_in(StatusPart::Whole, root, is_awaited, progress).await
     }
 
-    /// Returns the same as [`Self::conduct`], but reads only the [summary](StatusSnapshot::summary) of each status.
+    /// Works like [`Self::conduct`], but reads only the [summary](StatusSnapshot::summary) of each status.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn conduct_summary(
         &self,
         root: &VerifiedRoot,
@@ -69,10 +72,11 @@ impl OperatorClient {
         found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
     }
 
-    /// The overview, as enough replicas say that have taken this counter of an operator's key.
+    /// Fetches the conduct overview from replicas that have already processed the request with this counter
+    /// of an operator's key.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few of those replicas agree.
     pub async fn conduct_after(
         &self,
         root: &VerifiedRoot,
@@ -91,10 +95,10 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
     }
 
-    /// A replica's case, once f + 1 replicas have signed the same.
+    /// Fetches the conduct case of a replica, once f + 1 replicas have signed the same case.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn case(
         &self,
         replica: ReplicaIndex,
@@ -115,10 +119,11 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
     }
 
-    /// Hands a standby root to all replicas.
+    /// Submits a standby root to all replicas.
     ///
     /// # Errors
-    /// [`OperatorClientError::Refused`] and [`OperatorClientError::Unanswered`] when none takes it.
+    /// Returns [`OperatorClientError::Refused`] or [`OperatorClientError::Unanswered`] if no replica accepts
+    /// it.
     pub async fn submit_standby(
         &self,
         root: &Envelope,

@@ -17,11 +17,13 @@ use quorate_runtime::{
 use quorate_types::{Digest, Envelope};
 
 impl OperatorClient {
-    /// Hands the request to all replicas, again to those that could not take it, until enough replicas say the same of
-    /// its end. `progress` hears what each replica newly says to it.
+    /// Submits the request to all replicas, and waits until enough of them report the same outcome. Replicas
+    /// that are temporarily unable to accept it are retried. Calls `progress` whenever a replica's response
+    /// changes.
     ///
     /// # Errors
-    /// [`OperatorClientError::Refused`], [`OperatorClientError::Unanswered`] and [`OperatorClientError::NotCommitted`].
+    /// Returns [`OperatorClientError::Refused`], [`OperatorClientError::Unanswered`] or
+    /// [`OperatorClientError::NotCommitted`].
     pub async fn deliver(
         &self,
         envelope: &Envelope,
@@ -77,7 +79,7 @@ impl OperatorClient {
     }
 }
 
-/// One request on its way to one replica.
+/// The task that delivers one request to one replica.
 struct Delivery {
     client: HttpClient,
     edge: SharedEdge,
@@ -91,7 +93,8 @@ enum Said {
 }
 
 impl Delivery {
-    /// Hands it over until the replica has taken or refused it, then asks for its end, until somebody has heard enough.
+    /// Submits the request until the replica accepts or rejects it, then polls for its outcome. The caller
+    /// aborts the task once it has enough outcomes.
     async fn run(self, place: usize, body: Vec<u8>, tell: mpsc::Sender<(usize, Said)>) {
         loop {
             let handed = hand(&self.client, &self.edge, &self.url, "operator-requests", body.clone()).await;
@@ -111,7 +114,7 @@ impl Delivery {
             let answer = get(&self.client, &self.edge, &self.url, &address, bounds).await;
             let outcome = answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
             if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == self.digest) {
-                // The receiver is dropped once it has enough answers.
+                // The receiver is dropped once it has enough responses.
                 let _ = tell.send((place, Said::Outcome(outcome))).await;
                 return;
             }
@@ -136,7 +139,8 @@ fn believed(outcome: &RequestOutcome, said_by: usize) -> Result<Committed, Opera
     }
 }
 
-/// What enough replicas say of the request's effect, some with a block and some that remember less.
+/// Returns a result if enough replicas agree on whether the request took effect. Their outcomes may otherwise
+/// differ, because some replicas no longer have the request's block.
 fn of_one_effect(told: &[RequestOutcome], enough: usize) -> Option<Result<Committed, OperatorClientError>> {
     let effects: Vec<bool> = told.iter().map(|told| told.outcome.took_effect()).collect();
     let (took_effect, said_by) = agreed(&effects, enough)?;

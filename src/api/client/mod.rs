@@ -1,11 +1,17 @@
-//! Clients for the replica API. [`ReplicaClient`] reads from one replica. [`OperatorClient`] reads what is in force from all
-//! replicas, submits a signed request to them, and waits for its outcome and for the certified heads that show it.
+//! Clients for the replica API. [`ReplicaClient`] reads from one replica. [`OperatorClient`] reads the
+//! current state from all replicas, submits a signed request to them, and waits for its outcome and for the
+//! certified heads that reflect it.
 //!
-//! [`OperatorClient`] trusts no single replica: what is in force and an outcome are believed when f+1 replicas say the
-//! same (or all that were given, when they are fewer), a head only under the root, and a root that nobody pinned when more
-//! than half of the given replicas serve it. Each replica is asked for itself, so one that is silent, slow or lies holds up
-//! no answer that the others agree on. No response that a signed request needs grows with the fleet, unless the replica is of an
-//! earlier release. Invariant: every wait ends at the deadline.
+//! [`OperatorClient`] does not trust any single replica:
+//!
+//! - It accepts the current state or an outcome once f+1 replicas return the same value (or all given
+//!   replicas, if there are fewer).
+//! - It accepts a head only if the head verifies against the root.
+//! - It accepts a root that was not pinned once more than half of the given replicas serve it.
+//!
+//! Each replica is polled independently, so an unresponsive, slow or malicious replica cannot delay a result
+//! that the others agree on. The responses needed for a signed request do not grow with the fleet, unless the
+//! replica runs an earlier release. Invariant: every wait ends at the deadline.
 
 mod conduct;
 mod delivery;
@@ -47,83 +53,85 @@ use quorate_types::{
     CycleNumber, Digest, Envelope, HeadNumber, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
 };
 
-/// How long one replica may take for one answer, beyond the seconds that it was asked to wait.
+/// The timeout for one response from a replica, in addition to any long-poll wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a replica waits for news before it answers that there is none, in seconds.
+/// How long a replica holds a long-poll request before it responds without a result, in seconds.
 const WAIT_SECONDS: u64 = 2;
-/// Between two questions to one replica, so that one that answers at once is not asked without a pause.
+/// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How soon a replica is asked again that did not answer or could not take a request: somebody waits for it.
+/// The retry limits for a replica that did not respond or could not accept a request. The backoff is short
+/// because an operator is waiting.
 const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 4,
     first: Millis::new(200),
     longest: Millis::from_secs(2),
     longest_asked: Millis::from_secs(2),
 };
-/// The limit for one response. A page, a head, a root or an outcome is smaller.
+/// The size limit for one response. Pages, heads, roots and outcomes are all smaller.
 const ANSWER_BYTES: usize = 16 * 1024 * 1024;
 
-/// The replicas that an operator speaks to.
+/// A client that sends an operator's queries and requests to several replicas and compares their responses.
 #[derive(Clone, Debug)]
 pub struct OperatorClient {
     client: HttpClient,
     replicas: Arc<[String]>,
-    /// Whether each of them answers.
+    /// One circuit breaker per replica.
     edges: Arc<[SharedEdge]>,
     deadline: Instant,
 }
 
-/// What a replica said to a request that it was handed.
+/// A replica's response to a submitted request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Handed {
-    /// It has queued it, or knows it already.
+    /// The replica queued the request, or already has it.
     Taken,
-    /// It refused it, with its words.
+    /// The replica rejected the request with this message.
     Refused(String),
-    /// It did not answer, or could not take it now; it is asked again.
+    /// The replica did not respond or is temporarily unable to accept the request. The client retries.
     Unanswered(String),
 }
 
-/// Why a request's end is not known.
+/// A failed query or request of an [`OperatorClient`].
 #[derive(Debug, thiserror::Error)]
 pub enum OperatorClientError {
     /// No root is served by more than half of the replicas.
     #[error("{0}; pin the root with --root")]
     Root(String),
-    /// Too few replicas say the same of what is in force.
+    /// Too few replicas returned the same state.
     #[error("no {needed} replicas agree on what is in force: {}", troubles.join("; "))]
     NoAgreement {
-        /// How many must.
+        /// The number of replicas that must agree.
         needed: usize,
-        /// Why some said nothing.
+        /// The errors of the replicas that returned no result.
         troubles: Vec<String>,
     },
-    /// No replica serves a plan that waits for approvals with its certificate.
+    /// No replica serves the plan that awaits approval with a valid certificate.
     #[error("no replica serves plan {0} with a certificate of the root's replicas")]
     NoPlan(Digest),
-    /// A target that nobody knows.
+    /// The target does not exist in the cluster.
     #[error("the replicas know no target {0}")]
     UnknownTarget(TargetId),
-    /// No replica took the request.
+    /// No replica accepted the request.
     #[error("no replica accepted the request: {}", .0.join("; "))]
     Unanswered(Vec<String>),
-    /// So many replicas refused it that it cannot be believed any more.
+    /// The request was rejected, either by the state machine or by so many replicas that too few remain to
+    /// confirm it.
     #[error("the request is refused: {}", .0.join("; "))]
     Refused(Vec<String>),
-    /// Replicas took it, and it was not committed in time.
+    /// Some replicas accepted the request, but it was not committed before the deadline.
     #[error(
         "{taken} of {given} replicas accepted the request, but it was not committed in time; it still may be{}",
         others(said)
     )]
     NotCommitted {
-        /// How many replicas took it.
+        /// The number of replicas that accepted the request.
         taken: usize,
-        /// How many were given.
+        /// The number of replicas that the client was given.
         given: usize,
-        /// What the others said, each once.
+        /// The errors of the other replicas, without duplicates.
         said: Vec<String>,
     },
-    /// It is committed, and no certified head tells of it in time.
+    /// The request was committed, but no certified head reflected it before the deadline.
     #[error("the request is committed, but no quorum signed a head that shows it in time")]
     NoHead,
 }
@@ -153,60 +161,60 @@ fn others(said: &[String]) -> String {
     if said.is_empty() { String::new() } else { format!("; others said: {}", said.join("; ")) }
 }
 
-/// A root that nobody pinned.
+/// A root that was fetched from the replicas instead of being pinned by the operator.
 #[derive(Clone, Debug)]
 pub struct ServedRoot {
-    /// The root.
+    /// The verified root.
     pub root: VerifiedRoot,
-    /// How many of the given replicas serve it: more than half.
+    /// The number of given replicas that serve this root, which is more than half of them.
     pub served_by: usize,
 }
 
-/// The stops that hold.
+/// The operator stops that are currently in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InForce {
-    /// Whose stops hold, of each target that was asked about.
+    /// The active stops of each requested target.
     pub stops: BTreeMap<TargetId, Vec<StopStatus>>,
-    /// How many replicas said so when it was believed.
+    /// The number of replicas that had returned this result when the client accepted it.
     pub said_by: usize,
 }
 
-/// A logged plan that agents may not apply before operators have approved it.
+/// A logged plan that agents may not apply until operators have approved it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwaitingPlan {
-    /// Its target.
+    /// The target of the plan.
     pub target: TargetId,
-    /// Its control cycle.
+    /// The control cycle that produced the plan.
     pub seq: CycleNumber,
-    /// SHA-256 of its body.
+    /// SHA-256 of the plan's body.
     pub plan: Digest,
-    /// What it lacks.
+    /// The approvals that the plan needs.
     pub awaits: AwaitedApprovals,
 }
 
 /// A request that took effect.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// What the replicas said of it.
+    /// The outcome that the replicas reported.
     pub outcome: RequestOutcome,
-    /// The heads that its command derived.
+    /// The first heads that reflect the request.
     pub marks: Vec<HeadMark>,
-    /// How many replicas said so when it was believed.
+    /// The number of replicas that had reported this outcome when the client accepted it.
     pub said_by: usize,
 }
 
 impl OperatorClient {
-    /// A client for these replicas that gives up after so long.
+    /// Creates a client for these replicas. All of its calls share one deadline, `patience` from now.
     #[must_use]
     pub fn new(client: HttpClient, replicas: &[String], patience: Duration) -> Self {
-        // Named twice, a replica still has one voice.
+        // Deduplicate, so that a replica that is listed twice counts only once.
         let replicas: BTreeSet<String> =
             replicas.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
         let edges = replicas.iter().map(|url| SharedEdge::new(url.clone(), LIMITS)).collect();
         Self { client, replicas: replicas.into_iter().collect(), edges, deadline: Instant::now() + patience }
     }
 
-    /// How many replicas are asked.
+    /// Returns the number of replicas that this client queries.
     #[must_use]
     pub fn given(&self) -> usize {
         self.replicas.len()
@@ -218,15 +226,17 @@ impl OperatorClient {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// How many replicas must say the same: one of them is honest, if that many were given.
+    /// Returns the number of replicas that must agree: f+1, so that at least one is honest, or all of them if
+    /// fewer were given.
     fn enough(&self, root: &VerifiedRoot) -> usize {
         root.committee().size().one_honest().min(self.given())
     }
 
-    /// The first root that more than half of the given replicas serve. `progress` hears of those that do not answer.
+    /// Fetches the root of epoch 1, as served by more than half of the given replicas. Calls `progress` for
+    /// replicas that fail to respond.
     ///
     /// # Errors
-    /// [`OperatorClientError::Root`], as soon as no root can get there.
+    /// Returns [`OperatorClientError::Root`] as soon as no root can reach a majority.
     pub async fn root(
         &self,
         mut progress: impl FnMut(&str, &Handed),
@@ -251,10 +261,10 @@ impl OperatorClient {
         Err(OperatorClientError::Root(if troubles.is_empty() { why } else { format!("{why} ({troubles})") }))
     }
 
-    /// Whose stops of these targets hold. `progress` hears of the replicas that do not answer.
+    /// Fetches the active stops of these targets. Calls `progress` for replicas that fail to respond.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`] and [`OperatorClientError::UnknownTarget`].
+    /// Returns [`OperatorClientError::NoAgreement`] or [`OperatorClientError::UnknownTarget`].
     pub async fn in_force(
         &self,
         targets: &Selection,
@@ -275,10 +285,10 @@ impl OperatorClient {
         Ok(InForce { stops, said_by })
     }
 
-    /// The keys that are bound to each target.
+    /// Fetches the agent keys that are bound to each target.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn agents(
         &self,
         root: &VerifiedRoot,
@@ -290,10 +300,10 @@ impl OperatorClient {
         Ok(self.agree(self.ask_status(StatusPart::Targets), root, progress, agents).await?.0)
     }
 
-    /// The plans that wait for approvals. `progress` hears of the replicas that do not answer.
+    /// Fetches the plans that await approval. Calls `progress` for replicas that fail to respond.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn awaiting(
         &self,
         root: &VerifiedRoot,
@@ -317,10 +327,11 @@ impl OperatorClient {
         Ok(self.agree(self.ask_status(StatusPart::Targets), root, progress, awaiting).await?.0)
     }
 
-    /// The plan itself, certified: what any one replica serves is enough.
+    /// Fetches a plan that awaits approval. One replica's response is enough, because the plan's certificate
+    /// is verified.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoPlan`].
+    /// Returns [`OperatorClientError::NoPlan`] if no replica serves the plan before the deadline.
     pub async fn plan(
         &self,
         awaiting: &AwaitingPlan,
@@ -338,11 +349,13 @@ impl OperatorClient {
         Err(OperatorClientError::NoPlan(*plan))
     }
 
-    /// The newest counter of an operator's key, and agreed time. Of what the replicas say it is the largest that f + 1 reach, so
-    /// no liar moves it, and one that is behind does not hold it back.
+    /// Fetches the newest request counter of an operator's key, and the agreed time.
+    ///
+    /// Each result is the largest value that f + 1 replicas have reached. A malicious replica therefore
+    /// cannot raise it, and a lagging replica cannot lower it.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas respond.
     pub async fn counter_and_time(
         &self,
         key: KeyId,
@@ -369,7 +382,8 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed: enough, troubles: answers.troubles() })
     }
 
-    /// Returns the part of their answers on which enough replicas agree, and how many do.
+    /// Waits until enough replicas agree on the `part` of their responses. Returns that part and the number
+    /// of replicas that agree.
     async fn agree<A, T: Clone + PartialEq>(
         &self,
         mut answers: Answers<A>,
@@ -390,11 +404,11 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
     }
 
-    /// The policies in force and the signatures for others, once what enough replicas say is what is waited for.
-    /// `progress` hears of the replicas that do not answer.
+    /// Waits until enough replicas return the same policies and pending signatures, and `is_awaited` accepts
+    /// them. Calls `progress` for replicas that fail to respond.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`].
+    /// Returns [`OperatorClientError::NoAgreement`] if that does not happen before the deadline.
     pub async fn policies(
         &self,
         root: &VerifiedRoot,
@@ -412,10 +426,11 @@ impl OperatorClient {
         Err(OperatorClientError::NoAgreement { needed, troubles: answers.troubles() })
     }
 
-    /// Waits for certified heads that are these or newer; one a shard. Without marks, for any heads.
+    /// Waits for one certified head per shard that is at least as new as the one in `marks`. If `marks` is
+    /// empty, any head of each shard is accepted.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoHead`].
+    /// Returns [`OperatorClientError::NoHead`] at the deadline.
     pub async fn await_heads(
         &self,
         marks: &[HeadMark],
@@ -435,7 +450,8 @@ impl OperatorClient {
         Ok(heads)
     }
 
-    /// Waits for a certified head that is this one or newer. If the shard `may_not_exist`, returns `None` once enough replicas have none.
+    /// Waits for a certified head that is at least as new as `mark`. If `may_not_exist` is set, returns
+    /// `None` once enough replicas have no head for the shard.
     async fn await_head(
         &self,
         mark: HeadMark,
@@ -457,7 +473,7 @@ impl OperatorClient {
         Err(OperatorClientError::NoHead)
     }
 
-    /// Asks every replica, over and over, each for itself.
+    /// Polls `path` on every replica, each in an independent task.
     fn ask(&self, path: &str, wait_seconds: u64) -> Answers {
         let bounds =
             Bounds { timeout: ANSWER_TIMEOUT + Duration::from_secs(wait_seconds), body_bytes: ANSWER_BYTES };
@@ -468,7 +484,7 @@ impl OperatorClient {
         })
     }
 
-    /// Polls every replica like [`Self::ask`], for an answer that may take several requests.
+    /// Polls every replica like [`Self::ask`], for a result that may need several requests.
     fn ask_with<T: Send + 'static, F: Future<Output = Result<T, Handed>> + Send>(
         &self,
         read: impl Fn(Reader) -> F + Clone + Send + 'static,
@@ -493,7 +509,7 @@ impl OperatorClient {
     }
 }
 
-/// All replicas' answers to one question. When it is dropped nobody is asked any more.
+/// The latest response of each replica to one query. Dropping it stops the polling.
 struct Answers<A = HttpAnswer> {
     _tasks: JoinSet<()>,
     heard: mpsc::Receiver<(usize, Result<A, Handed>)>,
@@ -503,8 +519,8 @@ struct Answers<A = HttpAnswer> {
 }
 
 impl<A> Answers<A> {
-    /// Waits until some replica has answered or does not; `false` at the deadline. `progress` hears the first time that
-    /// a replica does not.
+    /// Waits for the next response or error from any replica. Returns `false` at the deadline. Calls
+    /// `progress` when a replica starts to fail.
     async fn next(&mut self, mut progress: impl FnMut(&str, &Handed)) -> bool {
         let heard = tokio::time::timeout_at(self.deadline, self.heard.recv()).await;
         let Ok(Some((place, answer))) = heard else { return false };
@@ -515,12 +531,13 @@ impl<A> Answers<A> {
         true
     }
 
-    /// What the replicas say by now, of those whose answer can be read.
+    /// Applies `read` to each replica's latest successful response, and returns the results that are `Some`.
     fn read<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
         self.latest.values().filter_map(|said| read(said.as_ref().ok()?)).collect()
     }
 
-    /// How many replicas may still say what can be read, when so many have.
+    /// Returns the number of replicas that may still respond. `read` is the number of usable responses so
+    /// far.
     fn open(&self, read: usize) -> usize {
         let answered =
             self.latest.values().filter(|said| !matches!(said, Err(Handed::Unanswered(_)))).count();
@@ -537,7 +554,7 @@ impl<A> Answers<A> {
     }
 }
 
-/// What at least `enough` say, and how many do.
+/// Returns a value that occurs at least `enough` times, and its count.
 fn agreed<T: PartialEq>(said: &[T], enough: usize) -> Option<(&T, usize)> {
     said.iter().map(|one| (one, times(one, said))).find(|(_, times)| *times >= enough)
 }
@@ -554,7 +571,7 @@ fn words(handed: &BTreeMap<usize, Handed>, wanted: impl Fn(&Handed) -> bool) -> 
     distinct(words.collect())
 }
 
-/// The stops of the targets that are asked about.
+/// Returns the stops of the selected targets.
 fn stops_in(status: &StatusSnapshot, targets: &Selection) -> BTreeMap<TargetId, Vec<StopStatus>> {
     let wanted = |target: &TargetId| match targets {
         Selection::All(_) => true,
@@ -581,7 +598,8 @@ async fn get(
     }
 }
 
-/// A client's mistake stays one, whatever is tried again; what came too slowly or too often is none.
+/// Classifies an error response. A 4xx status is permanent, except for 408 and 429. Everything else is
+/// retried.
 fn failed(url: &str, answer: &HttpAnswer) -> Handed {
     let words = words_of(answer);
     let passes = matches!(answer.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
@@ -596,7 +614,7 @@ async fn hand(client: &HttpClient, edge: &SharedEdge, url: &str, what: &str, bod
     post(client, edge, url, what, body).await.map_or_else(|said| said, |_| Handed::Taken)
 }
 
-/// The answer of a replica that has taken it.
+/// Posts `body` to `/v1/{what}`, and returns the response if the replica accepted it.
 async fn post(
     client: &HttpClient,
     edge: &SharedEdge,
@@ -616,7 +634,7 @@ async fn post(
     }
 }
 
-/// The error that an answer tells, or its status.
+/// Returns the error message in a response's body, or else its HTTP status.
 fn words_of(answer: &HttpAnswer) -> String {
     #[derive(Deserialize)]
     struct Told {
@@ -638,7 +656,7 @@ fn plans_in(answer: &HttpAnswer, roots: &Roots) -> Vec<Certified<Plan>> {
     plans.into_iter().map(verified).filter_map(Result::ok).collect()
 }
 
-/// Replicas that refuse usually say the same.
+/// Removes duplicates, because replicas that reject a request usually return the same message.
 fn distinct(mut words: Vec<String>) -> Vec<String> {
     words.sort_unstable();
     words.dedup();

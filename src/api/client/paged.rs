@@ -1,7 +1,7 @@
-//! Reads status and policies through responses whose size does not depend on the fleet.
+//! Reads status and policies in pages whose size does not depend on the size of the fleet.
 //!
-//! Replicas of earlier releases lack those routes and refuse them, with 404 or with 403 for a token's scope. The client then reads their
-//! single large response instead.
+//! Replicas of earlier releases lack the paged routes. They respond with 404, or with 403 because of the
+//! token's scope. The client then falls back to their single large response.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ pub(super) const WHOLE_FLEET: Bounds =
 
 const PAGE: Bounds = Bounds { timeout: ANSWER_TIMEOUT, body_bytes: ANSWER_BYTES };
 
-/// The most names in one query, which keeps the URL below 2,200 bytes.
+/// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;
 
 /// The part of a status that a caller needs. A replica of an earlier release always returns all of it.
@@ -43,12 +43,14 @@ pub(super) enum StatusPart {
 }
 
 impl OperatorClient {
-    /// Returns the entries that removed targets with these names have left in the genesis.
+    /// Fetches the entries that remain in the genesis for the removed targets with these names.
     ///
-    /// It uses at most half of the remaining time, so that the caller can continue if too few replicas have this route.
+    /// It uses at most half of the remaining time, so that the caller can continue if too few replicas have
+    /// this route.
     ///
     /// # Errors
-    /// [`OperatorClientError::NoAgreement`], also if the replicas are of an earlier release.
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree, or if they run an earlier
+    /// release.
     pub async fn removed_targets(
         &self,
         names: &BTreeSet<&TargetId>,
@@ -67,7 +69,7 @@ impl OperatorClient {
     }
 }
 
-/// The requests that together read one result from one replica.
+/// Reads one result from one replica, with as many requests as needed.
 pub(super) struct Reader {
     client: HttpClient,
     edge: SharedEdge,

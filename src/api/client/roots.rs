@@ -1,6 +1,6 @@
-//! Roots: the newest that replicas serve, and one that is to begin the next epoch.
+//! Fetches the newest roots from the replicas, and submits the root that starts the next epoch.
 //!
-//! Invariant: each root is verified against the one before it.
+//! Invariant: each root is verified against its predecessor.
 
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,17 +15,19 @@ use quorate_knowledge::log::refusal::RootRefusal;
 use quorate_runtime::http::client::HttpAnswer;
 use quorate_types::{Digest, Envelope, TargetId};
 
-/// What replicas know of each other and of agents.
+/// The peer addresses and agent contacts that the replicas report.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// Where each replica reaches the others, by their places, as most of them say; empty where nobody does.
+    /// The most commonly reported peer address of each replica, by replica index. An entry is empty if no
+    /// replica reports an address.
     pub addresses: Vec<String>,
-    /// The targets whose agent has told none of them its name.
+    /// The targets whose agent has not identified itself to any replica.
     pub unheard: Vec<TargetId>,
 }
 
 impl OperatorClient {
-    /// The roots from this one to the newest that more than half of the given replicas serve.
+    /// Returns the chain of roots from `pinned` to the newest root that more than half of the given replicas
+    /// serve.
     pub async fn roots_after(&self, pinned: VerifiedRoot) -> Roots {
         let (majority, mut roots) = (self.given() / 2 + 1, Roots::new(pinned));
         loop {
@@ -49,12 +51,16 @@ impl OperatorClient {
         }
     }
 
-    /// Hands the next root to all replicas and waits until its epoch has begun: until more than half of them serve it, or
-    /// all that answer, if those are f + 1. `progress`
-    /// hears what each replica newly says to it.
+    /// Submits the next root to all replicas and waits until its epoch has started. Returns the number of
+    /// replicas that serve the root.
+    ///
+    /// The epoch counts as started once more than half of the replicas serve the root, or once all responding
+    /// replicas do and there are at least f + 1 of them. Calls `progress` whenever a replica's response
+    /// changes.
     ///
     /// # Errors
-    /// [`OperatorClientError::Refused`], [`OperatorClientError::Unanswered`] and [`OperatorClientError::NotCommitted`].
+    /// Returns [`OperatorClientError::Refused`], [`OperatorClientError::Unanswered`] or
+    /// [`OperatorClientError::NotCommitted`].
     pub async fn submit_root(
         &self,
         before: &VerifiedRoot,
@@ -64,10 +70,10 @@ impl OperatorClient {
         self.post_root("roots", before, root, progress).await
     }
 
-    /// Submits a root like [`Self::submit_root`], even if active agents are too old for its rules.
+    /// Submits a root like [`Self::submit_root`], even if active agents are too old for its rules version.
     ///
     /// # Errors
-    /// Those of [`Self::submit_root`].
+    /// Returns the same errors as [`Self::submit_root`].
     pub async fn force_root(
         &self,
         before: &VerifiedRoot,
@@ -86,7 +92,8 @@ impl OperatorClient {
     ) -> Result<usize, OperatorClientError> {
         let (majority, mut handed) = (self.given() / 2 + 1, BTreeMap::new());
         let (mut signed, mut is_queued) = (root.clone(), false);
-        // At most twice: a replica that cannot have it ordered before others accept it adds its signature.
+        // At most two rounds. A replica that cannot submit the root to consensus until others have accepted
+        // it adds its signature in the first round.
         for _ in 0..2 {
             for (place, url) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
@@ -129,7 +136,8 @@ impl OperatorClient {
                 (Digest::of(served.unverified_body()) == root.committee().root()).then_some(())
             };
             let served_by = answers.read(is_it).len();
-            // Replicas that have left answer no more, so a majority of the given ones may never serve it.
+            // Replicas that have left the committee no longer respond, so the root may never reach a majority
+            // of the given replicas.
             let all_that_answer =
                 answers.latest.len() == self.given() && served_by + answers.open(served_by) == self.given();
             if served_by >= majority || all_that_answer && served_by >= self.enough(before) {
@@ -140,9 +148,11 @@ impl OperatorClient {
         Err(OperatorClientError::NotCommitted { taken, given: self.given(), said })
     }
 
-    /// Returns the active agents that cannot follow these rules, merged from all replicas that answer.
+    /// Returns the active agents that do not support this rules version, merged from all replicas that
+    /// respond.
     ///
-    /// The result is `complete` if a quorum's answers are: every quorum includes a replica that a working agent polls.
+    /// The result is `complete` if the responses of a quorum are complete, because every quorum includes a
+    /// replica that a working agent polls.
     pub async fn outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
         let mut answers = self.ask(&format!("/v1/outdated-agents?rules={rules}"), 0);
         while answers.latest.len() < self.given() && answers.next(|_, _| {}).await {}
@@ -156,7 +166,7 @@ impl OperatorClient {
         }
     }
 
-    /// Where the replicas reach each other, and which targets' agents they know.
+    /// Fetches the replicas' peer addresses, and the targets whose agent has not contacted any replica.
     pub async fn surroundings(
         &self,
         root: &VerifiedRoot,
@@ -190,7 +200,8 @@ impl OperatorClient {
     }
 }
 
-/// Whether a replica has the root ordered, or gives it back with its signature, which then counts.
+/// Parses a replica's response to a submitted root. Returns whether the replica queued the root for
+/// consensus, and the returned root if it has more replica signatures than `next`.
 fn read(answer: &HttpAnswer, before: &VerifiedRoot, next: &VerifiedRoot) -> (bool, Option<VerifiedRoot>) {
     #[derive(Deserialize)]
     struct Answer {

@@ -19,15 +19,16 @@ use quorate_plan::MAX_BUNDLE_BYTES;
 use quorate_runtime::http::client::{Bounds, HttpClient, HttpError};
 use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
-/// An operator is waiting for the response, so a slower replica counts as down.
+/// The request timeout. An operator is waiting for the response, so a slower replica counts as down.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// The status of a relay or an agent has a few hundred bytes for each replica and target.
+/// The size limit for the status of a relay or an agent, which has a few hundred bytes per replica and
+/// target.
 const STATUS_BYTES: usize = 64 * 1024 * 1024;
-/// Enough for a million series.
+/// The size limit for the series list, enough for a million series.
 const SERIES_BYTES: usize = 256 * 1024 * 1024;
-/// The limit for one signed advice. A plan has about 3 KiB.
+/// The size limit for one signed advice document. A plan is about 3 KiB.
 const ADVICE_BYTES: usize = 16 * 1024;
-/// A committee of 100 has at most a few thousand entries of 250 bytes.
+/// The size limit for the evidence list. A committee of 100 has at most a few thousand entries of 250 bytes.
 const OFFENCES_BYTES: usize = 1024 * 1024;
 
 const UNEXPECTED: &str = "not what was asked for: ";
@@ -44,7 +45,7 @@ pub struct ReplicaClient {
 pub struct PlanHistory {
     /// The plans, oldest first.
     pub plans: VecDeque<Envelope>,
-    /// Why some of the requested plans are missing, if any are.
+    /// The reason why some of the requested plans are missing, if any are.
     pub unavailable: Option<String>,
 }
 

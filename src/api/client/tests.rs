@@ -1,4 +1,4 @@
-//! The operator's client against replicas that are busy, silent or lie.
+//! Tests of the operator client against replicas that are busy, unresponsive or malicious.
 
 use std::{
     sync::{
@@ -35,7 +35,7 @@ use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, Selec
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Digest, Envelope, Epoch, HeadNumber, Shard, UnixMillis};
 
-/// Long enough for a loaded machine; the tests that wait for the end of it take less.
+/// Long enough for a heavily loaded machine. Tests that wait for the deadline use a shorter timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn serve(routes: Router) -> String {
@@ -53,7 +53,7 @@ async fn client(replicas: Vec<Router>, patience: Duration) -> OperatorClient {
     OperatorClient::new(HttpClient::new(), &addresses, patience)
 }
 
-/// Takes every connection and never answers.
+/// Returns a replica that accepts every connection and never responds.
 fn silent() -> Router {
     Router::new().fallback(std::future::pending::<()>)
 }
@@ -63,7 +63,7 @@ fn serving_root(envelope: &[u8]) -> Router {
     Router::new().route("/v1/roots/1", get(async move || Json(root)))
 }
 
-/// A root of somebody who appointed himself.
+/// Returns a root that the test cluster does not use, as a malicious replica might serve it.
 fn false_root() -> Vec<u8> {
     let own = Root { operators: Vec::new(), ..root() };
     seal(ROOT_TYPE, own.to_bytes(), &owner_keys())
@@ -79,7 +79,8 @@ async fn without_a_pinned_root_one_replica_can_neither_fake_nor_hold_up_it() {
         assert_eq!(served.root, verified_root());
         assert_eq!(served.served_by, 3, "it is believed as soon as more than half serve it");
     }
-    // With as many liars as honest ones there is nobody to believe, and nobody is waited for.
+    // With as many malicious replicas as honest ones, no root has a majority, and the client fails without
+    // waiting.
     let client = client(vec![honest(), liar(), honest(), liar()], PATIENCE).await;
     let refused = client.root(|_, _| {}).await.expect_err("two against two");
     assert!(refused.to_string().contains("--root"), "{refused}");
@@ -111,7 +112,8 @@ fn committed(digest: Digest, number: u64) -> Value {
     })
 }
 
-/// A replica that answers so to what it is handed, and tells this of every request's end.
+/// Returns a replica that responds to submissions with the status `taken`. If `number` is set, it reports
+/// every request as committed with that head number.
 fn replica(taken: impl Fn() -> StatusCode + Clone + Send + Sync + 'static, number: Option<u64>) -> Router {
     let take = post(async move || (taken(), Json(json!({"error": "it says no"}))));
     let end = get(async move |Path(digest): Path<Digest>| match number {
@@ -162,7 +164,7 @@ async fn one_liar_can_neither_fake_nor_refuse_an_end_and_nobody_waits_for_it() {
         let client = client(vec![liar, honest(), honest(), honest()], PATIENCE).await;
         assert_eq!(deliver(&client).await.0.expect("three say so"), 12);
     }
-    // Whatever a liar takes, what three refuse is refused.
+    // A request that three replicas reject is rejected, even if a malicious replica accepts it.
     let refuses = || replica(|| StatusCode::CONFLICT, None);
     let takes = replica(|| StatusCode::ACCEPTED, Some(13));
     let client = client(vec![takes, refuses(), refuses(), refuses()], PATIENCE).await;
@@ -170,7 +172,7 @@ async fn one_liar_can_neither_fake_nor_refuse_an_end_and_nobody_waits_for_it() {
     assert!(matches!(&refused, OperatorClientError::Refused(words) if words == &["it says no"]), "{refused}");
 }
 
-/// A replica that was started again after the request was ordered, and knows only whether it took effect.
+/// Returns a replica that restarted after the request was ordered, and stores only whether it took effect.
 fn forgetful(took_effect: bool) -> Router {
     let told = move |digest: Digest| {
         Json(json!({
@@ -187,7 +189,8 @@ async fn a_request_that_was_ordered_before_the_replicas_began_stands_or_not_as_t
     let knows = || replica(|| StatusCode::ACCEPTED, Some(12));
     let (envelope, digest) = envelope();
     let root = verified_root();
-    // Both say it; of the others one remembers the block, and one says otherwise.
+    // Two replicas report that it took effect. In the first case a third disagrees. In the second case one of
+    // the two still has the block.
     for (replicas, patience) in [
         (vec![forgetful(true), forgetful(true), silent(), forgetful(false)], PATIENCE),
         (vec![forgetful(true), knows(), silent(), silent()], Duration::from_secs(3)),
@@ -256,7 +259,8 @@ async fn what_is_in_force_is_what_f_plus_one_replicas_say() {
     };
     let serving = |status: StatusSnapshot| Router::new().route("/v1/status", get(async move || Json(status)));
     let pool = snapshot().targets[0].target.clone();
-    // A liar names a stop that nobody has given, so that a later one could be lifted with it.
+    // A malicious replica reports a stop that no operator issued, so that resuming it would also lift a later
+    // stop.
     let replicas =
         vec![serving(stopped(&[u64::MAX])), serving(stopped(&[5])), silent(), serving(stopped(&[5]))];
     let client = client(replicas, PATIENCE).await;
@@ -276,7 +280,7 @@ async fn policies_are_believed_of_enough_replicas_once_they_say_what_is_waited_f
     };
     let serving =
         |served: ServedPolicies| Router::new().route("/v1/policies", get(async move || Json(served)));
-    // One lies, one has not folded the change yet.
+    // One replica is malicious, and one has not applied the change yet.
     let (new, old) = (served(b"new"), served(b"old"));
     let replicas =
         vec![serving(served(b"a lie")), serving(new.clone()), serving(old.clone()), serving(new.clone())];

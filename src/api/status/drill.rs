@@ -4,39 +4,40 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, Millis};
 
-/// What one replica has measured of a drill.
+/// One replica's measurements of a drill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct DrillReport {
-    /// SHA-256 of the request that began the drill.
+    /// SHA-256 of the request that started the drill.
     pub request: Digest,
-    /// Whether the figures are final.
+    /// Whether the drill has ended, so that the measurements are final.
     pub is_over: bool,
-    /// Why this replica ended its trouble early, by itself.
+    /// The reason why this replica stopped its injected fault early, if it did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_for: Option<String>,
-    /// The five minutes before, as far as this replica ran.
+    /// The measurements for the five minutes before the drill, or for the part of them in which this replica
+    /// was running.
     pub before: Pace,
-    /// The drill.
+    /// The measurements during the drill.
     pub during: Pace,
 }
 
-/// What a replica saw in a span of time. A time is absent where nothing of its kind happened.
+/// A replica's throughput and latency over one period. A latency is absent if no such event occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Pace {
-    /// How long the span is.
+    /// The length of the period.
     pub seconds: u64,
-    /// How many commands were committed.
+    /// The number of committed commands.
     pub commands: u64,
-    /// The 99th percentile from the submission of an own command to its commit.
+    /// The 99th percentile of the time from submitting one of this replica's commands to its commit.
     pub commit_p99_ms: Option<Millis>,
-    /// The median from a window's end until its control cycle had run.
+    /// The median time from the end of a window to the completion of its control cycle.
     pub cycle_ms: Option<Millis>,
-    /// The median from a window's end until its plan was logged.
+    /// The median time from the end of a window until its plan was logged.
     pub plan_ms: Option<Millis>,
-    /// How many plans were logged.
+    /// The number of logged plans.
     pub plans: u64,
-    /// How many were certified and came too late to be logged.
+    /// The number of plans that were certified too late to be logged.
     pub plans_lost: u64,
 }

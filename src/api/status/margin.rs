@@ -1,6 +1,7 @@
-//! The margin: how many more faults the committee bears, as this replica sees it now.
+//! The fault margin: how many more faults the committee can tolerate, from this replica's current view.
 //!
-//! It is this replica's word, from its own links and from agreed conduct. Invariant: a replica counts once, whatever is wrong with it.
+//! It is computed locally from this replica's links and from the agreed conduct. Invariant: a replica counts
+//! once, however many problems it has.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -12,33 +13,37 @@ use quorate_documents::root::Operators;
 use quorate_knowledge::conduct::{Overview, ReplicaSummary, listed};
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, SourceId};
 
-/// How much more may go wrong.
+/// The number of additional faults that the committee can tolerate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Margin {
-    /// How many more replicas may stop before the quorum is lost; negative when it is.
+    /// How many more replicas may fail before the quorum is lost. Negative if it is already lost.
     pub failures: i64,
-    /// How many more may lie before the guarantees end; negative when more than f are suspected of it.
+    /// How many more replicas may be Byzantine before the safety guarantees no longer hold. Negative if more
+    /// than f are suspected.
     pub liars: i64,
     /// The replicas whose votes are missing.
     pub missing: BTreeSet<ReplicaIndex>,
-    /// The replicas of which each alone would stop the committee if it failed.
+    /// The replicas that are single points of failure: the committee stops if any one of them fails.
     pub critical_replicas: BTreeSet<ReplicaIndex>,
-    /// The owners of which each alone would stop it if all of its replicas failed.
+    /// The owners that are single points of failure: the committee stops if all replicas of any one of them
+    /// fail.
     pub critical_owners: BTreeSet<String>,
-    /// The replicas that receive nothing from sources that the others receive, with those sources. They lower `failures`.
+    /// The replicas that receive nothing from sources that the other replicas receive, each with those
+    /// sources. They reduce `failures`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub without_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
-    /// The replicas that report series which the others lack, with their sources. Those posted only to them, or they lie.
+    /// The replicas that report series that the others lack, each with the sources. Either a source posts
+    /// only to that replica, or the replica is Byzantine.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub with_extra_telemetry: BTreeMap<String, BTreeSet<SourceId>>,
-    /// The sources that too few working replicas receive for any policy to read them.
+    /// The sources that too few working replicas receive, so that no policy can read them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unseen_sources: BTreeSet<SourceId>,
 }
 
 impl Margin {
-    /// The margin while these replicas are not linked, or sign nothing.
+    /// Computes the margin, given the `missing` replicas that are disconnected or not signing.
     #[must_use]
     pub fn of(
         size: CommitteeSize,
@@ -72,7 +77,7 @@ impl Margin {
         }
     }
 
-    /// Counts the replicas that lack a source's telemetry against the margin: a value needs 2f + 1 reports.
+    /// Reduces the margin for replicas that lack a source's telemetry, because a value needs 2f + 1 reports.
     #[must_use]
     pub fn with_telemetry(
         mut self,

@@ -1,4 +1,4 @@
-//! What a status says of the policies: which are in force, and by whose signatures.
+//! The status of the policies: which are in force, and who signed them.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,22 +14,24 @@ use quorate_knowledge::{
 use quorate_plan::PlanningReport;
 use quorate_types::{Digest, UnixMillis};
 
-/// The policies in force, and who wants others.
+/// The policies in force, and the signatures for proposed changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PoliciesStatus {
     /// The digest of the policies in force.
     pub in_force: Digest,
-    /// How many there are.
+    /// The number of policies in force.
     pub count: usize,
-    /// Since when, in agreed time; absent while they are those of the genesis.
+    /// The agreed time at which the policies took effect. Absent while the policies of the genesis are in
+    /// force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<UnixMillis>,
-    /// The operators whose signatures brought them into force; none while they are those of the genesis.
+    /// The operators whose signatures put the policies in force. Empty while the policies of the genesis are
+    /// in force.
     pub signed_by: Vec<String>,
-    /// For how many different owners operators must sign a change.
+    /// The number of distinct owners whose operators must sign a change.
     pub owners_needed: usize,
-    /// The signatures for other policies.
+    /// The signatures for proposed policies that are not in force yet.
     pub waiting: Vec<PolicySignatureStatus>,
 }
 
@@ -37,49 +39,53 @@ pub struct PoliciesStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PolicySignatureStatus {
-    /// The operator.
+    /// The operator's name.
     pub operator: String,
-    /// For which owner it acts.
+    /// The owner that the operator acts for.
     pub owner: String,
-    /// The digest of the policies that it wants.
+    /// The digest of the proposed policies.
     pub policies: Digest,
-    /// It counts no more once agreed time is later.
+    /// The agreed time after which the signature expires.
     pub until_ms: UnixMillis,
 }
 
-/// A policy that does nothing as things are: its series was never seen, for example, or its plans keep failing.
+/// A policy that currently cannot act, for example because its series was never received or its plans keep
+/// failing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HinderedPolicyStatus {
-    /// The policy.
+    /// The policy's name.
     pub policy: String,
-    /// What hinders it, by name.
+    /// The machine-readable cause.
     pub by: String,
-    /// The particulars, for people.
+    /// A human-readable description of the cause.
     pub detail: String,
 }
 
 impl HinderedPolicyStatus {
-    /// The value of `by` for a policy whose metric arrives in a form that it can never read.
+    /// The value of `by` for a policy whose metric arrives in a form that the policy cannot use.
     pub const UNUSABLE: &str = hindered::UNUSABLE;
-    /// The value of `by` for a policy whose reading is unknown, or a range that is too wide.
+    /// The value of `by` for a policy whose value is unknown, or only known to be in a range that is too
+    /// wide.
     pub const UNDECIDED: &str = hindered::UNDECIDED;
     /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
     pub const INSIDE_BUCKET: &str = hindered::INSIDE_BUCKET;
 
-    /// Returns whether the policy could not see its symptom now.
+    /// Returns whether the policy would be unable to detect its symptom now.
     #[must_use]
     pub fn is_blind(&self) -> bool {
         hindered::is_blind(&self.by)
     }
 
-    /// Those that saw nothing in a control cycle. A template stands for its instances, and only when none of them sees anything: most
-    /// DAGs have never failed, and that is no reason for an alert.
+    /// Returns the policies that had no usable data in a control cycle.
+    ///
+    /// A template is listed instead of its instances, and only if none of them has data. Most DAGs have never
+    /// failed, and that is no reason for an alert.
     pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
         hindered::unseeing(report).map(Self::from)
     }
 
-    /// Those whose plans failed so often that they are not tried again.
+    /// Returns the policies whose plans failed so often that they are no longer retried.
     pub fn failing(state: &State) -> impl Iterator<Item = Self> {
         hindered::failing(state).map(Self::from)
     }
@@ -91,22 +97,22 @@ impl From<BlockedPolicy> for HinderedPolicyStatus {
     }
 }
 
-/// What became of one policy's plans for a target.
+/// The results of one policy's plans for a target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RecordStatus {
-    /// The policy.
+    /// The policy's name.
     pub policy: String,
-    /// After how many the symptom was gone.
+    /// The number of plans after which the symptom was gone.
     pub better: u32,
-    /// After how many it was as bad as before, or worse.
+    /// The number of plans after which the symptom was unchanged or worse.
     pub worse: u32,
-    /// Of how many nothing could be told: these are for people to judge.
+    /// The number of plans whose effect could not be determined. An operator must assess these.
     pub inconclusive: u32,
 }
 
 impl RecordStatus {
-    /// What the state says of a policy's plans.
+    /// Converts a policy's track record to its status.
     #[must_use]
     pub fn of(policy: &str, record: &TrackRecord) -> Self {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row: _, told: _ } = *record;
@@ -114,7 +120,7 @@ impl RecordStatus {
     }
 }
 
-/// Before anything is known: none are in force.
+/// The status before the state is loaded: no policies are in force.
 impl Default for PoliciesStatus {
     fn default() -> Self {
         let (in_force, waiting) = (policies_digest(&[]), Vec::new());
@@ -123,13 +129,13 @@ impl Default for PoliciesStatus {
 }
 
 impl PoliciesStatus {
-    /// What a state says of its policies.
+    /// Returns the policy status of a replicated state.
     #[must_use]
     pub fn of(state: &State) -> Self {
         Self::new(state.genesis(), state.operations(), state.operators())
     }
 
-    /// What is known of the policies in force.
+    /// Builds the policy status from the parts of a replicated state.
     #[must_use]
     pub fn new(genesis: &Genesis, operations: &Operations, operators: &Operators) -> Self {
         let signatures = operations.policies();

@@ -1,5 +1,7 @@
-//! What a status says of the telemetry of each source, as this replica counted it since its start. Invariant: it names only sources with
-//! series or that policies or tokens name, and the rest together.
+//! The telemetry status of each source, as counted by this replica since it started.
+//!
+//! Invariant: a source is listed by name only if it has series, or if a policy or token names it. All other
+//! sources share one entry.
 
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -9,49 +11,53 @@ use quorate_types::{SourceId, UnixMillis, Utc};
 
 const RELAY_IS_DOWN: &str = "a relay that carries it is down, or does not send to this replica";
 
-/// What became of a source's telemetry.
+/// The telemetry counters of one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct SourceStatus {
-    /// The source; absent for all that have no series.
+    /// The source. Absent for the entry that combines all sources without series.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<SourceId>,
-    /// How many series it has.
+    /// The number of series that the source has.
     pub series: usize,
-    /// How many of them no policy or target names: reports do not carry these, and they count against no quota.
+    /// The number of series that no policy or target selects. They are not included in reports and do not
+    /// count against any quota.
     #[serde(default)]
     pub unselected: usize,
-    /// What it lost in the newest window in which it reached a quota; absent after five minutes without one.
+    /// The data lost in the newest window in which the source reached a quota. Absent after five minutes
+    /// without such a window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over_quota: Option<OverQuota>,
-    /// Data points that count.
+    /// The number of accepted data points.
     pub accepted: u64,
-    /// Data points that do not, by reason.
+    /// The number of rejected data points, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// The same in words, with an example of each reason; empty when all count.
+    /// A human-readable summary of `refused`, with an example for each reason. Empty if no points were
+    /// rejected.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
-    /// How many of its series the newest report leaves out.
+    /// The number of the source's series that the newest report omits.
     pub left_out: usize,
-    /// Cumulative streams that were forgotten because it has more than its share.
+    /// The number of cumulative streams that were evicted because the source exceeded its quota.
     pub forgotten: u64,
-    /// Whether its silence does not count, because a relay that carries it is away or behind.
+    /// Whether the source's silence is ignored because a relay that forwards it is down or lagging.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unheard: bool,
-    /// Why samples of it may be missing, so that its silence is unknown and its values are only bounds.
+    /// The reason why samples may be missing. If present, it is unknown whether the source is silent, and its
+    /// values are only bounds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown: Option<UnknownStatus>,
 }
 
-/// Why a source's silence is unknown.
+/// The reason why it is unknown whether a source is silent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct UnknownStatus {
-    /// The cause's name, such as `late` or `relay_unconfirmed`.
+    /// The machine-readable cause, such as `late` or `relay_unconfirmed`.
     pub cause: String,
-    /// The cause and the next step, for people.
+    /// A human-readable description of the cause and of what to do.
     pub detail: String,
-    /// The start of the first window with a loss.
+    /// The start of the first window that lost data.
     pub since_ms: UnixMillis,
     /// The identifier of the relay that sends nothing to this replica, if that is the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,7 +76,7 @@ impl UnknownStatus {
 }
 
 impl SourceStatus {
-    /// All that sent something.
+    /// Returns the status of every source that has sent data.
     #[must_use]
     pub fn all(tally: &Tally) -> Vec<Self> {
         let named = tally.by_source.iter().map(|(source, counts)| Self::of(Some(source), counts));
@@ -95,12 +101,12 @@ impl SourceStatus {
         }
     }
 
-    /// Explains why no policy treats the source as silent, if that is so.
+    /// Returns a message that explains why policies cannot treat the source as silent, or `None` if they can.
     #[must_use]
     pub fn stopped(&self) -> Option<String> {
         let source = self.source.as_ref()?;
         let Some(UnknownStatus { detail, since_ms, relay, .. }) = &self.unknown else {
-            // A replica of an earlier release gives no cause.
+            // A replica of an earlier release reports no cause.
             return self.unheard.then(|| {
                 format!("source {source}: silence is unknown: a relay that carries it is down or behind")
             });
@@ -114,7 +120,7 @@ impl SourceStatus {
         Some(format!("source {source}: silence is unknown since {}: {detail}{forget}", Utc(*since_ms)))
     }
 
-    /// What is wrong with a source of whose points a tenth or more do not count.
+    /// Returns a warning if at least a tenth of the source's points were rejected.
     #[must_use]
     pub fn mostly_refused(&self) -> Option<String> {
         let refused: u64 = self.refused.values().sum();
@@ -135,7 +141,8 @@ impl SourceStatus {
         })
     }
 
-    /// What the source lost because it sends more than its share; nothing else of it is lost, and nothing of others.
+    /// Returns what the source lost by exceeding its quota, if anything. Its other data and the other sources
+    /// are not affected.
     #[must_use]
     pub fn above_its_share(&self) -> Option<AboveShare<'_>> {
         let is_above = self.forgotten > 0 || self.without_room() > 0;
@@ -147,7 +154,7 @@ impl SourceStatus {
     }
 }
 
-/// A source above its share, for people.
+/// Displays what a source lost by exceeding its quota.
 #[derive(Clone, Copy, Debug)]
 pub struct AboveShare<'a>(&'a SourceStatus);
 

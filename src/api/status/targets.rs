@@ -1,4 +1,5 @@
-//! What a status says of each target: its newest plan, who has stopped it, what it waits for, and what became of advice.
+//! The status of each target: its newest plan, its stops, its pending approvals, and the scores of advice for
+//! it.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,64 +8,69 @@ use quorate_documents::{head::Mode, plan::DesiredState, policy::Target};
 use quorate_knowledge::windows::snapshot::AdviceRecord;
 use quorate_types::{CycleNumber, Digest, KeyId, TargetId, UnixMillis};
 
-/// A target's newest logged plan.
+/// The status of a target and its newest logged plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TargetStatus {
-    /// The target.
+    /// The target's name.
     pub target: TargetId,
-    /// The plan's sequence number; zero when there is none.
+    /// The plan's sequence number. Zero if the target has no plan.
     pub seq: CycleNumber,
-    /// SHA-256 of its body; zeros when there is none.
+    /// SHA-256 of the plan's body. All zeros if the target has no plan.
     pub plan: Digest,
-    /// What agents may do with it.
+    /// The plan's mode, which determines whether agents may apply it.
     pub mode: Mode,
     /// The owner that the target belongs to.
     pub owner: String,
-    /// Whose stops hold; empty when the target is not stopped.
+    /// The active operator stops. Empty if the target is not stopped.
     pub stopped_by: Vec<StopStatus>,
-    /// What its newest plan waits for; absent when it waits for no approval.
+    /// The approvals that the newest plan is waiting for. Absent if it needs none.
     #[serde(default)]
     pub awaits: Option<AwaitedApprovals>,
-    /// The identifiers of the agents' keys that are bound to the target.
+    /// The identifiers of the agent keys that are bound to the target.
     pub agents: Vec<KeyId>,
-    /// Since when the target's series contradict its agent, in agreed time; absent when they do not.
+    /// The agreed time since which the target's series have contradicted its agent. Absent if they do not.
     #[serde(default)]
     pub contradicted_since_ms: Option<UnixMillis>,
-    /// The state in which an agent last found it; absent before the first observation, and before rules 3.
+    /// The state in which an agent last observed the target. Absent before the first observation, and before
+    /// rules 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<DesiredState>,
-    /// Since when its agent cannot read it, in agreed time.
+    /// The agreed time since which the agent has been unable to read the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unreadable_since_ms: Option<UnixMillis>,
-    /// When something other than a plan last changed it.
+    /// The last time that something other than a plan changed the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_by_hand_ms: Option<UnixMillis>,
-    /// After how many plans in a row something else has reset it, if that was so often that it gets no more.
+    /// The number of consecutive plans after which something else reset the target. Present only if the count
+    /// is so high that the target gets no more plans.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contested: Option<u32>,
-    /// Until when it gets no plan, because its last ones were not applied.
+    /// The time until which the target gets no new plan, because its recent plans were not applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backoff_until_ms: Option<UnixMillis>,
-    /// Since when this replica has no sign of an agent that serves the target. Before rules 3 it is absent if the target never had one.
+    /// The time since which this replica has had no contact with an agent for the target. Before rules 3, it
+    /// is absent if the target never had an agent.
     #[serde(default)]
     pub agent_silent_since_ms: Option<UnixMillis>,
-    /// When an agent last reported on this target to this replica, or named it in a request for heads; absent when none has.
+    /// The last time that an agent sent this replica a report on the target, or named the target in a request
+    /// for heads. Absent if no agent has.
     #[serde(default)]
     pub agent_asked_ms: Option<UnixMillis>,
-    /// When the newest plan was issued, if agents may apply it and none has said for a minute what became of it.
+    /// The time at which the newest plan was issued, if agents may apply it but none has reported a result
+    /// for a minute.
     #[serde(default)]
     pub unapplied_since_ms: Option<UnixMillis>,
-    /// What became of the plans of each policy that is judged.
+    /// The results of the plans of each policy whose effect is evaluated.
     #[serde(default)]
     pub records: Vec<RecordStatus>,
-    /// What became of the advice of policies in shadow, in the order of their names.
+    /// The scores of the advice of policies in shadow mode, sorted by policy name.
     #[serde(default)]
     pub advice: Vec<AdviceStatus>,
 }
 
 impl TargetStatus {
-    /// A target of the genesis, before its first plan.
+    /// Returns the status of a target that has no plan yet.
     #[must_use]
     #[doc(hidden)]
     pub fn without_plan(target: &Target) -> Self {
@@ -92,40 +98,41 @@ impl TargetStatus {
     }
 }
 
-/// What became of a policy's advice for a target: whether it may act is decided by it.
+/// The scores of a policy's advice for a target. Use them to decide whether the policy should be allowed to
+/// act.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AdviceStatus {
-    /// The policy in shadow.
+    /// The name of the policy in shadow mode.
     pub policy: String,
-    /// The newest advice, until it is scored.
+    /// The newest advice, if it has not been scored yet.
     pub standing: Option<StandingStatus>,
-    /// After how many the symptom ended by itself.
+    /// The number of times that the symptom ended without any action.
     pub needless: u32,
-    /// After how many it was as bad as before, or worse.
+    /// The number of times that the symptom was unchanged or worse afterwards.
     pub regretted: u32,
-    /// Of how many nothing can be told.
+    /// The number of times that the result could not be determined.
     pub unknown: u32,
 }
 
-/// An advice that is not scored yet.
+/// Advice that has not been scored yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StandingStatus {
-    /// The control cycle in which it was given.
+    /// The control cycle that produced the advice.
     pub seq: CycleNumber,
-    /// SHA-256 of its body.
+    /// SHA-256 of the advice's body.
     pub digest: Digest,
-    /// From which state.
+    /// The state that the advice would change the target from.
     pub from: DesiredState,
-    /// To which state.
+    /// The state that the advice would change the target to.
     pub to: DesiredState,
-    /// It is scored after the first window that ends then or later.
+    /// The advice is scored after the first window that ends at or after this time.
     pub by_ms: UnixMillis,
 }
 
 impl AdviceStatus {
-    /// What the state says of a policy's advice.
+    /// Converts a policy's advice record to its status.
     #[must_use]
     pub fn of(policy: &str, record: &AdviceRecord) -> Self {
         let AdviceRecord { standing, needless, regretted, unknown } = record;
@@ -141,22 +148,23 @@ impl AdviceStatus {
     }
 }
 
-/// What a plan lacks before agents may apply it.
+/// The approvals that a plan needs before agents may apply it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct AwaitedApprovals {
-    /// How many operators must approve it, each acting for another owner.
+    /// The number of operators that must approve the plan, each acting for a different owner.
     pub needed: u32,
-    /// Whether one of them must act for the target's owner.
+    /// Whether one of the approving operators must act for the target's owner.
     pub of_owner: bool,
-    /// Until when, in agreed time.
+    /// The deadline for the approvals, in agreed time.
     pub until_ms: UnixMillis,
-    /// Who has.
+    /// The operators who have approved the plan so far.
     pub approved_by: Vec<ApprovalStatus>,
 }
 
 impl AwaitedApprovals {
-    /// How many are missing: at least one, because nothing waits that has all of them.
+    /// Returns the number of missing approvals. It is at least 1, because a fully approved plan is no longer
+    /// waiting.
     #[must_use]
     pub fn missing(&self) -> u32 {
         let given = u32::try_from(self.approved_by.len()).unwrap_or(u32::MAX);
@@ -168,9 +176,9 @@ impl AwaitedApprovals {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ApprovalStatus {
-    /// The operator.
+    /// The operator's name.
     pub operator: String,
-    /// For which owner.
+    /// The owner that the operator acts for.
     pub owner: String,
 }
 
@@ -178,14 +186,14 @@ pub struct ApprovalStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StopStatus {
-    /// The operator.
+    /// The operator's name.
     pub operator: String,
-    /// What it makes of the newest plan.
+    /// The mode that the stop imposes on the newest plan.
     pub mode: Mode,
     /// The identifier of the operator's key.
     pub keyid: KeyId,
-    /// The counter of the operator's newest request to stop the target: a resume names it.
+    /// The counter of the operator's newest request to stop the target. A resume request refers to it.
     pub counter: u64,
-    /// Since when, in agreed time; absent when it came before the first agreed time.
+    /// The agreed time at which the stop took effect. Absent if there was no agreed time yet.
     pub since_ms: Option<UnixMillis>,
 }

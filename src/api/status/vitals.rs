@@ -5,40 +5,41 @@ use strum::IntoStaticStr;
 
 use quorate_types::ReplicaIndex;
 
-/// What is measured.
+/// The kind of a health measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum VitalKind {
-    /// Microseconds from the submission of an own command to its commit.
+    /// The time from submitting one of this replica's commands to its commit, in microseconds.
     CommitTime,
-    /// Microseconds that a ping of a peer takes.
+    /// The round-trip time of a ping to a peer, in microseconds.
     RoundTrip,
-    /// Microseconds by which a peer's votes follow the own ones.
+    /// The delay of a peer's votes after this replica's own votes, in microseconds.
     VoteDelay,
-    /// Microseconds that a flush of the journal takes.
+    /// The duration of a journal flush, in microseconds.
     FlushTime,
-    /// Microseconds by which this clock is ahead of the committee's median.
+    /// How far this replica's clock is ahead of the committee's median, in microseconds.
     ClockOffset,
-    /// Bytes that are left on the journal's disk.
+    /// The free space on the journal's disk, in bytes.
     DiskRoom,
 }
 
-/// One measure.
+/// One health measurement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Vital {
-    /// What is measured.
+    /// The quantity that is measured.
     pub kind: VitalKind,
-    /// Of which peer; absent where it is of this replica.
+    /// The peer that the measurement is about. Absent if it is about this replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<ReplicaIndex>,
-    /// The median of the last six windows.
+    /// The current value, which is the median of the last six windows.
     pub now: i64,
-    /// The median of the older half of up to two days; absent at first.
+    /// The baseline, which is the median of the older half of up to two days of history. Absent until there
+    /// is enough history.
     pub usual: Option<i64>,
-    /// What operators should know; absent while all is well.
+    /// A warning for operators. Absent while the value is healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -1,4 +1,6 @@
-//! What a status says in one word of how much works, and without what. Invariant: the word is `full` exactly when nothing is missing.
+//! The overall service level in a status, and the list of what is missing.
+//!
+//! Invariant: the level is `full` if and only if nothing is missing.
 
 use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
@@ -8,7 +10,7 @@ use quorate_cycle::health::{Facts, Level, Problem, TargetFault, UnservedTarget};
 use quorate_documents::genesis::{Parameters, some_names};
 use quorate_types::{SourceId, Utc};
 
-/// How much works.
+/// The overall service level of a replica.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr,
 )]
@@ -16,22 +18,22 @@ use quorate_types::{SourceId, Utc};
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Working {
-    /// Everything.
+    /// Everything works.
     #[default]
     Full,
-    /// The loop runs, without something.
+    /// The control loop runs, but something is missing.
     Degraded,
-    /// The loop runs, but no series come, or too few replicas receive a source.
+    /// The control loop runs, but no series arrive, or too few replicas receive a source.
     Blind,
-    /// Nothing new is certified: what is in force stays.
+    /// No new plans are certified. The plans in force stay in force.
     Holding,
 }
 
 impl Working {
-    /// All of them, in order.
+    /// All levels, from best to worst.
     pub const ALL: [Self; 4] = [Self::Full, Self::Degraded, Self::Blind, Self::Holding];
 
-    /// Its name in JSON and as a label.
+    /// Returns the name used in JSON and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -39,7 +41,8 @@ impl Working {
 }
 
 impl StatusSnapshot {
-    /// Says how much works as things are. What relays carry is only known some windows after the start.
+    /// Recomputes `works` and `without` from the rest of the status. `is_settled` is false for the first few
+    /// windows after a start, while it is not yet known which sources the relays forward.
     pub fn weigh(&mut self, parameters: &Parameters, is_settled: bool) {
         let (level, problems) = self.facts(is_settled).assess(parameters);
         self.without = problems.into_iter().map(describe).collect();
@@ -55,7 +58,7 @@ impl StatusSnapshot {
         let unreachable = self.peers.iter().filter(|peer| !peer.connected);
         let not_voting = self.peers.iter().filter(|peer| peer.connected && peer.not_voting);
         let lacking = self.margin.iter().flat_map(|margin| margin.without_telemetry.keys());
-        // The database has a reason of its own.
+        // A database failure is already reported in `not_ready`.
         let failing = self.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
         Facts {
             not_ready: self.not_ready.iter().map(|it| (it.reason.missing(), it.reason.holds())).collect(),
@@ -92,12 +95,13 @@ fn unserved(line: &TargetStatus) -> Option<UnservedTarget<'_>> {
 }
 
 fn unknown(status: &SourceStatus) -> Option<(&SourceId, &str)> {
-    // A replica of an earlier release gives no cause.
+    // A replica of an earlier release reports no cause.
     let unheard = status.unheard.then_some("relay_unconfirmed");
     status.source.as_ref().zip(status.unknown.as_ref().map(|unknown| unknown.cause.as_str()).or(unheard))
 }
 
-/// Names what is missing. It uses no times by this replica's own clock, so that all replicas describe a problem alike.
+/// Describes what is missing. The text contains no times from this replica's own clock, so that all replicas
+/// describe a problem identically.
 fn describe(problem: Problem<'_>) -> String {
     match problem {
         Problem::NotReady(lacks) => lacks.to_owned(),
@@ -126,7 +130,7 @@ fn describe(problem: Problem<'_>) -> String {
 }
 
 impl NotReadyReason {
-    /// Returns whether it keeps a replica from certifying.
+    /// Returns whether this reason prevents a replica from certifying plans.
     const fn holds(self) -> bool {
         match self {
             Self::Starting
@@ -139,7 +143,7 @@ impl NotReadyReason {
         }
     }
 
-    /// What a replica lacks for this reason.
+    /// Describes what a replica lacks for this reason.
     const fn missing(self) -> &'static str {
         match self {
             Self::Starting => "its journal (being read)",

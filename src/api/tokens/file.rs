@@ -1,7 +1,7 @@
-//! The file of tokens: JSON, kept as a secret, replaced as a whole.
+//! The token file: a JSON file with private permissions that is always replaced as a whole.
 //!
-//! `quorate token` writes it and a server reads it. Invariants: it holds no secret; a change by one command is
-//! never lost to another's.
+//! `quorate token` writes it and a server reads it. Invariants: it contains only hashes and no secrets, and
+//! concurrent commands never overwrite each other's changes.
 
 use std::{
     fs::{self, File},
@@ -15,59 +15,60 @@ use serde::{Deserialize, Serialize};
 use super::list::{ListedToken, MAX_TOKENS, TokenName, Tokens};
 use quorate_runtime::{durable::replace_private_file, http::reload, secret_file::SecretFileError};
 
-/// The version of the file's form.
+/// The version of the file format.
 const VERSION: u32 = 1;
 
-/// Why the file of tokens cannot be used.
+/// A failure to read or change the token file.
 #[derive(Debug, thiserror::Error)]
 pub enum ListFileError {
-    /// There is none.
+    /// The file does not exist.
     #[error("there is no file of tokens {}; `quorate token create` makes it", .0.display())]
     Missing(PathBuf),
-    /// It cannot be read or written.
+    /// The file cannot be read or written.
     #[error("cannot use the file of tokens {}", path.display())]
     Io {
-        /// Which.
+        /// The path of the token file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         error: io::Error,
     },
-    /// It cannot be read, or others can read it.
+    /// The file cannot be read, or other users can read it.
     #[error(transparent)]
     Secret(SecretFileError),
-    /// It belongs to somebody else, and replacing it would take it away from the server.
+    /// The file belongs to another user. Replacing it would change its owner, and the server could no longer
+    /// read it.
     #[error("the file of tokens {} belongs to another user: run this as that one", .0.display())]
     OtherOwner(PathBuf),
-    /// It is not a list of tokens.
+    /// The file is not a valid token list.
     #[error("{}:{line}:{column}: not a list of tokens: {why}", path.display())]
     Malformed {
-        /// Which.
+        /// The path of the token file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The column, from 1.
+        /// The column number, starting at 1.
         column: usize,
-        /// What is wrong.
+        /// The parse error.
         why: String,
     },
-    /// Two tokens have one name, or one text.
+    /// Two tokens have the same name or the same hash.
     #[error("{}: two tokens are called {name}, or are the same", path.display())]
     Twice {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
-        /// The name.
+        /// The name of the duplicate token.
         name: TokenName,
     },
-    /// There are too many.
+    /// The file has reached the maximum number of tokens.
     #[error("{} holds {MAX_TOKENS} tokens, the most that are allowed: revoke some", .0.display())]
     TooMany(PathBuf),
     /// No token has this name.
     #[error("{} has no token called {name}", path.display())]
     Unknown {
-        /// The file.
+        /// The path of the token file.
         path: PathBuf,
-        /// The name.
+        /// The name that was not found.
         name: TokenName,
     },
 }
@@ -79,10 +80,10 @@ struct Text {
     tokens: Vec<ListedToken>,
 }
 
-/// Reads the file.
+/// Reads the token file.
 ///
 /// # Errors
-/// [`ListFileError`] when it is missing, malformed or readable by others.
+/// Returns [`ListFileError`] if the file is missing, malformed or readable by other users.
 pub fn read_tokens(path: &Path) -> Result<Tokens, ListFileError> {
     let bytes = reload::read_secret(path).map_err(|error| match error {
         SecretFileError::Unreadable { source, .. } if source.kind() == io::ErrorKind::NotFound => {
@@ -118,10 +119,10 @@ fn is_listed(tokens: &[ListedToken], token: &ListedToken) -> bool {
     tokens.iter().any(|other| other.name == token.name || other.sha256 == token.sha256)
 }
 
-/// Lists one more token; makes the file when there is none.
+/// Adds a token to the file, and creates the file if it does not exist.
 ///
 /// # Errors
-/// [`ListFileError`]; the file is then as it was.
+/// Returns [`ListFileError`] and leaves the file unchanged.
 pub fn add_token(path: &Path, token: ListedToken) -> Result<(), ListFileError> {
     change(path, |tokens| {
         if is_listed(tokens, &token) {
@@ -135,10 +136,10 @@ pub fn add_token(path: &Path, token: ListedToken) -> Result<(), ListFileError> {
     })
 }
 
-/// Takes a token off the list.
+/// Removes a token from the file.
 ///
 /// # Errors
-/// [`ListFileError`]; the file is then as it was.
+/// Returns [`ListFileError`] and leaves the file unchanged.
 pub fn revoke_token(path: &Path, name: &TokenName) -> Result<(), ListFileError> {
     change(path, |tokens| {
         let before = tokens.len();
@@ -156,7 +157,8 @@ fn change(
 ) -> Result<(), ListFileError> {
     let failed = |error| ListFileError::Io { path: path.to_owned(), error };
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // The folder is locked and not the file, which is another one afterwards. Dropping it unlocks.
+    // Lock the directory instead of the file, because the file is replaced. Dropping `lock` releases the
+    // lock.
     let lock = File::open(folder).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let mut tokens = match read_tokens(path) {

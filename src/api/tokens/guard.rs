@@ -1,7 +1,8 @@
-//! The guard before a server's routes: which scope each needs, and the answer to whoever lacks it.
+//! The authorization middleware in front of a server's routes. It checks the scope that each path needs, and
+//! rejects requests that lack it.
 //!
-//! It knows paths and no handlers. Invariant: a path that the table does not name needs an operator's token, so
-//! that a route that is added is closed until somebody opens it.
+//! It depends only on paths, not on handlers. Invariant: a path that is not in the route table needs an
+//! operator token, so a new route is restricted until it is explicitly opened.
 
 use std::sync::{
     Arc,
@@ -35,14 +36,14 @@ use quorate_runtime::{
 };
 use quorate_types::UnixMillis;
 
-/// What a path asks of whoever comes.
+/// The authorization that a path requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
-    /// Nothing: a supervisor holds no token, and the answers hold nothing worth one.
+    /// No token is needed. Process supervisors have none, and the responses contain nothing sensitive.
     Open,
-    /// A token for telemetry, which is answered in its own form.
+    /// An `ingest` token is needed. Rejections use the error format of the telemetry protocol.
     Telemetry(Protocol),
-    /// A token with one of these scopes.
+    /// A token with one of these scopes is needed.
     Needs(&'static [Scope]),
 }
 
@@ -70,50 +71,51 @@ impl Access {
     }
 }
 
-/// The scopes of which one lets a client in at a path; none where everybody may come.
+/// Returns the scopes that grant access to `path`. Any one of them is enough. The slice is empty if no token
+/// is needed.
 #[must_use]
 pub fn scopes_for(path: &str) -> &'static [Scope] {
     Access::to(path).scopes()
 }
 
-/// Why a request is not let in.
+/// The reason why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Denial {
-    /// It shows no token.
+    /// The request has no token.
     Missing,
-    /// Its token is not listed, or was revoked.
+    /// The token is not listed, or was revoked.
     Unknown,
-    /// Its token's time is over.
+    /// The token has expired.
     Expired,
-    /// Its token is for something else.
+    /// The token lacks the required scope.
     WrongScope,
 }
 
 impl Denial {
-    /// Every kind.
+    /// All denial reasons.
     pub const ALL: [Self; 4] = [Self::Missing, Self::Unknown, Self::Expired, Self::WrongScope];
 
-    /// Its name as a label.
+    /// Returns the name used in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// How many requests were not let in.
+/// The number of denied requests, by reason.
 #[derive(Debug, Default)]
 pub struct GuardCounters([AtomicU64; Denial::ALL.len()]);
 
 impl GuardCounters {
-    /// How many for this reason.
+    /// Returns the number of requests that were denied for this reason.
     #[must_use]
     pub fn of(&self, denial: Denial) -> u64 {
         self.0[denial as usize].load(Relaxed)
     }
 }
 
-/// Lets in who shows a token, by the newest list.
+/// Middleware that checks each request's token against the current token list.
 #[derive(Clone, Debug)]
 pub struct Guard {
     tokens: watch::Receiver<Tokens>,
@@ -121,23 +123,23 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Reads the file of tokens and follows its changes.
+    /// Reads the token file and watches it for changes.
     ///
     /// # Errors
-    /// [`ListFileError`] when it cannot be used.
+    /// Returns [`ListFileError`] if the file cannot be loaded.
     pub fn start(file: std::path::PathBuf, counters: Arc<GuardCounters>) -> Result<Self, ListFileError> {
         let tokens = reload::follow("list of tokens", vec![file.clone()], move || read_tokens(&file))?;
         Ok(Self { tokens, counters })
     }
 
-    /// The tokens that expire, each with when.
+    /// Returns the name and expiry time of each token that has one.
     #[must_use]
     pub fn expiries(&self) -> Vec<(TokenName, UnixMillis)> {
         let tokens = self.tokens.borrow();
         tokens.listed().iter().filter_map(|token| Some((token.name.clone(), token.expires_ms?))).collect()
     }
 
-    /// The routes behind the guard.
+    /// Wraps the routes in the token check.
     pub fn protect(self, routes: Router) -> Router {
         routes.layer(from_fn_with_state(self, admit))
     }
@@ -172,7 +174,7 @@ async fn admit(State(guard): State<Guard>, mut request: Request, next: Next) -> 
     }
 }
 
-/// The token of an `Authorization` header of the scheme `Bearer`, which is written in any case.
+/// Returns the token from an `Authorization: Bearer` header. The scheme is case-insensitive.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

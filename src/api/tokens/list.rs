@@ -1,7 +1,7 @@
-//! The tokens that a server knows, and what each may do: the pure part.
+//! A server's token list and the scopes of each token.
 //!
-//! It reads no file and no clock. Invariant: how long a look-up takes depends on how many tokens are listed,
-//! never on how much of one was guessed.
+//! This module reads no files and no clock. Invariant: the duration of a lookup depends only on the number of
+//! listed tokens, never on how much of a token an attacker has guessed.
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
@@ -12,28 +12,28 @@ use subtle::{Choice, ConditionallySelectable as _, ConstantTimeEq as _};
 use super::{guard::Denial, secret::digest_of};
 use quorate_types::{Digest, SourceId, UnixMillis};
 
-/// How many tokens a list holds; each look-up compares with all of them.
+/// The maximum number of tokens in a list. Each lookup compares against all of them.
 pub(super) const MAX_TOKENS: usize = 1_000;
 
-/// What a token is for.
+/// The set of routes that a token gives access to.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum, IntoStaticStr,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Scope {
-    /// Posting telemetry: engines, collectors, the relay.
+    /// Post telemetry (for engines, collectors and the relay).
     Ingest,
-    /// Fetching heads, plans and roots, posting receipts: agents.
+    /// Fetch heads, plans and roots, and post receipts (for agents).
     Agent,
-    /// Posting operators' signed requests, and reading everything: people who operate the cluster.
+    /// Post signed operator requests, and read everything (for operators).
     Operator,
-    /// Reading status, metrics, heads, plans and roots: dashboards.
+    /// Read status, metrics, heads, plans and roots (for dashboards).
     Read,
 }
 
 impl Scope {
-    /// Its name in files, flags and answers.
+    /// Returns the name used in files, flags and responses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -46,18 +46,18 @@ impl fmt::Display for Scope {
     }
 }
 
-/// A token's name, for people: who holds it.
+/// A human-readable name that identifies a token's holder.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TokenName(String);
 
-/// A name that no token can have.
+/// The error for an invalid token name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a name: 1 to 64 letters, digits, dots, dashes and underscores")]
 pub struct TokenNameError(String);
 
 impl TokenName {
-    /// As text.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -97,55 +97,55 @@ impl fmt::Display for TokenName {
     }
 }
 
-/// A token as a server knows it.
+/// A token's entry in the server's token list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListedToken {
-    /// Who holds it.
+    /// The name of the token's holder.
     pub name: TokenName,
-    /// What it is for.
+    /// The scopes that the token grants.
     pub scopes: BTreeSet<Scope>,
-    /// SHA-256 of its text.
+    /// SHA-256 of the token's text.
     pub sha256: Digest,
-    /// When it was made, in milliseconds since 1970.
+    /// The creation time, in milliseconds since 1970.
     pub created_ms: UnixMillis,
-    /// The sources whose telemetry it may post; any when there are none.
+    /// The sources for which the token may post telemetry. If empty, any source is allowed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub sources: BTreeSet<SourceId>,
-    /// From when on it lets nobody in.
+    /// The time from which the token is no longer valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<UnixMillis>,
 }
 
 impl ListedToken {
-    /// Whether its time is over.
+    /// Returns whether the token has expired at `now`.
     #[must_use]
     pub fn has_expired(&self, now: UnixMillis) -> bool {
         self.expires_ms.is_some_and(|end| now >= end)
     }
 }
 
-/// All tokens that a server knows.
+/// All tokens that a server accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tokens(pub(super) Vec<ListedToken>);
 
 impl Tokens {
-    /// The tokens, oldest first.
+    /// Returns the tokens, oldest first.
     #[must_use]
     pub fn listed(&self) -> &[ListedToken] {
         &self.0
     }
 
-    /// The token with this text, when it is valid now and has one of these scopes.
+    /// Returns the entry of the token `text`, if it has not expired and has one of these scopes.
     ///
     /// # Errors
-    /// [`Denial`] says why not.
+    /// Returns the [`Denial`] reason otherwise.
     pub fn admit(&self, text: &str, scopes: &[Scope], now: UnixMillis) -> Result<&ListedToken, Denial> {
         let digest = digest_of(text);
         let (mut found, mut place) = (Choice::from(0), 0);
         for (at, token) in self.0.iter().enumerate() {
             let equal = token.sha256.as_bytes().ct_eq(digest.as_bytes());
-            // The list's bound fits.
+            // The index always fits, because the list has at most `MAX_TOKENS` entries.
             place = u32::conditional_select(&place, &u32::try_from(at).unwrap_or(u32::MAX), equal);
             found |= equal;
         }

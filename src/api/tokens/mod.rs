@@ -1,9 +1,9 @@
-//! Tokens: who may ask for what over HTTP. A token is a secret that the server knows only by its hash; it has a
-//! name, scopes and perhaps an end.
+//! Bearer tokens, which control access to the HTTP routes. A token is a secret of which the server stores
+//! only the hash. It has a name, scopes and an optional expiry time.
 //!
-//! They are one replica's own affair and no part of the agreement: what a token lets in is verified like
-//! everything else, and a token signs nothing. Invariant: without a listed token that is valid now and has a
-//! fitting scope, nothing is reached but the questions of supervisors and the description of the API.
+//! Tokens are local to one replica and play no part in consensus. A token signs nothing, and a request that
+//! it admits is still verified as usual. Invariant: without a listed, unexpired token with a matching scope,
+//! only the health checks and the OpenAPI document are reachable.
 
 mod file;
 mod guard;

@@ -1,6 +1,6 @@
-//! A token: 256 random bits, written so that people and scanners know it for one.
+//! A token's secret: 256 random bits, with a prefix that people and secret scanners can recognize.
 //!
-//! Invariant: it never prints itself.
+//! Invariant: formatting a token never reveals the secret.
 
 use std::fmt;
 
@@ -8,10 +8,10 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 
 use quorate_types::Digest;
 
-/// So that a token that was pasted somewhere is found by whoever looks for such.
+/// Lets secret scanners find a token that was pasted somewhere by mistake.
 const PREFIX: &str = "quorate_";
 
-/// A secret that lets its bearer in.
+/// A secret bearer token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(String);
 
@@ -21,38 +21,40 @@ impl fmt::Debug for Token {
     }
 }
 
-/// The system gives no random numbers.
+/// The error returned when the operating system cannot provide random numbers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the system gives no random numbers: {0}")]
 pub struct NoRandomness(String);
 
 impl Token {
-    /// A new one.
+    /// Generates a random token.
     ///
     /// # Errors
-    /// [`NoRandomness`].
+    /// Returns [`NoRandomness`] if the operating system cannot provide random numbers.
     pub fn generate() -> Result<Self, NoRandomness> {
         let mut bytes = [0; 32];
         getrandom::fill(&mut bytes).map_err(|error| NoRandomness(error.to_string()))?;
         Ok(Self(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))))
     }
 
-    /// As it is shown once and sent with requests.
+    /// Returns the secret text, which is shown once at creation and sent with requests.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// By what a server knows it.
+    /// Returns the hash under which a server stores the token.
     #[must_use]
     pub fn digest(&self) -> Digest {
         digest_of(&self.0)
     }
 }
 
-/// SHA-256 of a token's text. Slow hashes with salts protect passwords, which people choose and which can be
-/// guessed; 256 random bits cannot, so that one fast hash hides them as well, and costs a flood of requests with
-/// wrong tokens nothing.
+/// Returns the SHA-256 of a token's text.
+///
+/// Slow, salted hashes protect passwords, which people choose and attackers can guess. 256 random bits cannot
+/// be guessed, so one fast hash is just as safe. It also keeps a flood of requests with wrong tokens cheap to
+/// reject.
 pub(super) fn digest_of(text: &str) -> Digest {
     Digest::of(text.as_bytes())
 }

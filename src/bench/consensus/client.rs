@@ -1,7 +1,7 @@
-//! The client: keeps a number of commands under way and takes the time of each.
+//! The benchmark client, which keeps a fixed number of commands in flight and measures the latency of each.
 //!
-//! It lives in a replica's process and hands over as many commands as it has, up to a batch at once. Invariant: a command's
-//! time runs from before it is handed over to its commit being seen here.
+//! It runs in a replica's process and submits up to one batch of commands at a time. Invariant: a command's
+//! latency runs from just before its submission until the client sees its commit.
 
 use std::{collections::VecDeque, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
@@ -11,7 +11,7 @@ use crate::{Quantiles, quantiles::Durations, random::Random};
 use quorate_consensus::{Command, Payload, limits::BATCH_BYTES};
 use quorate_consensus_io::task::ConsensusRequest;
 
-/// A command's head is its number.
+/// The size of a command's header, which holds its sequence number.
 const HEAD_BYTES: usize = 8;
 
 pub(super) struct Client {
@@ -19,21 +19,21 @@ pub(super) struct Client {
     requests: mpsc::Sender<ConsensusRequest>,
     random: Random,
     next: u64,
-    /// By number.
+    /// The submission time of each uncommitted command, sorted by sequence number.
     under_way: VecDeque<(u64, Instant)>,
     measured: Durations,
     began: Instant,
     measuring: bool,
 }
 
-/// What the client came to.
+/// The phase that the client has just entered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Measuring,
     Measured(Quantiles),
 }
 
-/// The consensus task has ended.
+/// The error returned when the consensus task has exited.
 #[derive(Debug)]
 pub(super) struct TaskEnded;
 
@@ -51,7 +51,7 @@ impl Client {
         }
     }
 
-    /// Hands commands over until enough are under way.
+    /// Submits commands until the configured number are in flight.
     pub(super) async fn refill(&mut self) -> Result<(), TaskEnded> {
         let most = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.under_way.len() < self.load.outstanding {
@@ -64,7 +64,7 @@ impl Client {
         Ok(())
     }
 
-    /// The next so many.
+    /// Generates the next `count` commands.
     fn commands(&mut self, count: usize) -> Vec<Command> {
         let size = self.load.command_bytes.saturating_sub(HEAD_BYTES);
         let bodies = self.random.bytes(count * size);
@@ -74,7 +74,7 @@ impl Client {
         Command::many(&Vec::from_iter(parts)).expect("the load's commands are far below the limit")
     }
 
-    /// Sees a committed block.
+    /// Records the latency of the commands in a committed block.
     pub(super) fn committed(&mut self, payload: &Payload) {
         let now = Instant::now();
         for command in payload.commands() {
@@ -88,7 +88,8 @@ impl Client {
         }
     }
 
-    /// When a command was handed over, which is no longer under way. Mostly it is the oldest.
+    /// Removes a command from the in-flight queue and returns its submission time. It is usually the oldest
+    /// entry.
     fn take(&mut self, number: u64) -> Option<Instant> {
         let oldest = self.under_way.pop_front_if(|(oldest, _)| *oldest == number);
         let taken = oldest.or_else(|| {
@@ -98,14 +99,14 @@ impl Client {
         taken.map(|(_, handed_over)| handed_over)
     }
 
-    /// When [`Self::turn`] is due.
+    /// Returns the time at which [`Self::turn`] must be called.
     pub(super) fn due(&self) -> Instant {
         let warm_up = Duration::from_millis(self.load.warm_up_ms);
         let measure = Duration::from_millis(if self.measuring { self.load.measure_ms } else { 0 });
         self.began + warm_up + measure
     }
 
-    /// Begins or ends measuring.
+    /// Starts the measurement, or finishes it if it is running.
     pub(super) fn turn(&mut self) -> Phase {
         if self.measuring {
             return Phase::Measured(std::mem::take(&mut self.measured).quantiles());

@@ -1,6 +1,7 @@
-//! The driver: starts the replicas' processes, lets one of them be the client, counts what all of them use.
+//! The benchmark driver. It starts the replica processes, makes one of them run the client, and measures the
+//! resource usage of all of them.
 //!
-//! Invariant: no process and no journal is left when it ends, however it ends.
+//! Invariant: no process or journal is left behind, however the driver exits.
 
 use serde::Serialize;
 use std::{
@@ -21,81 +22,82 @@ use quorate_types::Protocol;
 
 const LOG_TARGET: &str = "quorate::bench::consensus::driver";
 
-/// How long before anything is measured: connections, caches and the journal's first segment settle.
+/// The warm-up time before measuring, in which connections, caches and the journal's first segment settle.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-/// How long a replica may take to say what it is asked for, beyond the load's own time.
+/// The timeout for a replica's response, in addition to the duration of the load.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is measured.
+/// The parameters of a consensus benchmark run.
 #[derive(Clone, Debug)]
 pub struct Setting {
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: u16,
-    /// By which protocol they agree.
+    /// The consensus protocol.
     pub protocol: Protocol,
-    /// How many commands the client keeps under way.
+    /// The number of commands that the client keeps in flight.
     pub outstanding: usize,
-    /// The size of each.
+    /// The size of each command.
     pub command_bytes: usize,
-    /// Whether the last replica ends before the load begins.
+    /// Whether the last replica is stopped before the load starts.
     pub one_down: bool,
-    /// How long.
+    /// The duration of the measurement.
     pub measure: Duration,
-    /// Below which folder the journals lie.
+    /// The directory in which the journals are created.
     pub folder: PathBuf,
 }
 
-/// What was measured.
+/// The results of a consensus benchmark run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Figures {
-    /// How many replicas there were.
+    /// The number of replicas.
     pub replicas: u16,
-    /// By which protocol they agreed.
+    /// The consensus protocol.
     pub protocol: Protocol,
-    /// How many commands the client kept under way.
+    /// The number of commands that the client kept in flight.
     pub outstanding: usize,
-    /// The size of each.
+    /// The size of each command.
     pub command_bytes: usize,
-    /// How long was measured.
+    /// The duration of the measurement.
     pub seconds: f64,
-    /// Committed commands in a second.
+    /// Committed commands per second.
     pub commands_per_second: f64,
-    /// Committed blocks with commands in a second.
+    /// Committed non-empty blocks per second.
     pub blocks_per_second: f64,
-    /// How many commands such a block had.
+    /// The mean number of commands in a non-empty block.
     pub commands_per_block: f64,
-    /// How many empty blocks were committed for each with commands.
+    /// The number of empty blocks committed per non-empty block.
     pub empty_blocks_per_block: f64,
-    /// From handing a command over to seeing it committed, at the client.
+    /// The time from submitting a command until the client sees its commit.
     pub latency: Quantiles,
-    /// Processors that all replicas and the client together kept busy.
+    /// The CPU cores used by all replicas and the client together.
     pub cores: f64,
-    /// Flushes of a replica's journal for each block with commands.
+    /// The journal flushes per replica and non-empty block.
     pub flushes_per_block: f64,
-    /// The most memory that a replica took, in bytes.
+    /// The highest peak memory of any replica, in bytes.
     pub peak_bytes: u64,
-    /// By which share all frames together exceed one copy of each command to each other replica that runs.
+    /// The fraction by which the bytes sent exceed the minimum, which is one copy of each command to every
+    /// other running replica.
     pub wire_overhead: f64,
     /// Whether one replica was down.
     pub one_down: bool,
 }
 
-/// Why nothing was measured.
+/// A failed consensus benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The journals' folder.
+    /// The directory for the journals cannot be created.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// A replica's process.
+    /// A replica process failed.
     #[error("replica {place} {what}")]
     Replica {
-        /// Its place.
+        /// The replica's index.
         place: u16,
-        /// What happened.
+        /// A description of the failure.
         what: String,
     },
-    /// What a process used.
+    /// The resource usage of a process cannot be read.
     #[error(transparent)]
     Usage(#[from] UsageError),
 }
@@ -103,7 +105,7 @@ pub enum BenchError {
 /// Runs a cluster under one load and measures it.
 ///
 /// # Errors
-/// [`BenchError`] when a process cannot be started or ends.
+/// Returns [`BenchError`] if a process cannot be started or exits early.
 pub async fn measure(setting: &Setting) -> Result<Figures, BenchError> {
     let folder = TemporaryFolder::new(&setting.folder)?;
     let mut replicas = Vec::new();
@@ -127,7 +129,7 @@ pub async fn measure(setting: &Setting) -> Result<Figures, BenchError> {
     {
         last.end().await;
     }
-    // The others take some timers to find out that it is down.
+    // The other replicas need a few timeouts to detect that it is down.
     let warm_up = if setting.one_down { 2 * WARM_UP } else { WARM_UP };
     let load = Load {
         outstanding: setting.outstanding,
@@ -151,12 +153,12 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// All counters at one moment.
+/// A snapshot of all counters.
 struct Reading {
     at: Instant,
-    /// The client's replica's.
+    /// The counters of the replica that runs the client.
     counts: Counts,
-    /// All replicas'.
+    /// The journal flushes of all replicas together.
     syncs: u64,
     sent_bytes: u64,
     processor: Duration,
@@ -222,7 +224,7 @@ fn figures(setting: &Setting, before: &Reading, after: &Reading, latency: Quanti
     }
 }
 
-/// A replica's process. It ends when its standard input closes, and is killed when this is dropped.
+/// A replica process. It exits when its standard input closes, and is killed when this value is dropped.
 struct Replica {
     place: u16,
     id: u32,

@@ -1,7 +1,9 @@
-//! Consensus under load: n processes of this program on loopback with TLS and journals, a client in one.
+//! The consensus benchmark: n quorate processes on loopback with TLS and journals, one of which also runs the
+//! client.
 //!
-//! `driver` starts them and counts what they use; `replica` is what each of them does; `protocol` is what
-//! they say to each other. Only consensus runs: no windows, no plans, no Postgres.
+//! `driver` starts the processes and measures their resource usage. `replica` is the code that each process
+//! runs, and `protocol` defines the messages between the two. Only consensus runs, without windows, plans or
+//! Postgres.
 
 mod client;
 mod driver;

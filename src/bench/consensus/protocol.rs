@@ -1,69 +1,69 @@
-//! What the driver and its replicas say to each other: one JSON object a line, on standard input and output.
+//! The messages between the driver and its replicas: one JSON object per line, on standard input and output.
 //!
-//! Invariant: whoever reads a line that it does not understand ends.
+//! Invariant: a process exits if it reads a line that it cannot parse.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Quantiles;
 
-/// What the driver asks of a replica.
+/// A command from the driver to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Order {
-    /// Link up with the replicas at these addresses, by place.
+    /// Connect to the replicas at these addresses.
     Meet {
-        /// All addresses, the own one among them.
+        /// The addresses of all replicas by index, including the receiver's own.
         addresses: Vec<String>,
     },
-    /// Be the client: keep so many commands under way.
+    /// Run the client with this load.
     Load(Load),
-    /// Tell the counters.
+    /// Report the counters.
     Count,
 }
 
-/// What a client does.
+/// The load that the client generates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Load {
-    /// How many commands are under way at any time.
+    /// The number of commands in flight at any time.
     pub(super) outstanding: usize,
-    /// The size of each.
+    /// The size of each command.
     pub(super) command_bytes: usize,
-    /// How long before anything is measured.
+    /// The warm-up time before the measurement starts.
     pub(super) warm_up_ms: u64,
-    /// How long is measured.
+    /// The duration of the measurement.
     pub(super) measure_ms: u64,
 }
 
-/// What a replica says.
+/// A message from a replica to the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Said {
-    /// It listens there.
+    /// The replica is listening for peers.
     Listening {
-        /// The address.
+        /// The address that it listens on.
         address: String,
     },
-    /// It is linked with all others.
+    /// The replica is connected to all other replicas.
     Linked,
-    /// Measuring begins.
+    /// The measurement has started.
     Measuring,
-    /// Measuring is over: how long commands took, from being handed over to being seen committed.
+    /// The measurement has finished, with these latencies from submission to commit.
     Measured(Quantiles),
-    /// Its counters.
+    /// The replica's counters.
     Counted(Counts),
 }
 
-/// A replica's counters since its start.
+/// A replica's counters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     /// Committed blocks.
     pub blocks: u64,
-    /// Those with commands.
+    /// Committed blocks that contain commands.
     pub full_blocks: u64,
-    /// The commands in them.
+    /// Committed commands.
     pub commands: u64,
     /// Flushes of the journal.
     pub syncs: u64,
-    /// Bytes of the frames that it sent.
+    /// The total size of the frames that the replica sent.
     pub sent_bytes: u64,
 }

@@ -1,6 +1,6 @@
-//! One replica of a bench: links, journal and the consensus task, and perhaps the client.
+//! One replica of the consensus benchmark: its links, journal and consensus task, and optionally the client.
 //!
-//! It follows its driver's orders and decides nothing. Invariant: it ends when its driver does.
+//! It only executes the driver's commands. Invariant: it exits when its driver exits.
 
 use std::{path::PathBuf, time::Duration};
 use tokio::{
@@ -22,44 +22,44 @@ use quorate_disk::{SALT_BYTES, Salt};
 use quorate_runtime::clock;
 use quorate_types::{Committee, CommitteeError, Digest, Epoch, Protocol, ReplicaIndex, SecretKey};
 
-/// How often it is looked whether all links are up.
+/// The interval at which the replica checks whether all links are up.
 const LINK_POLL: Duration = Duration::from_millis(10);
 
-/// Whose place a process takes.
+/// The configuration of one benchmark replica.
 #[derive(Clone, Debug)]
 pub struct Seat {
-    /// The place.
+    /// The replica's index in the committee.
     pub place: u16,
-    /// How many replicas there are.
+    /// The number of replicas.
     pub replicas: u16,
-    /// By which protocol they agree.
+    /// The consensus protocol.
     pub protocol: Protocol,
-    /// The journal's folder.
+    /// The journal's directory.
     pub journal: PathBuf,
 }
 
-/// Why a replica of a bench ends.
+/// A failure of a benchmark replica.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError<E> {
-    /// What it says cannot be written.
+    /// A message to the driver cannot be written.
     #[error("the driver does not listen")]
     Say(#[source] E),
-    /// An order is not understood.
+    /// A command from the driver is invalid.
     #[error("not an order: {0}")]
     Order(String),
-    /// No such committee.
+    /// The committee is invalid.
     #[error(transparent)]
     Committee(#[from] CommitteeError),
     /// A system call failed.
     #[error(transparent)]
     System(#[from] std::io::Error),
-    /// The journal is refused.
+    /// The journal cannot be opened.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The links.
+    /// The links to the peers cannot be started.
     #[error(transparent)]
     Links(#[from] LinksError),
-    /// The consensus task ended unasked.
+    /// The consensus task exited unexpectedly.
     #[error("the consensus task ended")]
     TaskEnded,
 }
@@ -70,15 +70,16 @@ impl<E> From<TaskEnded> for ReplicaError<E> {
     }
 }
 
-/// A bench's keys are no secret: its cluster lives on loopback for some seconds and decides nothing.
+/// Returns a replica's key. Benchmark keys need not be secret, because the cluster runs on loopback for a few
+/// seconds and controls nothing.
 fn key(place: u16) -> SecretKey {
     SecretKey::from_seed(Digest::of_value(&("quorate bench", place)).as_bytes())
 }
 
-/// Takes the seat until the driver closes standard input.
+/// Runs the replica until the driver closes standard input.
 ///
 /// # Errors
-/// [`ReplicaError`].
+/// Returns [`ReplicaError`] if the replica cannot start, or if it fails while running.
 pub async fn run<E>(seat: Seat, mut say: impl FnMut(&Said) -> Result<(), E>) -> Result<(), ReplicaError<E>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
@@ -129,7 +130,7 @@ fn start<E>(
         now: clock::wall_clock,
     })?;
     let (handles, ends) = task::channels();
-    // On a thread of its own, as in a replica.
+    // Run consensus on a dedicated thread, as a real replica does.
     let runtime = tokio::runtime::Handle::current();
     let running = task::run(opened, links.sender(), inbox, ends);
     let consensus = tokio::task::spawn_blocking(move || runtime.block_on(running));

@@ -1,6 +1,7 @@
-//! What one agent costs when all its targets get a plan at once, and its engine takes 100 ms for each request.
+//! Measures one agent when all of its targets get a plan at once and its engine takes 100 ms per request.
 //!
-//! The agent is a process of its own with default settings. Invariant: a plan counts as applied only when the engine was changed.
+//! The agent runs as a separate process with default settings. Invariant: a plan counts as applied only once
+//! the engine has been changed.
 
 use std::{collections::BTreeMap, fmt, io, path::Path, process::Stdio, time::Duration};
 
@@ -29,27 +30,27 @@ use quorate_types::{Millis, UnixMillis};
 
 const ENGINE_TAKES: Duration = Duration::from_millis(100);
 
-/// How long plans and receipts are waited for.
+/// The timeout for plans and receipts.
 const PATIENCE: Millis = Millis::from_secs(120);
 
-/// What became of the plans at the agent.
+/// The results of the agent scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct AgentCost {
-    /// How many targets it serves, each with a plan.
+    /// The number of targets that the agent serves, each with a plan.
     pub targets: usize,
-    /// How many of them were changed.
+    /// The number of targets that the agent changed.
     pub applied: usize,
-    /// From the first plan that any replica logged to the last change.
+    /// The time from the first plan that any replica logged to the last change.
     pub applied_ms: u64,
-    /// How many receipts were logged.
+    /// The number of logged receipts.
     pub receipts: usize,
-    /// The most requests that the engine had at once.
+    /// The highest number of concurrent requests at the engine.
     pub requests_at_once: usize,
-    /// The most memory that the agent had resident, in bytes.
+    /// The agent's peak resident memory, in bytes.
     pub peak_bytes: u64,
 }
 
-/// Pools with one slot, or two once they were changed.
+/// The state of a mock engine whose pools have one slot, or two once they have been changed.
 #[derive(Default)]
 struct Engine {
     changed: BTreeMap<String, UnixMillis>,

@@ -1,6 +1,8 @@
-//! A private cluster with a fleet of targets: started, posted to, listened to and ended.
+//! A private cluster with a fleet of targets. This module starts it, posts telemetry to it, records its
+//! events and stops it.
 //!
-//! Invariant: whenever time passes here, what the processes say is read, or they would wait for it.
+//! Invariant: every wait here also reads the processes' output, because they would otherwise block on writing
+//! it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,17 +20,17 @@ use quorate_replica::ReplicaEvent;
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 
-/// The default window.
+/// The default window length.
 pub(super) const WINDOW: Millis = Millis::from_secs(10);
 
-/// Over which part of a window its requests are spread.
+/// The part of a window over which its requests are spread.
 const POSTING: Millis = Millis::from_secs(5);
 
 pub(super) fn parameters() -> Parameters {
     Parameters::default_times(Rules::NEWEST, WINDOW)
 }
 
-/// When the reports on a window are due: it cannot be final earlier.
+/// Returns the time at which the reports for a window are due. The window cannot be final before then.
 pub(super) fn reported_at(window: WindowIndex) -> UnixMillis {
     window.close(WINDOW).plus(parameters().grace)
 }
@@ -40,24 +42,26 @@ pub(super) struct Fleet {
     client: HttpClient,
 }
 
-/// What the replicas said, and when it was heard.
+/// The events received from the replicas, with their arrival times.
 #[derive(Debug, Default)]
 pub(super) struct Heard {
-    /// How many series each confirmed window has.
+    /// The number of series in each confirmed window.
     pub(super) series: BTreeMap<WindowIndex, usize>,
     /// When each plan was first certified.
     pub(super) certified: BTreeMap<Digest, UnixMillis>,
-    /// At how many replicas each is logged, and since when at the last of them.
+    /// For each plan, the number of replicas that have logged it and the time at which the last of them did.
     pub(super) logged: BTreeMap<Digest, (usize, UnixMillis)>,
     /// When any replica first logged a plan.
     pub(super) first_logged: Option<UnixMillis>,
-    /// How many receipts the replicas have logged, all added up.
+    /// The number of logged receipts, summed over all replicas.
     pub(super) receipts: usize,
 }
 
 impl Fleet {
-    /// Runs a measurement on a new cluster in the folder of this name, where `agent.key` is the key of all targets. Clusters that run at the
-    /// same time have different `seat`s, which give them their ports.
+    /// Runs a measurement on a new cluster in the directory `name`, whose `agent.key` is the agent key of all
+    /// targets.
+    ///
+    /// `seat` selects the port range, so clusters that run at the same time need different values.
     pub(super) async fn measure<T>(
         setting: &FleetSetting,
         (name, seat): (&str, u16),
@@ -96,12 +100,12 @@ impl Fleet {
         measured
     }
 
-    /// The next window, which all replicas see whole.
+    /// Returns the next window, which is the first that all replicas see in full.
     pub(super) fn next_window() -> WindowIndex {
         WindowIndex::containing(wall_clock(), WINDOW).next()
     }
 
-    /// Listens until then.
+    /// Records the cluster's events until the time `until`.
     pub(super) async fn wait(&mut self, until: UnixMillis) {
         let until = Instant::now() + Duration::from_millis(until.since(wall_clock()).as_millis());
         while let Ok(shown) = timeout_at(until, self.cluster.next()).await {
@@ -126,7 +130,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// What each replica has used so far.
+    /// Returns each replica's resource usage so far.
     pub(super) fn usage(&self) -> Result<Vec<Usage>, FleetError> {
         let replicas =
             (0..self.info.replicas.len()).filter_map(|place| self.info.processes.get(&format!("r{place}")));

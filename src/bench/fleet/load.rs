@@ -1,6 +1,7 @@
-//! The fleet that is measured: its policy file, and what its engine posts.
+//! The benchmark fleet's policy file and the telemetry that its engine posts.
 //!
-//! Invariant: each instance of the first policy reads the backlog of its own pool, and nothing else that is posted is named.
+//! Invariant: each instance of the first policy reads the backlog of its own pool, and no other posted series
+//! is selected.
 
 use opentelemetry_proto::tonic::metrics::v1::{
     Gauge, Metric, NumberDataPoint, metric::Data, number_data_point::Value,
@@ -9,18 +10,19 @@ use opentelemetry_proto::tonic::metrics::v1::{
 use crate::ingest::{Bodies, POINTS_PER_REQUEST, TIME_MARK, attribute, from_airflow};
 use quorate_types::{Digest, PublicKey};
 
-/// A backlog that no policy minds.
+/// A backlog that triggers no policy.
 pub(super) const CALM: i64 = 1;
 
-/// One for which a pool gets a slot more.
+/// A backlog that makes the policy add a slot to the pool.
 pub(crate) const HIGH: i64 = 100;
 
-/// What a fleet consists of.
+/// The numbers of targets and policies in a fleet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
-    /// Targets with an instance of each policy: `bench/pool/p00000` and so on.
+    /// The number of targets that have an instance of each policy. They are named `bench/pool/p00000` and so
+    /// on.
     pub(super) pools: usize,
-    /// Targets without any.
+    /// The number of targets without any policy.
     pub(super) spare: usize,
     pub(super) policies: usize,
 }
@@ -30,7 +32,7 @@ impl Shape {
         Self { pools, spare: 0, policies: 1 }
     }
 
-    /// Its policy file, with default times and one agent for all targets.
+    /// Returns the fleet's policy file, with default timings and one agent for all targets.
     pub(crate) fn policy_file(self, agent: &PublicKey) -> String {
         let agent = Digest::from_bytes(agent.to_bytes());
         let targets = |(kind, count): (&str, usize)| {
@@ -75,12 +77,12 @@ pub(super) fn name(pool: usize) -> String {
     format!("p{pool:05}")
 }
 
-/// So many series for each of these pools, all with this backlog.
+/// Returns requests with `queues` series for each of these pools, all with the value `backlog`.
 pub(crate) fn backlogs(pools: impl Iterator<Item = usize>, queues: usize, backlog: i64) -> Bodies {
     gauges(pools, queues, || Value::AsInt(backlog))
 }
 
-/// The same series, each with a value of its own.
+/// Returns requests with the same series as [`backlogs`], and calls `value` for each point's value.
 pub(super) fn gauges(
     pools: impl Iterator<Item = usize>,
     queues: usize,

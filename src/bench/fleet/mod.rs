@@ -1,6 +1,8 @@
-//! What one committee carries: private clusters with thousands of targets, default times, a relay and Postgres.
+//! Benchmarks the capacity of one committee, using private clusters with thousands of targets, default
+//! timings, a relay and Postgres.
 //!
-//! Clusters of which only processor time and memory are taken run side by side. Invariant: one of which delays are taken runs alone.
+//! Clusters that only measure CPU time and memory run in parallel. Invariant: a cluster that measures latency
+//! runs alone.
 
 mod agent;
 mod cluster;
@@ -26,115 +28,115 @@ use crate::{UsageError, ingest::IngestBenchError};
 use quorate_config::key_file::KeyFileError;
 use quorate_dev::DevError;
 
-/// One of so many targets needs a plan at once, so all shards have some.
+/// One in this many targets needs a plan in the same window, so that every shard has some plans.
 const TARGETS_PER_PLAN: usize = 5;
 
-/// A row of the table.
+/// A scenario, which produces one row of the results table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Row {
     /// A replica without telemetry
     Rest,
-    /// Twenty series for each target, of which policies name two
+    /// Twenty series per target, of which policies select two
     Series,
     /// A fifth of the targets need a plan in one window
     Plans,
-    /// Twice the series, targets, plans or instances; it includes the three rows above
+    /// Twice as many series, targets, plans or instances; includes the three rows above
     Twice,
-    /// One agent applies a plan to each of a fifth as many targets
+    /// One agent applies one plan to each target, in a fleet a fifth of the size
     Agent,
-    /// How fast a database grows with two reported series for each target
+    /// Database growth with two reported series per target
     Postgres,
 }
 
-/// What is measured.
+/// The parameters of a fleet benchmark run.
 #[derive(Clone, Debug)]
 pub struct FleetSetting {
-    /// Where the clusters lie. It must be new.
+    /// The directory for the clusters, which must be new.
     pub folder: PathBuf,
-    /// How many replicas each has.
+    /// The number of replicas in each cluster.
     pub replicas: u16,
-    /// The first of the replicas' ports; up to three clusters take theirs one after the other.
+    /// The first of the replicas' ports. Up to three clusters use consecutive port ranges.
     pub base_port: u16,
     /// The first of the relays' ports.
     pub otlp_port: u16,
-    /// How many targets the fleet has, each with an instance of one policy.
+    /// The number of targets, each with an instance of one policy.
     pub targets: usize,
-    /// Over how many windows a steady cost is taken.
+    /// The number of windows over which a steady-state cost is measured.
     pub windows: u16,
-    /// Which rows.
+    /// The scenarios to run.
     pub rows: Vec<Row>,
-    /// Once it is true, the clusters are ended.
+    /// The clusters are stopped when this becomes true.
     pub interrupted: watch::Receiver<bool>,
 }
 
-/// What was measured for a row.
+/// The results of one scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(tag = "row", rename_all = "snake_case")]
 pub enum Figures {
-    /// Without telemetry.
+    /// An idle cluster without telemetry.
     Rest {
-        /// How many targets, and how many instances.
+        /// The number of targets, which equals the number of policy instances.
         targets: usize,
-        /// What a replica used.
+        /// The resource usage per replica.
         #[serde(flatten)]
         cost: Cost,
     },
-    /// With many series.
+    /// A cluster that receives many series.
     Series {
-        /// How many are posted in each window.
+        /// The number of series posted in each window.
         posted: usize,
-        /// How many of them policies name.
+        /// The number of series that policies select.
         named: usize,
-        /// What a replica used.
+        /// The resource usage per replica.
         #[serde(flatten)]
         cost: Cost,
     },
-    /// With many plans.
+    /// A cluster that issues many plans at once.
     Plans(Burst),
-    /// How many times the processor time twice as many take.
+    /// The factors by which CPU time grows when one dimension of the load doubles.
     Twice {
-        /// From half of their row to all of it.
+        /// The factor from half of the `series` scenario's load to its full load.
         series: f64,
-        /// At rest, with the same instances.
+        /// The factor for twice the targets, in an idle cluster with the same instances.
         targets: f64,
-        /// From their row to twice that.
+        /// The factor from the `plans` scenario's load to twice that load.
         plans: f64,
-        /// At rest, with the same targets.
+        /// The factor for twice the instances, in an idle cluster with the same targets.
         instances: f64,
     },
     /// One agent with many targets.
     Agent(AgentCost),
-    /// A replica's database.
+    /// The growth of a replica's database.
     Postgres(Growth),
 }
 
-/// Why a row was not measured.
+/// A failed fleet scenario.
 #[derive(Debug, thiserror::Error)]
 pub enum FleetError {
-    /// A cluster does not start, or was interrupted.
+    /// A cluster failed to start, or was interrupted.
     #[error(transparent)]
     Cluster(#[from] DevError),
-    /// The agent's key.
+    /// The agent's key cannot be created.
     #[error(transparent)]
     Key(#[from] KeyFileError),
-    /// A process has ended.
+    /// The resource usage cannot be read, because a process has exited.
     #[error(transparent)]
     Usage(#[from] UsageError),
-    /// The relay does not take the load.
+    /// The relay did not accept the load.
     #[error(transparent)]
     Telemetry(#[from] IngestBenchError),
-    /// The replicas did not do the work whose cost was to be taken.
+    /// The replicas fell behind, so they did not do the work that was to be measured.
     #[error(
         "a window did not close in time with its {series} series; use a release build on a quiet machine, or fewer --targets"
     )]
     Behind {
-        /// How many it should have.
+        /// The number of series that the window should have had.
         series: usize,
     },
-    /// The agent or its engine.
+    /// The agent or its mock engine cannot be run.
     #[error("cannot run the agent")]
     Agent(#[source] std::io::Error),
-    /// A replica's database.
+    /// A query to a replica's database failed.
     #[error("cannot read the size of the database")]
     Database(#[from] sqlx::Error),
     /// No plan was logged.
@@ -142,10 +144,10 @@ pub enum FleetError {
     NoPlans,
 }
 
-/// Measures the rows, and shows each as soon as it is known.
+/// Runs the scenarios, and calls `show` with each result as soon as it is available.
 ///
 /// # Errors
-/// [`FleetError`].
+/// Returns [`FleetError`] if a scenario fails.
 pub async fn measure(setting: &FleetSetting, mut show: impl FnMut(&Figures)) -> Result<(), FleetError> {
     let (targets, shape) = (setting.targets, Shape::of(setting.targets));
     let twice = setting.rows.contains(&Row::Twice);

@@ -1,7 +1,7 @@
-//! How fast a replica's database grows with two reported gauges for each target.
+//! Measures how fast a replica's database grows with two reported gauges per target.
 //!
-//! The values are random in all nine decimals, so that Postgres cannot compress them. Invariant: sizes are those of the files, with
-//! indexes.
+//! All nine decimal places of the values are random, so that Postgres cannot compress them. Invariant: sizes
+//! are file sizes, including indexes.
 
 use std::fmt;
 
@@ -22,20 +22,21 @@ use quorate_types::{Millis, WindowIndex};
 
 const QUEUES: usize = 2;
 
-/// How long after its end a window must be stored.
+/// The time after the end of a window within which it must be stored.
 const PATIENCE: Millis = Millis::from_secs(60);
 
-/// Heads have a budget of their own, so they do not grow with the days. `series` is full after the first window.
+/// The query for the database size. It excludes `heads`, which has a separate budget and does not grow over
+/// time, and `series`, which is complete after the first window.
 const SIZES: &str = "
     SELECT coalesce((SELECT max(window_index) FROM merged_windows), 0), sum(pg_total_relation_size(relid))::bigint
     FROM pg_stat_user_tables WHERE relname NOT IN ('heads', 'series')";
 
-/// How a database grows.
+/// The growth rate of a replica's database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Growth {
-    /// How many series each window has.
+    /// The number of series in each window.
     pub series: usize,
-    /// What a day of such windows takes, without heads.
+    /// The bytes that one day of such windows needs, excluding heads.
     pub bytes_per_day: i64,
     /// The default of `database_max_gb`, in bytes.
     pub most_bytes: i64,
@@ -43,14 +44,14 @@ pub struct Growth {
 
 pub(super) async fn growth(setting: &FleetSetting) -> Result<Growth, FleetError> {
     let (series, mut random) = (setting.targets * QUEUES, Random::new(1));
-    // Below the policy's threshold.
+    // The values stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
     Fleet::measure(setting, ("postgres", 0), Shape::of(setting.targets), async |fleet| {
         let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
         let first = Fleet::next_window().index();
         let last = first + u64::from(setting.windows);
-        // The size once each window is stored. The first also makes the day's tables.
+        // Record the size after each window is stored. The first window also creates the day's tables.
         let (mut sizes, mut next) = (Vec::new(), first);
         while sizes.last().is_none_or(|(window, _)| *window < last) {
             if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW) {

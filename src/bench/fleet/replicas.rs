@@ -1,6 +1,7 @@
-//! What replicas cost at rest, with many series and with many plans.
+//! Measures the resource usage of replicas when idle, with many series and with many plans.
 //!
-//! Invariant: there are no figures of windows that did not close with all their series, and a plan that was not logged is counted.
+//! Invariant: there are no results for windows that did not close with all of their series, and plans that
+//! were not logged are counted.
 
 use serde::Serialize;
 
@@ -16,21 +17,21 @@ use crate::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
-/// How many series that nobody names are posted for each that a policy does.
+/// The number of unselected series that are posted for each series that a policy selects.
 const UNNAMED_PER_NAMED: usize = 9;
 
-/// What a replica used over whole windows.
+/// A replica's resource usage over a number of whole windows.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Cost {
-    /// How much of one processor it kept busy, in percent: the mean of the replicas.
+    /// The CPU usage in percent of one core, averaged over the replicas.
     pub core_percent: f64,
-    /// The same as time on a processor.
+    /// The CPU time in seconds, averaged over the replicas.
     pub processor_seconds: f64,
-    /// The most memory that any of them had resident since its start, in bytes.
+    /// The highest resident memory of any replica since it started, in bytes.
     pub peak_bytes: u64,
 }
 
-/// What the replicas had used at some time.
+/// The replicas' resource usage at the start of a measurement.
 struct Meter(UnixMillis, Vec<Usage>);
 
 impl Meter {
@@ -52,13 +53,13 @@ impl Meter {
     }
 }
 
-/// How many series are named and how many are posted in all, when each pool has so many queues.
+/// Returns the number of selected series and the total number of posted series, for `queues` queues per pool.
 pub(super) const fn series(pools: usize, queues: usize) -> (usize, usize) {
     let named = pools * queues;
     (named, named + (named * UNNAMED_PER_NAMED).next_multiple_of(POINTS_PER_REQUEST))
 }
 
-/// A fleet in which nothing is to be done. Without queues nothing is posted.
+/// Measures a fleet that needs no plans. If `queues` is 0, no telemetry is posted.
 pub(super) async fn steady(
     setting: &FleetSetting,
     place: (&str, u16),
@@ -69,7 +70,8 @@ pub(super) async fn steady(
     let mut bodies =
         Bodies::many((posted - named) / POINTS_PER_REQUEST).and(backlogs(0..shape.pools, queues, CALM));
     Fleet::measure(setting, place, shape, async |fleet| {
-        // A window is judged during the next one, and the first with series costs more than later ones.
+        // A window is analyzed during the next one, and the first window with series costs more than later
+        // ones.
         let first = Fleet::next_window().index();
         let begin = first + if named == 0 { 1 } else { 2 };
         let end = begin + u64::from(setting.windows);
@@ -93,23 +95,25 @@ pub(super) async fn steady(
     .await
 }
 
-/// What became of the plans of one window. Times run from when its reports were due, which is before it is final.
+/// The results for the plans of one window. Times start when the window's reports were due, which is before
+/// the window is final.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Burst {
-    /// How many targets needed a plan.
+    /// The number of targets that needed a plan.
     pub plans: usize,
-    /// Until the last one had a certificate.
+    /// The time until the last plan had a certificate.
     pub certified_ms: u64,
-    /// Until the last one was logged at the last replica.
+    /// The time until the last plan was logged on every replica.
     pub logged_ms: u64,
-    /// How many were not logged at all replicas.
+    /// The number of plans that were not logged on every replica.
     pub lapsed: usize,
-    /// What a replica used from then on, for a window or until they were logged.
+    /// The resource usage per replica, from when the reports were due, for one window or until the plans were
+    /// logged.
     #[serde(flatten)]
     pub cost: Cost,
 }
 
-/// Gives these pools a high backlog in the next window, and waits for their plans.
+/// Posts a high backlog for these pools in the next window, and waits for their plans.
 pub(super) async fn burst(
     fleet: &mut Fleet,
     pools: impl Iterator<Item = usize> + Clone,

@@ -1,7 +1,8 @@
-//! The decision itself: what an agent does next, given what it holds, what it was shown and what it reads on
-//! its clocks and at its target. The rules are numbered in the module above.
+//! Decides an agent's next step from its state, the documents that it received, its clocks and the target's
+//! observed state. The parent module lists the rules.
 //!
-//! It touches nothing and remembers nothing. Invariant: [`Step::Apply`] comes only after every rule passed.
+//! These functions have no side effects and keep no state. Invariant: [`Step::Apply`] is returned only after
+//! every rule has passed.
 
 use std::fmt;
 
@@ -17,68 +18,70 @@ use quorate_types::{
     CycleNumber, Digest, Envelope, Epoch, HeadNumber, Millis, Shard, TargetId, UnixMillis, from_strict_json,
 };
 
-/// What the agent was told by hand and trusts.
+/// The trusted configuration that an operator gave the agent.
 #[derive(Clone, Debug)]
 pub struct Trust {
-    /// The pinned root, and those that follow it.
+    /// The pinned root and its successors.
     pub roots: Roots,
-    /// The target it is responsible for.
+    /// The target that the agent is responsible for.
     pub target: TargetId,
     /// The shard that the target is in.
     pub shard: Shard,
-    /// How long the head's number may stand still.
+    /// How long the head number may stay unchanged before heads count as stale.
     pub stale_after: Millis,
-    /// How far the wall clock may be from the newest head's time.
+    /// The maximum difference between the wall clock and the newest head's time.
     pub clock_tolerance: Millis,
 }
 
-/// Why a head is not admitted.
+/// The reason why a head is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeadRefusal {
-    /// AGENT-1: it is not certified for this cluster and epoch.
+    /// AGENT-1: the head is not certified for this cluster and epoch.
     #[error("head: {0}")]
     NotCertified(#[from] CertificateError),
-    /// AGENT-10: it is of another epoch than the newest known one. Replicas that are behind or ahead do this, too.
+    /// AGENT-10: the head is not from the newest known epoch. Honest replicas that are behind or ahead also
+    /// cause this.
     #[error("head: it is of epoch {got}, and the newest root that this agent knows is of epoch {newest}")]
     OtherEpoch {
-        /// Its epoch.
+        /// The head's epoch.
         got: Epoch,
-        /// The newest one known.
+        /// The newest epoch for which the agent has a root.
         newest: Epoch,
     },
-    /// AGENT-1: it is for other targets.
+    /// AGENT-1: the head is for a different shard.
     #[error("head: it is of shard {got}, not {expected}")]
     OtherShard {
-        /// The shard in it.
+        /// The head's shard.
         got: Shard,
         /// The agent's shard.
         expected: Shard,
     },
-    /// AGENT-1: it does not name the target, or names it twice.
+    /// AGENT-1: the head does not name the target, or names it more than once.
     #[error("head: it does not name target {0} exactly once")]
     NotNamed(TargetId),
-    /// AGENT-2: a newer one was admitted before. This happens with every replica that lags and is no attack.
+    /// AGENT-2: a newer head was already admitted. Any lagging replica causes this, so it does not indicate
+    /// an attack.
     #[error("head: number {got} is below {newest}, which was admitted before")]
     GoneBack {
-        /// Its number.
+        /// The head's number.
         got: HeadNumber,
-        /// The newest admitted.
+        /// The number of the newest admitted head.
         newest: HeadNumber,
     },
-    /// AGENT-2: it contradicts the newest that was admitted.
+    /// AGENT-2: the head contradicts the newest admitted head.
     #[error("head: two different heads have the number {number}")]
     Equivocation {
-        /// The number of both.
+        /// The number that both heads have.
         number: HeadNumber,
-        /// Both.
+        /// The two contradicting heads.
         proof: Box<Equivocation>,
     },
 }
 
-/// AGENT-1 and AGENT-2 for a head.
+/// Verifies a head and checks it against the newest admitted head (AGENT-1 and AGENT-2).
 ///
 /// # Errors
-/// [`HeadRefusal`] names the rule that it breaks.
+/// Returns a [`HeadRefusal`] for the rule that the head breaks.
 pub fn admit_head(
     trust: &Trust,
     newest: Option<&HeadMark>,
@@ -95,10 +98,10 @@ pub fn admit_head(
     keeps_mark(newest, head)
 }
 
-/// AGENT-1 and AGENT-10 for a head of any shard.
+/// Verifies a head of any shard against the newest root (AGENT-1 and AGENT-10).
 ///
 /// # Errors
-/// [`HeadRefusal::NotCertified`] and [`HeadRefusal::OtherEpoch`].
+/// Returns [`HeadRefusal::NotCertified`] or [`HeadRefusal::OtherEpoch`].
 pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, HeadRefusal> {
     let committee = roots.newest().committee();
     Certified::<Head>::verify(envelope, committee).map_err(|error| {
@@ -107,10 +110,10 @@ pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, He
     })
 }
 
-/// AGENT-2 for a head and the mark of its shard.
+/// Checks a head against the high-water mark of its shard (AGENT-2).
 ///
 /// # Errors
-/// [`HeadRefusal::GoneBack`] and [`HeadRefusal::Equivocation`].
+/// Returns [`HeadRefusal::GoneBack`] or [`HeadRefusal::Equivocation`].
 pub fn keeps_mark(newest: Option<&HeadMark>, head: Certified<Head>) -> Result<Certified<Head>, HeadRefusal> {
     let Some(newest) = newest else { return Ok(head) };
     let document = head.document();
@@ -125,23 +128,23 @@ pub fn keeps_mark(newest: Option<&HeadMark>, head: Certified<Head>) -> Result<Ce
     Ok(head)
 }
 
-/// The epoch of a head that may be right in another one than the newest.
+/// Returns the head's epoch if the head may be valid in an epoch other than the newest.
 fn epoch_of_other(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     let envelope = Envelope::from_json(envelope).ok()?;
     let Head { cluster, epoch, .. } = from_strict_json(envelope.unverified_body()).ok()?;
     let newest = roots.newest().committee();
     let is_right = match roots.of(epoch) {
         Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee()).is_ok(),
-        // Who signs in it is not known yet.
+        // The agent has no root for that epoch yet, so it cannot check the signatures.
         None => cluster == newest.cluster() && epoch > newest.epoch(),
     };
     is_right.then_some(epoch)
 }
 
-/// The head with the highest (epoch, number) among admitted ones of different replicas.
+/// Returns the head with the highest (epoch, number) among the admitted heads from different replicas.
 ///
 /// # Errors
-/// [`Equivocation`] when two with the same number differ.
+/// Returns [`Equivocation`] if two different heads have the same number.
 pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>>, Box<Equivocation>> {
     let rank = |head: &Certified<Head>| (head.document().epoch, head.document().number);
     let mut newest: Option<Certified<Head>> = None;
@@ -158,29 +161,30 @@ pub fn newest_head(heads: Vec<Certified<Head>>) -> Result<Option<Certified<Head>
     Ok(newest)
 }
 
-/// The target's line in a head that names it exactly once.
+/// Returns the target's entry in a head, if the head names the target exactly once.
 pub fn entry_of<'a>(head: &'a Head, target: &TargetId) -> Option<&'a HeadEntry> {
     let mut named = head.targets.iter().filter(|entry| entry.target == *target);
     named.next().filter(|_| named.next().is_none())
 }
 
-/// When the head's number last rose, on the monotonic clock (AGENT-3).
+/// Tracks when the head number last increased, on the monotonic clock (AGENT-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     newest: Option<(Epoch, HeadNumber)>,
     risen_at: Millis,
-    /// How often it has, in this run. The first head may have waited for the agent; the next ones come as they are signed.
+    /// How often the number has increased in this run. The first head may be old when it arrives, but later
+    /// heads arrive as soon as they are signed.
     rises: u32,
 }
 
 impl Freshness {
-    /// Starts with the newest head known from before, which must rise within the time from now.
+    /// Starts tracking from the newest head of an earlier run. The staleness timer starts at `monotonic`.
     #[must_use]
     pub fn start(newest: Option<&HeadMark>, monotonic: Millis) -> Self {
         Self { newest: newest.map(|mark| (mark.epoch, mark.number)), risen_at: monotonic, rises: 0 }
     }
 
-    /// Takes notice of an admitted head.
+    /// Records an admitted head.
     pub fn notice(&mut self, head: &Certified<Head>, monotonic: Millis) {
         let rank = Some((head.document().epoch, head.document().number));
         if rank > self.newest {
@@ -188,23 +192,23 @@ impl Freshness {
         }
     }
 
-    /// Whether the number has stood still for longer than it may.
+    /// Returns whether the head number has not increased for longer than `stale_after`.
     #[must_use]
     pub fn is_stale(&self, stale_after: Millis, monotonic: Millis) -> bool {
         monotonic.as_millis() > self.risen_at.plus(stale_after).as_millis()
     }
 }
 
-/// What the agent sees at one moment.
+/// The inputs to one decision of the agent.
 #[derive(Clone, Debug)]
 pub struct Situation<'a> {
-    /// The newest admitted head of this run; none before the first.
+    /// The newest head admitted in this run, or `None` before the first.
     pub head: Option<&'a Certified<Head>>,
-    /// The envelope that a replica sent for the head's plan, when it was asked for.
+    /// The envelope that a replica returned for the head's plan, if it has been fetched.
     pub plan: Option<&'a [u8]>,
-    /// What was read from the target, when it was asked for.
+    /// The target's state, if it has been read.
     pub observed: Option<DesiredState>,
-    /// When the head's number last rose.
+    /// When the head number last increased.
     pub freshness: Freshness,
     /// The monotonic clock.
     pub monotonic: Millis,
@@ -212,106 +216,109 @@ pub struct Situation<'a> {
     pub wall: UnixMillis,
 }
 
-/// What to do next.
+/// The agent's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing, until something changes.
+    /// Do nothing until an input changes.
     Wait(Idle),
-    /// Ask the replicas for the plan with this sequence number and judge again.
+    /// Fetch the plan with this sequence number from the replicas, then decide again.
     Fetch {
         /// The plan's sequence number.
         seq: CycleNumber,
-        /// Its digest.
+        /// The plan's digest.
         digest: Digest,
     },
-    /// Read the target and judge again.
+    /// Read the target, then decide again.
     Read(Box<Certified<Plan>>),
-    /// What was fetched is not the head's plan: nothing is done with it.
+    /// Discard the fetched document, because it is not the plan that the head names.
     Discard(DocumentRefusal),
-    /// Two certified documents contradict each other: keep both and stop.
+    /// Store both documents and stop, because two certified documents contradict each other.
     Stop(Box<Equivocation>),
-    /// Make the intention durable, set the target, read it back.
+    /// Persist the intent, set the target and read it back.
     Apply {
-        /// The plan.
+        /// The plan to apply.
         plan: Box<Certified<Plan>>,
-        /// The target's state before.
+        /// The target's state before the change.
         before: DesiredState,
-        /// Which of the plan's states.
+        /// Whether to set the plan's desired state or its rollback state.
         aim: Aim,
     },
-    /// The target is as the plan wants it: only the receipt is due.
+    /// The target is already in the plan's desired state, so only a receipt is needed.
     AlreadyThere {
-        /// The plan.
+        /// The plan that needs a receipt.
         plan: Box<Certified<Plan>>,
         /// The target's state.
         state: DesiredState,
     },
-    /// The plan is to be taken back and the target is there already: only the receipt is due.
+    /// The plan must be rolled back, but the target is already in the rollback state, so only a receipt is
+    /// needed.
     AlreadyBack {
-        /// The plan.
+        /// The plan that needs a receipt.
         plan: Box<Certified<Plan>>,
         /// The target's state.
         state: DesiredState,
     },
-    /// The plan is certified and may still not be carried out: the receipt says why.
+    /// The plan is certified but must not be applied. The receipt states the reason.
     Refuse {
-        /// The plan.
+        /// The refused plan.
         plan: Box<Certified<Plan>>,
-        /// Why.
+        /// The reason for the refusal.
         why: Refusal,
     },
 }
 
-/// Why there is nothing to do.
+/// The reason why the agent has nothing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Idle {
-    /// The agent has stopped for good.
+    /// The agent has stopped because of an equivocation.
     Stopped,
-    /// A change of the target is not settled: it must be read first.
+    /// The result of the last change is unknown, so the target must be read first.
     Unsettled,
-    /// No head was admitted yet.
+    /// No head has been admitted yet.
     NoHead,
-    /// Heads are stale; what is applied stays.
+    /// Heads are stale. The applied state is kept.
     Stale,
-    /// Heads are stale, and the newest one does not let anything be taken back; what is applied stays.
+    /// Heads are stale, and the newest head does not allow a rollback. The applied state is kept.
     StaleOnHold,
-    /// The wall clock is too far from the head's time, because that was signed so long ago, as after an outage. Or the clock is
-    /// ahead: the next head tells.
+    /// The head's time is too far behind the wall clock. Either the head was signed long ago, as after an
+    /// outage, or the clock is ahead. The next head shows which.
     HeadOld {
-        /// How old it is by this clock.
+        /// The head's age by the agent's wall clock.
         age: Millis,
     },
-    /// The wall clock is too far from the quorum's.
+    /// The wall clock differs too much from the quorum's time.
     ClockOff {
-        /// How far.
+        /// The size of the difference.
         by: Millis,
-        /// Whether it is ahead.
+        /// Whether the agent's clock is ahead.
         ahead: bool,
     },
-    /// The root is not to be trusted any longer.
+    /// The root has expired.
     RootExpired,
     /// The target has no plan.
     NoPlan,
     /// The target was removed from the cluster.
     Removed,
-    /// The head's plan was dealt with.
+    /// The head's plan has already been handled.
     UpToDate,
-    /// The plan waits for operators' approvals, or did not get them.
+    /// The plan is waiting for operator approvals, or did not get them.
     Unapproved,
-    /// The quorum holds the target.
+    /// The quorum has put the target on hold.
     Hold,
-    /// The plan is withdrawn.
+    /// The plan has been revoked.
     Revoked,
-    /// The plan in force was lost with most of the replicas: it stays until a newer one comes.
+    /// The cluster lost the plan in force when it lost most of its replicas. That plan stays applied until a
+    /// newer one arrives.
     PlanLost,
-    /// The plan's time has not come.
+    /// The plan's `not_before` time has not been reached.
     TooEarly,
-    /// The plan was taken back while heads were stale and has expired since.
+    /// The plan was rolled back while heads were stale, and has since expired.
     ExpiredSince,
 }
 
 impl Idle {
-    /// AGENT-9: returns whether the agent could apply a plan and has none to apply, so that it observes the target.
+    /// AGENT-9: returns whether the agent is able to apply a plan but has none to apply. It then observes the
+    /// target.
     #[must_use]
     pub const fn is_at_rest(self) -> bool {
         match self {
@@ -372,34 +379,34 @@ impl fmt::Display for Idle {
     }
 }
 
-/// Why a plan's envelope is not what the head names.
+/// The reason why a plan, or a head's entry for it, is discarded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DocumentRefusal {
-    /// AGENT-5: the head names an older plan than the one taken up.
+    /// AGENT-5: the head names a plan that is older than the newest accepted plan.
     #[error("head: it names plan {got} after plan {newest} was taken up")]
     SequenceGoneBack {
-        /// The head's.
+        /// The sequence number in the head.
         got: CycleNumber,
-        /// The newest taken up.
+        /// The sequence number of the newest accepted plan.
         newest: CycleNumber,
     },
-    /// AGENT-1: it is not certified for this cluster and epoch.
+    /// AGENT-1: the plan is not certified for this cluster and epoch.
     #[error("plan: {0}")]
     NotCertified(#[from] CertificateError),
-    /// AGENT-7: it is another plan than the head's.
+    /// AGENT-7: the plan is not the one that the head names.
     #[error("plan: its digest is {got}, the head names {expected}")]
     OtherPlan {
-        /// Its digest.
+        /// The plan's digest.
         got: Digest,
-        /// The head's.
+        /// The digest in the head.
         expected: Digest,
     },
-    /// AGENT-7: its own fields contradict the head or each other.
+    /// AGENT-7: the plan's fields contradict the head or each other.
     #[error("plan: {0}")]
     Fields(&'static str),
 }
 
-/// AGENT-3 to AGENT-8, and what follows from them.
+/// Checks AGENT-3 to AGENT-8, and returns the agent's next step.
 #[must_use]
 pub fn judge(trust: &Trust, state: &AgentState, now: &Situation<'_>) -> Step {
     if state.equivocation().is_some() {
@@ -414,7 +421,8 @@ pub fn judge(trust: &Trust, state: &AgentState, now: &Situation<'_>) -> Step {
     }
     let Some(head) = now.head else { return Step::Wait(Idle::NoHead) };
     match (clock_fault(trust, head.document(), now), sequence(trust, state, head)) {
-        // Heads can be further apart than the tolerance. Observing continues, and a new plan comes with a new head.
+        // The interval between heads can exceed the clock tolerance. Keep observing the target, since a new
+        // plan always comes with a new head.
         (Some(Idle::HeadOld { .. }), Err(Step::Wait(idle)))
             if idle.is_at_rest() && now.freshness.rises > 1 =>
         {
@@ -426,7 +434,7 @@ pub fn judge(trust: &Trust, state: &AgentState, now: &Situation<'_>) -> Step {
     }
 }
 
-/// AGENT-3: the applied plan's `on_stale` mode.
+/// Returns the step that the applied plan's `on_stale` mode requires (AGENT-3).
 fn when_stale(trust: &Trust, state: &AgentState, observed: Option<DesiredState>) -> Step {
     let Some(mark) = state.plan() else { return Step::Wait(Idle::Stale) };
     let document = mark.plan.document();
@@ -434,11 +442,12 @@ fn when_stale(trust: &Trust, state: &AgentState, observed: Option<DesiredState>)
         (OnStale::Hold, _) | (OnStale::Rollback, false) => return Step::Wait(Idle::Stale),
         (OnStale::Rollback, true) => {}
     }
-    // It was verified when it was admitted, and outlasts a restart.
+    // The stored head was verified when it was admitted, and it survives a restart.
     let head = state.head().and_then(HeadMark::head);
-    // AGENT-12: a target that has returned without a plan has none to roll back.
+    // AGENT-12: a target that was added again without a plan has nothing to roll back.
     let entry = head.as_ref().and_then(|head| entry_of(head, &trust.target));
-    // A stop outlasts the silence after it: who stopped the target wants nobody to change it.
+    // A stop stays in force while heads are stale, because the operator who stopped the target wants no
+    // changes to it.
     match entry.filter(|entry| entry.seq > CycleNumber::ZERO).map(|entry| entry.mode) {
         Some(Mode::Act | Mode::Waiting) => {}
         Some(Mode::Hold | Mode::Revoked) | None => return Step::Wait(Idle::StaleOnHold),
@@ -454,12 +463,12 @@ fn when_stale(trust: &Trust, state: &AgentState, observed: Option<DesiredState>)
         None => Step::Read(plan),
         Some(state) if state == document.rollback && !respects_people => Step::AlreadyBack { plan, state },
         Some(before) if before == document.desired => Step::Apply { plan, before, aim: Aim::Rollback },
-        // Somebody who is not cut off has moved the target on since: another agent by a newer plan, or a person.
+        // The target was changed in the meantime, by a person or by a connected agent that has a newer plan.
         Some(_) => Step::Refuse { plan, why: Refusal::Precondition },
     }
 }
 
-/// AGENT-4, and the root's own end.
+/// Checks the wall clock (AGENT-4) and the root's expiry.
 fn clock_fault(trust: &Trust, head: &Head, now: &Situation<'_>) -> Option<Idle> {
     let wall = now.wall;
     let (ahead, behind) = (wall.since(head.time), head.time.since(wall));
@@ -480,7 +489,8 @@ fn clock_fault(trust: &Trust, head: &Head, now: &Situation<'_>) -> Option<Idle> 
     }
 }
 
-/// AGENT-5 and AGENT-6: the entry, when its plan is to be looked at.
+/// Checks AGENT-5 and AGENT-6. Returns the target's entry if its plan must be evaluated, and otherwise the
+/// next step.
 fn sequence<'a>(trust: &Trust, state: &AgentState, head: &'a Certified<Head>) -> Result<&'a HeadEntry, Step> {
     let wait = |idle| Err(Step::Wait(idle));
     let Some(entry) = entry_of(head.document(), &trust.target) else { return wait(Idle::Removed) };
@@ -514,13 +524,14 @@ fn sequence<'a>(trust: &Trust, state: &AgentState, head: &'a Certified<Head>) ->
     }
 }
 
-/// AGENT-10: whether plans of this epoch may have been lost, because one since then lost its quorum.
+/// AGENT-10: returns whether plans of this epoch may have been lost, because the cluster has since recovered
+/// from a lost quorum.
 fn is_lost(roots: &Roots, epoch: Epoch) -> bool {
     let mut later = roots.iter().take_while(|root| root.committee().epoch() > epoch);
     later.any(|root| root.root().recovery.is_some())
 }
 
-/// AGENT-7 and AGENT-8.
+/// Checks the head's plan against AGENT-7 and AGENT-8, and returns the next step.
 fn judge_plan(
     trust: &Trust,
     state: &AgentState,
@@ -556,7 +567,7 @@ fn judge_plan(
         return Step::Wait(Idle::TooEarly);
     }
     if now.wall.max(head.document().time) > document.expires_at {
-        // A plan that was in force already has had its receipt.
+        // A plan that was applied and then rolled back already has a receipt.
         return if taken_back { Step::Wait(Idle::ExpiredSince) } else { refuse(Refusal::Expired) };
     }
     let expected = if taken_back { document.rollback } else { document.preconditions.state };
@@ -578,7 +589,7 @@ fn own_fields(plan: &Plan, entry: &HeadEntry) -> Result<(), &'static str> {
     }
 }
 
-/// Whether the plan's times follow each other; the error says which do not.
+/// Checks that the plan's times are in order. The error names the pair that is not.
 pub(crate) fn times_in_order(plan: &Plan) -> Result<(), &'static str> {
     if plan.not_before < plan.issued_at {
         Err("it may be applied before it was issued")
@@ -589,8 +600,8 @@ pub(crate) fn times_in_order(plan: &Plan) -> Result<(), &'static str> {
     }
 }
 
-/// Whether the plan's states are of one kind, and within the bounds it carries. Its rollback may also be the
-/// very state it was decided on, wherever that lay.
+/// Returns whether the plan's states are all of one kind and within the plan's limits. The rollback state may
+/// also equal the precondition state, even if that is outside the limits.
 pub(crate) fn keeps_limits(plan: &Plan) -> bool {
     let (from, to, back) = (plan.preconditions.state, plan.desired, plan.rollback);
     match &plan.limits {

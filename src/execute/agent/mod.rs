@@ -1,39 +1,50 @@
-//! The agent's decisions, without the world: what it remembers and what it does next.
+//! The agent's decision logic, without I/O: its persistent state and its next step.
 //!
-//! The rules, in the order in which they are checked. What fails an earlier one never reaches a later one.
+//! The rules are checked in this order. Input that fails one rule never reaches a later one.
 //!
-//! - **AGENT-1** *Documents.* Size, envelope, type, a quorum of distinct keys of the pinned root, then the body. A head
-//!   is for this cluster, epoch and shard, and names the target.
-//! - **AGENT-2** *High water.* A head's (epoch, number) never falls below the newest that was admitted; the same number
-//!   with other bytes is equivocation: both are kept and the agent stops for good.
-//! - **AGENT-3** *Staleness.* When the number has not risen for `stale_after` on the monotonic clock, nothing new is
-//!   applied and the applied plan's `on_stale` mode holds: `hold` keeps what is applied; `rollback` gives the
-//!   target the certified rollback, but only while the newest admitted head says `act`, because a stopped target
-//!   is changed by nobody, and only out of the plan's desired state (compare-and-set), so that an agent that is
-//!   cut off never undoes what came later. Fresh heads put a rolled-back plan in force again. Under rules 3 that
-//!   is only a plan that this agent rolled back itself, and a pause that it found in place is never rolled back, because a person
-//!   may have made either change. `stale_after` is the cluster's, or the agent's own if that is longer.
-//! - **AGENT-4** *Clock.* A wall clock further than the tolerance from the head's time is a fault: nothing new.
-//! - **AGENT-5** *Sequence.* The head's entry against the newest plan that was taken up: lower is refused, equal with
-//!   another digest is equivocation, equal and settled needs nothing.
-//! - **AGENT-6** *Mode.* Hold and revoked apply nothing new.
-//! - **AGENT-7** *Plan.* Its digest is the head's; its own fields agree with the head and with each other; its states
-//!   keep its limits; the head's time has reached `not_before`, and neither clock has passed `expires_at`.
-//! - **AGENT-8** *Preconditions.* The target is in the state that the plan was decided on.
-//! - **AGENT-9** *Rest.* While there is nothing to do, the target is read regularly, and the result goes into a state report. If it has left the state of the
-//!   plan in force, somebody else has moved it: that is not undone, but a receipt says so, because the next plan must
-//!   be decided on what is.
-//! - **AGENT-10** *Epochs.* The root of the next epoch is followed when it follows the newest one that is known, and f + 1 replicas serve it:
-//!   an honest one serves only what took effect. A head counts by the newest root alone, a plan by that of its own epoch. After an epoch
-//!   that lost its quorum, a head may name an older plan than the newest that was taken up: that one stays as it is.
-//! - **AGENT-11** *Entitlement.* A target that a pattern covers is served only if the roster shows that the agent's key is bound to it and
-//!   that it belongs to the agent's owner. Anyone can bind a public key, so the key alone proves nothing. A roster counts if the head
-//!   has its digest, or before rules 3 if f + 1 replicas serve it.
-//! - **AGENT-12** *Removal.* A target that its shard's head no longer names is left as it is. If it returns without a plan, the plan that
-//!   was taken up before is no longer in force.
+//! - **AGENT-1** *Documents.* The agent checks the size, the envelope, the type, the signatures of a quorum
+//!   of distinct keys from the pinned root, and then the body. A head must be for this cluster, epoch and
+//!   shard, and must name the target.
+//! - **AGENT-2** *High-water mark.* A head's (epoch, number) must not be lower than that of the newest
+//!   admitted head. The same number with different bytes is equivocation: the agent stores both heads and
+//!   stops until the stop is cleared by hand.
+//! - **AGENT-3** *Staleness.* If the head number has not increased for `stale_after` on the monotonic clock,
+//!   the agent applies nothing new and follows the applied plan's `on_stale` mode. `hold` keeps the applied
+//!   state. `rollback` sets the target to the certified rollback state, under two conditions. The newest
+//!   admitted head must have the mode `act`, because a stopped target must not be changed. The target must
+//!   still be in the plan's desired state (compare-and-set), so that a partitioned agent never undoes a later
+//!   change. When heads are fresh again, a rolled-back plan is reapplied. Under rules 3, the agent reapplies
+//!   only a plan that it rolled back itself, and never rolls back a pause that was already in place, because
+//!   a person may have made either change. `stale_after` is the cluster's value, or the agent's own if that
+//!   is longer.
+//! - **AGENT-4** *Clock.* If the wall clock differs from the head's time by more than the tolerance, the
+//!   agent applies nothing new.
+//! - **AGENT-5** *Sequence.* The head's entry is compared with the newest plan that the agent has accepted. A
+//!   lower sequence number is rejected. An equal number with a different digest is equivocation. An equal
+//!   number needs no action if that plan is finished.
+//! - **AGENT-6** *Mode.* In the modes hold and revoked, the agent applies nothing new.
+//! - **AGENT-7** *Plan.* The plan's digest must match the head. Its fields must be consistent with the head
+//!   and with each other, and its states must be within its limits. The head's time must have reached
+//!   `not_before`, and neither that time nor the wall clock may have passed `expires_at`.
+//! - **AGENT-8** *Preconditions.* The target must be in the state on which the plan was based.
+//! - **AGENT-9** *Idle.* While there is nothing to do, the agent reads the target regularly and sends the
+//!   result in a state report. If the target has left the state of the plan in force, something else has
+//!   changed it. The agent does not undo that change but reports it in a receipt, because the next plan must
+//!   be based on the actual state.
+//! - **AGENT-10** *Epochs.* The agent adopts the root of the next epoch if it is a valid successor of the
+//!   newest known root and f + 1 replicas serve it, because an honest replica serves only roots that took
+//!   effect. A head is verified only against the newest root, and a plan against the root of its own epoch.
+//!   After an epoch that lost its quorum, a head may name a plan that is older than the newest accepted plan.
+//!   The accepted plan then stays in place.
+//! - **AGENT-11** *Entitlement.* The agent serves a target that matches a pattern only if the roster shows
+//!   that the agent's key is bound to the target and that the target belongs to the agent's owner. Anyone can
+//!   bind a public key, so the key alone proves nothing. A roster is valid if the head contains its digest
+//!   or, before rules 3, if f + 1 replicas serve it.
+//! - **AGENT-12** *Removal.* A target that its shard's head no longer names is left unchanged. If it is added
+//!   again without a plan, the previously accepted plan is no longer in force.
 //!
-//! Then, in this order: the intention is made durable, the target is set, read back, and the receipt is made
-//! durable before it is sent.
+//! If all rules pass, the agent persists its intent, sets the target, reads it back, persists the receipt and
+//! sends the receipt, in that order.
 
 mod decide;
 mod entitlement;

@@ -1,7 +1,8 @@
-//! What an agent remembers: its high-water marks, the plan it took up and how far that is, and the receipts
-//! that no replica has accepted yet. Where it is kept is not decided here.
+//! An agent's persistent state: its high-water marks, the accepted plan and its progress, and the receipts
+//! that no replica has accepted yet. The caller decides where the state is stored.
 //!
-//! Invariant: marks only rise, and the plan in the state has been verified, also after it was read back.
+//! Invariant: high-water marks never decrease, and the plan in the state is always verified, including after
+//! the state is read back.
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, sync::Arc};
@@ -18,28 +19,29 @@ use quorate_types::{
     from_strict_json, pae,
 };
 
-/// How many receipts wait for replicas at most. A plan comes at most every few seconds, so this is minutes
-/// without any replica; then the oldest is given up, because the newest tells the target's state.
+/// The maximum number of receipts in the outbox. Plans arrive at most every few seconds, so this covers
+/// minutes without any reachable replica. Beyond that the oldest receipt is dropped, because the newest one
+/// has the target's current state.
 pub(super) const RECEIPTS_KEPT: usize = 64;
 
-/// The newest head that was admitted.
+/// The high-water mark of heads, which is the newest head that the agent has admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HeadMark {
-    /// Its epoch.
+    /// The head's epoch.
     pub epoch: Epoch,
-    /// Its shard.
+    /// The head's shard.
     pub shard: Shard,
-    /// Its number.
+    /// The head's number.
     pub number: HeadNumber,
-    /// SHA-256 of its body.
+    /// SHA-256 of the head's body.
     pub digest: Digest,
-    /// Itself, as evidence should another with its number appear.
+    /// The signed head, kept as evidence in case a different head with the same number appears.
     pub envelope: Envelope,
 }
 
 impl HeadMark {
-    /// The mark that a head sets.
+    /// Creates the high-water mark for a head.
     #[must_use]
     pub fn of(head: &Certified<Head>) -> Self {
         let document = head.document();
@@ -52,27 +54,27 @@ impl HeadMark {
         }
     }
 
-    /// What the head says. It was verified when it was admitted.
+    /// Parses the stored head, which was verified when it was admitted.
     #[must_use]
     pub fn head(&self) -> Option<Head> {
         from_strict_json(self.envelope.unverified_body()).ok()
     }
 }
 
-/// Which of a plan's two states the target is given.
+/// Which of a plan's two states the agent sets the target to, and why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Aim {
-    /// What the plan wants.
+    /// The plan's desired state.
     Desired,
-    /// What takes it back, while heads are stale.
+    /// The rollback state, because heads are stale.
     Rollback,
-    /// What takes it back, because the target landed elsewhere.
+    /// The rollback state, because the target ended up in an unexpected state.
     Revert,
 }
 
 impl Aim {
-    /// The state in the plan.
+    /// Returns the corresponding state of `plan`.
     #[must_use]
     pub const fn of(self, plan: &Plan) -> DesiredState {
         match self {
@@ -82,44 +84,44 @@ impl Aim {
     }
 }
 
-/// How far the plan is that was taken up.
+/// The agent's progress with the accepted plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Progress {
-    /// The target is being set; whether it was must be read from it.
+    /// The target is being changed. Only reading the target shows whether the change took effect.
     Applying {
-        /// The target's state before.
+        /// The target's state before the change.
         before: DesiredState,
-        /// Where it is going.
+        /// The state that is being set.
         aim: Aim,
     },
-    /// The target was not changed, and the plan is to be judged anew.
+    /// The target was not changed, and the plan must be evaluated again.
     Interrupted {},
-    /// There is nothing left to do.
+    /// The plan is finished.
     Done {
-        /// What became of it.
+        /// The plan's outcome.
         outcome: Outcome,
     },
-    /// It was applied and, while heads were stale, taken back.
+    /// The plan was applied, and then rolled back while heads were stale.
     RolledBack {},
 }
 
-/// How often a plan was put in force: once, and once more each time that fresh heads put it in force again after
-/// it had been taken back. What repeats one change has the same number as the change.
+/// The number of times that a plan has been put in force. It starts at 1, and increases each time that fresh
+/// heads reapply the plan after a rollback. A retry of the same change keeps the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Attempt(u32);
 
 impl Attempt {
-    /// The first one.
+    /// The first attempt.
     pub const FIRST: Self = Self(1);
 
-    /// A file without a number is of the first one.
+    /// Returns whether this is the first attempt, for which the state file omits the number.
     const fn is_first(&self) -> bool {
         self.0 == Self::FIRST.0
     }
 
-    /// The one after it; it saturates.
+    /// Returns the next attempt. The number saturates.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -138,19 +140,20 @@ impl fmt::Display for Attempt {
     }
 }
 
-/// The plan with the highest sequence number that was taken up.
+/// The accepted plan with the highest sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlanMark {
-    /// The plan.
+    /// The certified plan.
     pub plan: Certified<Plan>,
-    /// How far it is.
+    /// The agent's progress with the plan.
     pub progress: Progress,
-    /// How often it was put in force.
+    /// The number of times that the plan has been put in force.
     pub attempt: Attempt,
 }
 
 impl PlanMark {
-    /// Whether the target was given the plan's state, or had it, and it was not taken back since.
+    /// Returns whether the target was set to the plan's desired state, or was already in it, and has not been
+    /// rolled back since.
     #[must_use]
     pub const fn is_in_force(&self) -> bool {
         match &self.progress {
@@ -164,27 +167,27 @@ impl PlanMark {
         }
     }
 
-    /// AGENT-9: the state in which the target should be found while there is nothing to do. What was told to run again has
-    /// run, and people know what they were told: neither tells anything any more.
+    /// AGENT-9: returns the state in which the target should be while the agent is idle. One-time actions,
+    /// such as a task retry or a notification, leave no lasting state and return `None`.
     #[must_use]
     pub fn resting_state(&self) -> Option<DesiredState> {
         Some(self.plan.document().desired).filter(|desired| desired.is_lasting() && self.is_in_force())
     }
 }
 
-/// Two certified documents that contradict each other: proof that more replicas than the committee bears
-/// have signed falsely.
+/// Two certified documents that contradict each other. They prove that more replicas have signed falsely than
+/// the committee can tolerate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Equivocation {
-    /// The document that came first.
+    /// The document that the agent received first.
     pub kept: Envelope,
-    /// The one that contradicts it.
+    /// The document that contradicts the first.
     pub other: Envelope,
 }
 
 impl Equivocation {
-    /// Names the pair: SHA-256 of the two bodies' digests.
+    /// Returns an identifier for the pair: the SHA-256 of the digests of the two bodies.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let parts = [&self.kept, &self.other].map(|envelope| Digest::of(envelope.unverified_body()));
@@ -192,19 +195,19 @@ impl Equivocation {
     }
 }
 
-/// What the target turned out to be in after it was set.
+/// The result of reading a target back after setting it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settlement {
-    /// It is where it was to go.
+    /// The target is in the requested state.
     Reached,
-    /// It is where it was before.
+    /// The target is still in its previous state.
     Unchanged,
-    /// It is somewhere else.
+    /// The target is in some other state.
     Elsewhere,
 }
 
 impl Settlement {
-    /// Compares what is read from the target with where it came from and where it was to go.
+    /// Compares the observed state with the previous state and the requested state.
     #[must_use]
     pub fn of(before: DesiredState, wanted: DesiredState, observed: DesiredState) -> Self {
         if observed == wanted {
@@ -217,12 +220,12 @@ impl Settlement {
     }
 }
 
-/// Everything an agent remembers.
+/// An agent's persistent state for one target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentState {
     cluster: Digest,
     target: TargetId,
-    /// The targets of one shard share it.
+    /// The head high-water mark, which all targets of a shard share.
     head: Option<Arc<HeadMark>>,
     plan: Option<PlanMark>,
     receipts: u64,
@@ -232,21 +235,21 @@ pub struct AgentState {
     equivocation: Option<Equivocation>,
 }
 
-/// Why bytes are not this agent's state.
+/// The reason why stored bytes cannot be loaded as this agent's state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// They are not a state at all.
+    /// The bytes cannot be parsed.
     #[error("the state is malformed: {0}")]
     Malformed(#[from] StrictJsonError),
-    /// It is the state of another agent.
+    /// The state belongs to a different target or cluster.
     #[error("the state belongs to target {target:?} of cluster {cluster}")]
     Foreign {
-        /// Whose it is.
+        /// The target that the state belongs to.
         target: String,
-        /// Of which cluster.
+        /// The cluster that the state belongs to.
         cluster: Digest,
     },
-    /// The plan in it does not verify.
+    /// The plan in the state fails verification.
     #[error("the plan in the state does not verify: {0}")]
     Plan(#[from] CertificateError),
 }
@@ -262,7 +265,7 @@ struct StateRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     plan: Option<PlanRecord>,
     receipts: u64,
-    /// Files of earlier versions have none.
+    /// Absent in files written by earlier versions.
     #[serde(default)]
     lost_receipts: u64,
     refused_documents: u64,
@@ -281,7 +284,7 @@ struct PlanRecord {
 }
 
 impl AgentState {
-    /// The memory of an agent that has done nothing yet.
+    /// Creates the state of an agent that has done nothing yet.
     #[must_use]
     pub const fn new(cluster: Digest, target: TargetId) -> Self {
         Self {
@@ -297,10 +300,11 @@ impl AgentState {
         }
     }
 
-    /// Reads what [`Self::to_bytes`] wrote for this target, and verifies the plan in it again.
+    /// Reads what [`Self::to_bytes`] wrote for this target, and verifies the stored plan again.
     ///
     /// # Errors
-    /// [`StateError`] when the bytes are malformed, another agent's, or hold a plan that does not verify.
+    /// Returns [`StateError`] if the bytes are malformed, belong to a different target or cluster, or contain
+    /// a plan that fails verification.
     pub fn from_bytes(bytes: &[u8], roots: &Roots, target: &TargetId) -> Result<Self, StateError> {
         let record: StateRecord = from_strict_json(bytes)?;
         if record.cluster != roots.newest().committee().cluster() || record.target != *target {
@@ -323,13 +327,13 @@ impl AgentState {
         })
     }
 
-    /// The bytes to keep.
+    /// Serializes the state for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.encode(self.head().cloned())
     }
 
-    /// The bytes to keep where the head's mark is kept once for all targets of its shard.
+    /// Serializes the state without the head high-water mark, for callers that store the mark once per shard.
     #[must_use]
     pub fn to_bytes_without_head(&self) -> Vec<u8> {
         self.encode(None)
@@ -355,44 +359,44 @@ impl AgentState {
         serde_json::to_vec(&record).expect("integers and strings are valid JSON")
     }
 
-    /// The newest head that was admitted.
+    /// Returns the newest admitted head.
     #[must_use]
     pub fn head(&self) -> Option<&HeadMark> {
         self.head.as_deref()
     }
 
-    /// The newest plan that was taken up.
+    /// Returns the newest accepted plan.
     #[must_use]
     pub const fn plan(&self) -> Option<&PlanMark> {
         self.plan.as_ref()
     }
 
-    /// Why the agent has stopped for good, when it has.
+    /// Returns the equivocation that stopped the agent, if there is one.
     #[must_use]
     pub const fn equivocation(&self) -> Option<&Equivocation> {
         self.equivocation.as_ref()
     }
 
-    /// Receipts that are to be sent, oldest first.
+    /// Returns the receipts that are waiting to be sent, oldest first.
     #[must_use]
     pub fn outbox(&self) -> &[Envelope] {
         &self.outbox
     }
 
-    /// How many receipts were ever given up because too many waited.
+    /// Returns the total number of receipts that were dropped because the outbox was full.
     #[must_use]
     pub const fn lost_receipts(&self) -> u64 {
         self.lost_receipts
     }
 
-    /// Raises the high-water mark of heads. Returns whether it rose.
+    /// Raises the head high-water mark. Returns whether the mark changed.
     pub fn raise_head(&mut self, head: &Certified<Head>) -> bool {
         self.raise_mark(&Arc::new(HeadMark::of(head)))
     }
 
-    /// As [`Self::raise_head`], with a mark that other targets share.
+    /// Works like [`Self::raise_head`], with a mark that is shared with other targets.
     pub fn raise_mark(&mut self, mark: &Arc<HeadMark>) -> bool {
-        // AGENT-12: a target can return in another shard, whose heads have their own numbers.
+        // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
         if self.head().is_some_and(|own| {
             own.shard == mark.shard && (own.epoch, own.number) >= (mark.epoch, mark.number)
         }) {
@@ -402,24 +406,27 @@ impl AgentState {
         true
     }
 
-    /// Counts documents that failed verification, for the next receipt.
+    /// Adds to the count of documents that failed verification, which the next receipt reports.
     pub const fn count_refused_documents(&mut self, count: u64) {
         self.refused_documents = self.refused_documents.saturating_add(count);
     }
 
-    /// Stops, until [`Self::clear`].
+    /// Stops the agent until [`Self::clear`] is called.
     pub fn stop(&mut self, equivocation: Equivocation) {
         self.equivocation = Some(equivocation);
     }
 
-    /// Takes back a stop, because a person has looked into the contradiction with this digest. All marks stay,
-    /// so the agent goes on only once the quorum has gone past the number that it contradicted itself under.
-    /// Returns whether that was the contradiction.
+    /// Lifts the stop after an operator has investigated the equivocation with this digest. Returns whether
+    /// the digest matched.
+    ///
+    /// All high-water marks are kept, so the agent resumes only once the quorum has moved past the number at
+    /// which it equivocated.
     pub fn clear(&mut self, contradiction: Digest) -> bool {
         self.equivocation.take_if(|kept| kept.digest() == contradiction).is_some()
     }
 
-    /// Takes a plan up: the target is about to be set. To be durable before it is.
+    /// Accepts a plan and records that the target is about to be set. The caller must persist the state
+    /// before it sets the target.
     pub fn begin(&mut self, plan: Certified<Plan>, before: DesiredState, aim: Aim) {
         self.mark_plan(plan, Progress::Applying { before, aim });
     }
@@ -434,8 +441,8 @@ impl AgentState {
         self.plan = Some(PlanMark { plan, progress, attempt });
     }
 
-    /// Notes that the target was left as it was: a plan that was being applied is judged anew, and one that
-    /// was being taken back is still in force.
+    /// Records that an attempted change left the target unchanged. A plan that was being applied is evaluated
+    /// again, and a plan that was being rolled back stays in force.
     pub fn left_unchanged(&mut self) {
         if let Some(mark) = &mut self.plan
             && let Progress::Applying { aim, .. } = mark.progress
@@ -447,8 +454,8 @@ impl AgentState {
         }
     }
 
-    /// Notes what became of a plan and puts the signed receipt into the outbox. To be durable before it is
-    /// sent.
+    /// Records a plan's outcome and adds the signed receipt to the outbox. The caller must persist the state
+    /// before it sends the receipt.
     pub fn conclude(
         &mut self,
         plan: Certified<Plan>,
@@ -481,8 +488,10 @@ impl AgentState {
         self.outbox.last().expect("one was just put in")
     }
 
-    /// Signs the receipts that wait with this key, where another one has signed: after a rotation replicas refuse
-    /// the old key, and one refused receipt holds up all newer ones. Returns whether there were any.
+    /// Re-signs with `key` all pending receipts that another key signed. Returns whether there were any.
+    ///
+    /// After a key rotation, replicas reject the old key, and one rejected receipt would block all newer
+    /// ones.
     pub fn sign_outbox(&mut self, key: &SecretKey) -> bool {
         let id = key.public().id();
         let mut changed = false;
@@ -495,7 +504,7 @@ impl AgentState {
         changed
     }
 
-    /// Notes that replicas have accepted the oldest receipt.
+    /// Removes the oldest receipt from the outbox, after replicas have accepted it.
     pub fn receipt_accepted(&mut self) {
         if !self.outbox.is_empty() {
             self.outbox.remove(0);
@@ -508,16 +517,16 @@ fn signed(receipt: Vec<u8>, key: &SecretKey) -> Envelope {
     Envelope::new(RECEIPT_TYPE, receipt, vec![(key.public().id(), signature)])
 }
 
-/// What a receipt tells of a plan beyond the plan itself.
+/// The fields of a receipt that describe what happened to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {
-    /// What became of the plan.
+    /// The plan's outcome.
     pub outcome: Outcome,
-    /// The target's state before.
+    /// The target's state before the change.
     pub before: DesiredState,
-    /// The target's state after.
+    /// The target's state after the change.
     pub after: DesiredState,
-    /// The agent's wall clock.
+    /// The time by the agent's wall clock.
     pub at: UnixMillis,
 }
 
@@ -671,7 +680,7 @@ mod tests {
         let (first, second) = (Some(Attempt::FIRST), Some(Attempt::FIRST.next()));
         let again: [fn(&mut AgentState); 2] = [
             |state| state.begin(certified_plan(&plan()), SLOTS(3), Aim::Desired),
-            // The target was there already, so that nothing is to be set before the next rollback.
+            // The target was already in the desired state, so nothing is set before the next rollback.
             |state| drop(conclude(state)),
         ];
         for again in again {

@@ -1,5 +1,5 @@
-//! Every verdict is given twice: by this crate and by `examples/verify.py`, which shares no code with it.
-//! They must agree, or agents in other languages accept what ours refuse.
+//! Every case is checked twice: by this crate and by `examples/verify.py`, which shares no code with it. They
+//! must agree, or agents written in other languages would accept documents that ours reject.
 
 use std::{fs, path::Path, process::Command};
 
@@ -31,7 +31,7 @@ fn sealed_root(root: &Root) -> Vec<u8> {
     seal(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3])
 }
 
-/// The good documents with another plan, and a head that names it.
+/// Returns the valid documents with a different plan, and a head that names that plan.
 fn with_plan(body: Vec<u8>, signers: &[SecretKey]) -> Documents {
     let mut head = head(7, Mode::Act);
     head.targets[0].plan = Digest::of(&body);
@@ -42,7 +42,7 @@ fn sealed_head(head: &Head) -> Vec<u8> {
     seal(HEAD_TYPE, head.to_bytes(), &replica_keys()[1..])
 }
 
-/// The good plan's JSON with a part replaced, signed by a quorum.
+/// Returns documents in which `from` is replaced by `to` in the plan's JSON, signed by a quorum.
 fn plan_text(from: &str, to: &str) -> Documents {
     let text = String::from_utf8(plan().to_bytes()).expect("JSON is UTF-8");
     let changed = text.replacen(from, to, 1);
@@ -67,7 +67,7 @@ fn rust(documents: &Documents) -> Result<(), DocumentsRefusal> {
     verify_documents(&documents.root, &documents.plan, documents.head.as_deref()).map(drop)
 }
 
-/// Exit code and standard error of the example.
+/// Runs `examples/verify.py`, and returns its exit code and standard error.
 fn python(documents: &Documents) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().expect("a folder for the test");
     let file = |name: &str, bytes: &[u8]| {
@@ -253,7 +253,7 @@ fn roots_that_contradict_themselves_are_refused_in_both() {
         ("a wrong keyid", changed_root(|root| root.replicas[0].keyid = Digest::of(b"x"))),
         ("no replicas", changed_root(|root| root.replicas.clear())),
     ];
-    // The least significant byte comes first: y = 2 is on no point; y = p is a second zero.
+    // The encoding is little-endian. No curve point has y = 2, and y = p is a non-canonical encoding of zero.
     let mut two = [0; 32];
     two[0] = 2;
     let mut prime = [0xff; 32];
@@ -270,8 +270,8 @@ fn roots_that_contradict_themselves_are_refused_in_both() {
     assert_refused(cases);
 }
 
-/// Forges, with the secret key of seed `argv[1]`, a signature over `argv[2]` whose R is the identity: then
-/// `s = k * a` fulfils the equation that OpenSSL checks.
+/// A script that uses the secret key with seed `argv[1]` to forge a signature over `argv[2]` whose R is the
+/// identity. `s = k * a` then satisfies the equation that OpenSSL checks.
 const IDENTITY_R: &str = r#"
 import hashlib, sys
 seed, message = bytes.fromhex(sys.argv[1]), bytes.fromhex(sys.argv[2])

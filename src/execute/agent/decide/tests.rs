@@ -1,4 +1,4 @@
-//! One row for every rule and what follows when it is broken, then the order of the rules.
+//! Tests for each rule and the result of breaking it, followed by a test of the order of the rules.
 
 use super::{
     DocumentRefusal, Freshness, HeadRefusal, Idle, Situation, Step, Trust, admit_head, judge, newest_head,
@@ -41,7 +41,7 @@ fn fresh_state() -> AgentState {
     AgentState::new(trust().roots.newest().committee().cluster(), target())
 }
 
-/// A state in which this plan was taken up and is so far.
+/// Returns a state in which the agent has accepted `plan` and reached `progress`.
 fn state_with(plan: &Plan, progress: Progress) -> AgentState {
     let mut state = fresh_state();
     state.raise_head(&certified_head(&head_of(6, Mode::Act, plan)));
@@ -69,7 +69,7 @@ struct Case {
     trust: Trust,
 }
 
-/// Everything in order: plan 37 raises the pool from 3 slots to 6.
+/// Returns a case that passes every rule: plan 37 grows the pool from 3 slots to 6.
 fn case() -> Case {
     Case {
         state: fresh_state(),
@@ -82,7 +82,7 @@ fn case() -> Case {
     }
 }
 
-/// The same for another plan, which the head names.
+/// Returns a valid case like [`case`], whose head names `plan`.
 fn case_of(plan: &Plan) -> Case {
     Case { head: Some(head_of(7, Mode::Act, plan)), plan: Some(envelope_of(plan)), ..case() }
 }
@@ -254,7 +254,7 @@ fn rule_3_a_target_that_the_newest_head_holds_is_left_as_it_is_while_heads_are_s
     ] {
         let mut state = state_with(&plan(), applied());
         state.raise_head(&certified_head(&head(8, mode)));
-        // The same after a restart, before any head has come.
+        // `None` covers a restart, before any head has arrived.
         for head in [Some(head(8, mode)), None] {
             let (state, observed) = (state.clone(), Some(slots(6)));
             let late = Case { state, head, observed, monotonic: Millis::new(30_001), ..case() };
@@ -326,7 +326,7 @@ fn rule_5_sequence_numbers_never_go_back_and_never_stand_for_two_plans() {
     let (got, newest) = (CycleNumber::new(37), CycleNumber::new(40));
     assert_eq!(step, Step::Discard(DocumentRefusal::SequenceGoneBack { got, newest }));
 
-    // After a lost quorum the newest plans may be lost, and what is applied stays.
+    // After a lost quorum the newest plans may be lost, and the applied state is kept.
     let recovery = Recovery { height: Height::new(9), state: Digest::ZERO, chunks: 1, bytes: 9 };
     for (recovery, expected) in [(None, &step), (Some(recovery), &Step::Wait(Idle::PlanLost))] {
         let mut trust = trust();
@@ -447,7 +447,7 @@ fn rule_7_a_plan_keeps_the_limits_it_carries() {
     for plan in broken {
         assert_eq!(case_of(&plan).step(), refused(&plan, Refusal::Limits), "{plan:?}");
     }
-    // A pool that was outside its bounds before may be put back there.
+    // A rollback may restore a pool size that was outside the limits before the plan.
     let from_outside = Plan { limits: bounded(4, 12, 4), ..plan() };
     assert!(matches!(case_of(&from_outside).step(), Step::Apply { .. }));
 }
@@ -461,7 +461,8 @@ fn rule_7_numbers_choices_and_notices_keep_their_limits() {
     let runs = || Limits::Number { unit: "runs".to_owned(), min: 1, max: 12, max_step: 4 };
     let versions = || Limits::Choice { values: vec![name("v12"), name("v11")] };
     let untold = DesiredState::Untold {};
-    // Each row: limits, from, to, back, and whether they are kept.
+    // Each row has the limits, the precondition, desired and rollback states, and whether the plan is within
+    // the limits.
     let rows = [
         (runs(), number(3), number(7), number(3), true),
         (runs(), number(3), number(8), number(3), false),
@@ -521,7 +522,7 @@ fn an_unsettled_change_and_a_proven_contradiction_come_before_everything() {
 
 #[test]
 fn the_rules_are_checked_in_their_order() {
-    // Everything is wrong; each row mends what the row before found.
+    // The first case breaks every rule. Each later case fixes the fault that the previous one hit.
     let expired = Plan {
         not_before: UnixMillis::new(2_000_000),
         expires_at: UnixMillis::new(2_000_001),
