@@ -1,6 +1,7 @@
-//! What the follower and the workers of one agent share: its key, its replicas, the newest heads, and whether to go on.
+//! State shared by an agent's follower and workers: the signing key, the replica client, the latest heads and
+//! the halt signal.
 //!
-//! Invariant: only the follower and the task that fetches rosters change the [`View`].
+//! Invariant: only the follower and the roster task modify the [`View`].
 
 use std::{
     collections::BTreeMap,
@@ -30,33 +31,38 @@ use quorate_execute::agent::{AgentState, Equivocation, Freshness, HeadMark, Trus
 use quorate_runtime::{clock::Stopwatch, durable::replace_file};
 use quorate_types::{Envelope, Millis, SecretKey, Shard, TargetId};
 
-/// The least time between two rounds of questions without news, so that neither a dead cluster nor replicas that
-/// answer at once with nothing are asked without a pause.
+/// The minimum interval between two polling rounds that return nothing new. It prevents a busy loop if the
+/// cluster is down or the replicas immediately return empty responses.
 pub(crate) const REST: Duration = Duration::from_millis(500);
 
-/// The longest time between two reads of a target, and between two reports of it. Replicas call an agent silent after a minute.
+/// The maximum interval between two reads of a target, and between two reports of its state. Replicas
+/// consider an agent silent after one minute.
 const LONGEST_OBSERVATION_GAP: Millis = Millis::from_secs(20);
 
-/// How many states are written at once. Each takes a thread, and file systems flush concurrent writes together.
+/// The maximum number of concurrent state file writes. Each uses a thread, and file systems flush concurrent
+/// writes together.
 const WRITES_AT_ONCE: usize = 16;
 
-/// How many targets an agent serves.
+/// Whether an agent serves one target or many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// The head's mark and a contradiction are part of the target's state.
+    /// One target. The head's high-water mark and any contradiction are stored in the target's state file.
     One,
-    /// They have files of their own, so that a head costs one write and not 256.
+    /// Many targets. High-water marks and contradictions are stored in separate files, so that a head costs
+    /// one write instead of 256.
     Many,
 }
 
-/// What the follower has admitted. It counts as changed after each round, with news or without.
+/// The roots, heads and rosters that the agent has accepted. Watchers are notified after every polling round,
+/// even if nothing changed.
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) roots: Roots,
     pub(crate) shards: BTreeMap<Shard, ShardView>,
-    /// The shard of every target that the newest heads name. The agent of one target also keeps its last shard.
+    /// The shard of every target in the latest heads. A single-target agent also keeps the last shard of a
+    /// removed target.
     pub(crate) places: BTreeMap<TargetId, Shard>,
-    /// Rises whenever `places` or a roster changes.
+    /// A counter that is incremented whenever `places` or a roster changes.
     pub(crate) revision: u64,
     /// The cluster's `stale_after`, once it is known.
     pub(crate) stale_after: Option<Millis>,
@@ -64,16 +70,16 @@ pub(crate) struct View {
 
 #[derive(Clone, Debug)]
 pub(crate) struct ShardView {
-    /// The newest admitted head of this run.
+    /// The latest head accepted since this process started.
     pub(crate) head: Option<Arc<Certified<Head>>>,
-    /// The newest one of any run.
+    /// The high-water mark: the latest head accepted, including before a restart.
     pub(crate) mark: Arc<HeadMark>,
     pub(crate) freshness: Freshness,
     pub(crate) roster: ShardRoster,
 }
 
 impl ShardView {
-    /// Returns whether the roster is known to fit the newest head.
+    /// Returns whether the roster is confirmed to match the latest head.
     pub(crate) fn is_confirmed(&self) -> bool {
         match self.head.as_ref().and_then(|head| head.document().roster) {
             Some(digest) => self.roster.digest == Some(digest),
@@ -88,10 +94,10 @@ impl View {
     }
 }
 
-/// Why nothing new may begin.
+/// The conditions that prevent the agent from starting new work.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Halt {
-    /// The agent was asked to end, or has failed.
+    /// Whether the agent is shutting down, on request or after an error.
     pub(crate) is_ending: bool,
     pub(crate) contradiction: Option<Arc<Equivocation>>,
 }
@@ -111,7 +117,7 @@ pub(crate) struct CommonSettings {
     pub(crate) envelopes_folder: Option<PathBuf>,
     pub(crate) listener: Listener,
     pub(crate) insight: Insight,
-    /// What an earlier run stopped over.
+    /// The contradiction that stopped an earlier run, if any.
     pub(crate) contradiction: Option<Equivocation>,
 }
 
@@ -120,9 +126,10 @@ pub(crate) struct Common {
     pub(crate) scope: Scope,
     pub(crate) key: SecretKey,
     pub(crate) replicas: Replicas,
-    /// The agent's own `stale_after`.
+    /// The `stale_after` from the agent's settings.
     own_stale_after: Millis,
-    /// Whether that is only a default, which the cluster's replaces even if it is shorter.
+    /// Whether `own_stale_after` is only a default. If so, the cluster's value replaces it even when it is
+    /// shorter.
     pub(crate) is_stale_after_default: AtomicBool,
     pub(crate) clock_tolerance: Millis,
     pub(crate) envelopes_folder: Option<PathBuf>,
@@ -132,7 +139,8 @@ pub(crate) struct Common {
     pub(crate) stopwatch: Stopwatch,
     pub(crate) view: watch::Sender<View>,
     pub(crate) halt: watch::Sender<Halt>,
-    /// How many heads were refused as signs of an attack in this run. Each target's next receipt counts them.
+    /// The number of heads rejected as signs of an attack since this process started. Each target's next
+    /// receipt includes them in its count.
     refused_heads: AtomicU64,
     listener: Listener,
     tally: Mutex<Tally>,
@@ -183,12 +191,12 @@ impl Common {
         (!self.is_stale_after_default.load(Relaxed)).then_some(self.own_stale_after)
     }
 
-    /// AGENT-3: returns the `stale_after` in force.
+    /// Returns the effective `stale_after` (rule AGENT-3).
     pub(crate) fn stale_after(&self, view: &View) -> Millis {
         stale_after(self.explicit_stale_after(), view.stale_after).unwrap_or(self.own_stale_after)
     }
 
-    /// Returns how often targets are read and reported.
+    /// Returns the interval at which targets are read and their states reported.
     pub(crate) fn observe_every(&self, view: &View) -> Millis {
         self.stale_after(view).min(LONGEST_OBSERVATION_GAP)
     }
@@ -200,7 +208,8 @@ impl Common {
         self.listener.tell(target, event).await
     }
 
-    /// Tells what was wrong with replicas' answers. Returns how many of them are signs of an attack.
+    /// Emits events for the faulty replica responses in a round. Returns how many of them are signs of an
+    /// attack.
     pub(crate) async fn tell_faults<T>(&self, round: &Round<T>) -> Result<u64, AgentError> {
         let mut attacks = 0;
         for (replica, Fault { kind, why }) in &round.faults {
@@ -222,7 +231,8 @@ impl Common {
         self.refused_heads.load(Relaxed)
     }
 
-    /// Writes a target's state; it is on disk when this returns. It must not be cancelled: the write would go on beside the next.
+    /// Writes a target's state durably to disk. Do not cancel this future: the write would continue and race
+    /// with the next one.
     pub(crate) async fn save(&self, target: &TargetId, state: &AgentState) -> Result<(), AgentError> {
         let _write = self.writes.acquire().await;
         let (path, bytes) = match self.scope {
@@ -233,7 +243,8 @@ impl Common {
         Ok(written.expect("writing a file does not panic")?)
     }
 
-    /// Keeps both documents and halts every target: a quorum that lies about one cannot be believed about another.
+    /// Saves both conflicting documents and halts every target. A quorum that equivocates about one target
+    /// cannot be trusted for any other.
     pub(crate) fn contradict(&self, proof: Equivocation) -> Result<(), AgentError> {
         let mut kept = Ok(());
         self.halt.send_if_modified(|halt| {
@@ -267,9 +278,9 @@ impl Common {
         self.halt.borrow().contradiction.clone()
     }
 
-    /// Ready once this holds.
+    /// Waits until the halt state satisfies the predicate.
     pub(crate) async fn until(&self, holds: fn(&Halt) -> bool) {
-        // It cannot fail: the sender is part of `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.halt.subscribe().wait_for(holds).await;
     }
 }

@@ -1,8 +1,8 @@
-//! How many targets of one engine are read or changed at once, and how often routine reads begin. A target sends one request at a time,
-//! so this bounds requests.
+//! Limits how many targets of one engine are read or changed concurrently, and the rate of routine reads. A
+//! target sends one request at a time, so this also bounds concurrent requests.
 //!
-//! Invariant: targets that failed last time and routine readings together take at most half of the turns, so that they cannot keep
-//! a healthy target's plan waiting.
+//! Invariant: routine reads and targets whose last attempt failed together hold at most half of the permits,
+//! so they cannot delay a plan for a healthy target.
 
 use std::{
     num::NonZeroU16,
@@ -18,40 +18,41 @@ use tokio::{
 
 use crate::actuator::ActuatorError;
 
-/// How long an engine's `Retry-After` is heeded.
+/// The longest `Retry-After` delay that is honored.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// How many routine reads begin in a second by default. 500 targets are then all read within 25 s.
+/// The default rate of routine reads. At this rate, 500 targets are all read within 25 s.
 const READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(20).expect("not zero");
 
-/// An engine's turns. Copies share them.
+/// The concurrency and rate limiter for one engine. Clones share the same limits.
 #[derive(Clone, Debug)]
 pub struct Engine {
     name: Arc<str>,
     turns: Arc<Semaphore>,
     low_turns: Arc<Semaphore>,
     paused_until: Arc<Mutex<Option<Instant>>>,
-    /// The time between two routine reads.
+    /// The minimum interval between two routine reads.
     read_gap: Duration,
-    /// When the next one may begin. The lock is the queue.
+    /// The earliest start time of the next routine read. Readers queue on this lock.
     next_read: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
-/// Whether a target may take any turn.
+/// The priority of a request. Low-priority requests can use only half of the permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Priority {
     Normal,
     Low,
 }
 
-/// Lets one target talk to the engine until it is dropped.
+/// A permit for one target to send requests to the engine. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct Turn {
     _permits: (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
 }
 
 impl Engine {
-    /// An engine that gets at most so many requests at once. Status and metrics show its name.
+    /// Creates a limiter that allows at most `at_once` concurrent requests. `name` appears in status output
+    /// and metrics.
     #[must_use]
     pub fn new(name: &str, at_once: NonZeroU16) -> Self {
         let at_once = usize::from(at_once.get());
@@ -65,13 +66,13 @@ impl Engine {
         }
     }
 
-    /// Sets how many routine reads may begin in a second. Plans are not limited by it.
+    /// Sets the maximum number of routine reads started per second. The limit does not apply to plans.
     #[must_use]
     pub fn with_reads_per_second(self, reads: NonZeroU16) -> Self {
         Self { read_gap: Duration::from_secs(1) / u32::from(reads.get()), ..self }
     }
 
-    /// Waits until the next routine read may begin, and for a turn.
+    /// Waits until the rate limit allows the next routine read, then acquires a permit.
     pub(crate) async fn routine_turn(&self) -> Turn {
         let mut next_read = self.next_read.lock().await;
         if let Some(at) = *next_read {
@@ -90,7 +91,7 @@ impl Engine {
         &self.name
     }
 
-    /// Waits for a turn: first come, first served.
+    /// Acquires a permit. Waiters are served in FIFO order.
     pub(crate) async fn turn(&self, priority: Priority) -> Turn {
         let low = match priority {
             Priority::Low => Some(acquire(&self.low_turns).await),
@@ -104,7 +105,7 @@ impl Engine {
         Turn { _permits: (permit, low) }
     }
 
-    /// A rate limit holds for all targets, whichever of them met it.
+    /// Pauses requests for all targets of the engine if the error is a 429 with `Retry-After`.
     pub(crate) fn heed(&self, error: &ActuatorError) {
         if let ActuatorError::EngineRefused {
             status: StatusCode::TOO_MANY_REQUESTS,

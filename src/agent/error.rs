@@ -1,38 +1,40 @@
-//! [`AgentError`]: why an agent ends by itself. What fails at one target or replica is an event instead.
+//! [`AgentError`], the fatal errors of an agent. A failure of one target or replica is reported as an event
+//! instead.
 
 use std::{io, path::PathBuf};
 
 use crate::state_file::StateFileError;
 use quorate_types::Digest;
 
-/// Why an agent ends by itself.
+/// A fatal error that makes the agent exit.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// Its memory cannot be used.
+    /// The agent's persistent state cannot be used.
     #[error(transparent)]
     State(#[from] StateFileError),
-    /// A document could not be kept.
+    /// A signed document could not be saved.
     #[error("cannot keep {}", path.display())]
     Envelopes {
-        /// Which.
+        /// The path that could not be written.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Certified documents contradict each other: more replicas than the committee bears are Byzantine.
+    /// Two certified documents contradict each other, so more replicas are Byzantine than the committee
+    /// tolerates.
     #[error(
         "the quorum signed two documents with one number; both are kept in {} as contradiction {contradiction}, \
          and nothing more is applied",
         folder.display()
     )]
     Equivocation {
-        /// Names the contradiction.
+        /// The digest that identifies the contradiction.
         contradiction: Digest,
-        /// Where both documents are.
+        /// The directory where both documents are saved.
         folder: PathBuf,
     },
-    /// Nobody listens to its events any more.
+    /// The receiver of the agent's events was dropped.
     #[error("nothing reads the agent's events")]
     Unheard,
 }

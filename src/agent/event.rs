@@ -1,6 +1,6 @@
-//! What an agent tells while it runs: a line for people, or JSON for programs.
+//! The events that a running agent emits, as human-readable lines or as JSON.
 //!
-//! Invariant: nothing secret and no text from telemetry is in an event.
+//! Invariant: events contain no secrets and no text from telemetry.
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, path::PathBuf};
@@ -9,178 +9,179 @@ use crate::fault::FaultKind;
 use quorate_documents::{plan::DesiredState, receipt::Refusal};
 use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, TargetId};
 
-/// One thing that happened to an agent.
+/// An event emitted by a running agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// It runs.
+    /// A single-target agent has started.
     Started {
-        /// For which target.
+        /// The target that the agent serves.
         target: TargetId,
-        /// How many replicas it asks.
+        /// The number of replicas that the agent polls.
         replicas: usize,
-        /// How many of them must answer before it acts.
+        /// The number of replicas that must respond before the agent acts.
         needed: usize,
     },
-    /// An agent of many targets runs, or heads have named further targets.
+    /// A fleet agent has started, or the number of targets in the heads has changed.
     Serving {
-        /// How many targets it serves.
+        /// The number of targets that the agent serves.
         targets: usize,
-        /// How many others the heads name.
+        /// The number of targets in the heads that the agent does not serve.
         others: usize,
-        /// The patterns of its file that no target has matched; empty before the first head.
+        /// The patterns in the config file that have matched no target. Empty before the first head arrives.
         unmatched: Vec<String>,
     },
-    /// An agent of many targets may not serve this one, or cannot until it is restarted.
+    /// The agent is not allowed to serve this target, or cannot serve it until it is restarted.
     NotServed {
-        /// Why.
+        /// The reason why the target is not served.
         error: String,
     },
-    /// A setting is not used as it was given, or a check cannot be made.
+    /// A setting was overridden, or a check could not be performed.
     Warning {
-        /// What it is, and what to do.
+        /// The problem and how to fix it.
         message: String,
     },
-    /// How many replicas answered has changed.
+    /// The number of responding replicas has changed.
     Answers {
-        /// How many did.
+        /// The number of replicas that responded.
         answered: usize,
-        /// How many must.
+        /// The number of replicas that must respond.
         needed: usize,
     },
-    /// A replica's answer was wrong, or there was none. Told at the first, second, fourth, eighth time and so
-    /// on, of each kind and replica.
+    /// A replica sent an invalid response or none. Emitted on the 1st, 2nd, 4th, 8th (and so on) occurrence
+    /// per replica and kind of fault.
     ReplicaFault {
-        /// Which replica.
+        /// The address of the replica.
         replica: String,
-        /// What kind.
+        /// The kind of fault.
         kind: FaultKind,
-        /// How often in this run.
+        /// The number of occurrences since the agent started.
         count: u64,
-        /// What was wrong this time.
+        /// The details of this occurrence.
         why: String,
     },
-    /// Another epoch has begun, and its root follows the one that is known.
+    /// A new epoch has started, and its root is a valid successor of the current root.
     NextEpoch {
-        /// The epoch.
+        /// The new epoch.
         epoch: Epoch,
     },
-    /// What a quorum certified cannot be used.
+    /// A document certified by the quorum cannot be used.
     DocumentRefused {
-        /// Why.
+        /// The reason why the document was rejected.
         why: String,
     },
     /// A plan is certified, fresh and within its limits.
     Verified {
-        /// Which.
+        /// The plan's sequence number.
         seq: CycleNumber,
-        /// Whose signatures it carries.
+        /// The keys that signed the plan.
         signers: Vec<KeyId>,
-        /// Out of how many replicas.
+        /// The number of replicas in the committee.
         replicas: usize,
-        /// The head that names it.
+        /// The number of the head that references the plan.
         head: HeadNumber,
     },
-    /// The target was told to change.
+    /// The actuator has requested the change on the target.
     Applied {
-        /// By which plan.
+        /// The plan's sequence number.
         seq: CycleNumber,
-        /// From what.
+        /// The target's state before the change.
         before: DesiredState,
-        /// To what.
+        /// The requested state.
         state: DesiredState,
     },
-    /// The target was read after it was told to change.
+    /// The target was read back after a change.
     ReadBack {
-        /// By which plan.
+        /// The sequence number of the plan that caused the change.
         seq: CycleNumber,
-        /// What it says.
+        /// The state that was read.
         state: DesiredState,
     },
-    /// The target was as the plan wants it already.
+    /// The target was already in the plan's desired state.
     AlreadyThere {
-        /// Which plan.
+        /// The plan's sequence number.
         seq: CycleNumber,
-        /// The state.
+        /// The target's state.
         state: DesiredState,
     },
     /// A certified plan was not applied.
     PlanRefused {
-        /// Which.
+        /// The plan's sequence number.
         seq: CycleNumber,
-        /// Why.
+        /// The reason why the plan was not applied.
         why: Refusal,
     },
-    /// A plan was taken back.
+    /// A plan was rolled back.
     TakenBack {
-        /// Which.
+        /// The plan's sequence number.
         seq: CycleNumber,
-        /// Why.
+        /// The reason for the rollback.
         why: TakenBack,
-        /// The target's state after.
+        /// The target's state after the rollback.
         state: DesiredState,
     },
-    /// Somebody else has moved the target out of the state that a plan gave it; it stays there.
+    /// The target was changed externally after a plan was applied. The agent does not undo that change.
     Moved {
-        /// Which plan.
+        /// The sequence number of the applied plan.
         seq: CycleNumber,
-        /// The plan's state.
+        /// The state that the plan had set.
         before: DesiredState,
-        /// The target's state now.
+        /// The target's current state.
         state: DesiredState,
     },
     /// The target could not be read or changed.
     TargetFailed {
-        /// For which plan; 0 for a routine read.
+        /// The plan's sequence number, or 0 for a routine read.
         seq: CycleNumber,
-        /// What is wrong.
+        /// The error message.
         error: String,
     },
-    /// Enough replicas have a receipt.
+    /// Enough replicas have accepted a receipt.
     ReceiptSent {
-        /// How many took it.
+        /// The number of replicas that accepted the receipt.
         replicas: usize,
     },
-    /// Too few replicas took a receipt; it is sent again.
+    /// Too few replicas accepted a receipt, so the agent will resend it.
     ReceiptDelayed {
-        /// How many took it.
+        /// The number of replicas that accepted the receipt.
         replicas: usize,
-        /// How many must.
+        /// The number of replicas that must accept the receipt.
         needed: usize,
-        /// What one of the others said.
+        /// The error from one of the replicas that did not accept the receipt.
         error: String,
     },
-    /// A plan was carried out in part: what was done stays done.
+    /// A plan was only partly applied. The applied part is not rolled back.
     DoneInPart {
-        /// Which.
+        /// The plan's sequence number.
         seq: CycleNumber,
     },
-    /// The oldest receipt that waited was given up, because as many wait as are kept. The next receipts tell it too.
+    /// The outbox was full, so the oldest unsent receipt was dropped. Later receipts also report the loss.
     ReceiptLost {
-        /// How many this agent ever gave up.
+        /// The total number of receipts that this agent has ever dropped.
         lost: u64,
     },
-    /// Why nothing is applied has changed.
+    /// The reason why the agent is idle has changed.
     Idle {
-        /// Why.
+        /// The new reason.
         why: String,
     },
-    /// The agent stops: certified documents contradict each other.
+    /// The agent is stopping because two certified documents contradict each other.
     Equivocation {
-        /// Names the contradiction; a person who has looked into it gives it to `quorate agent clear`.
+        /// The digest that identifies the contradiction. After investigating, an operator passes it to
+        /// `quorate agent clear`.
         contradiction: Digest,
-        /// Where both documents are.
+        /// The directory where both documents are saved.
         folder: PathBuf,
     },
 }
 
-/// An event of an agent of many targets.
+/// An event from a fleet agent, with the target that it concerns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetEvent {
-    /// What happened.
+    /// The event itself.
     #[serde(flatten)]
     pub event: Event,
-    /// To which target; absent when it concerns all.
+    /// The target that the event concerns, or `None` if it concerns all targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<TargetId>,
 }
@@ -198,13 +199,13 @@ impl fmt::Display for TargetEvent {
     }
 }
 
-/// Why a plan was taken back.
+/// The reason why a plan was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TakenBack {
-    /// Heads are stale and the plan says so.
+    /// Heads are stale, and the plan's `on_stale` requires a rollback.
     Stale,
-    /// The target landed elsewhere.
+    /// After the change, the target was in neither its previous state nor the requested one.
     LandedElsewhere,
 }
 

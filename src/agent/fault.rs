@@ -1,7 +1,7 @@
-//! What is wrong with a replica's answers, by kind, and how often each replica was found so.
+//! Classifies faulty responses from replicas, and counts them per replica.
 //!
-//! It judges no document: the rules do. Invariant: what a replica said reaches nobody's terminal or log longer
-//! than [`QUOTED_CHARS`] or with control characters in it.
+//! Documents are validated by the decision logic, not here. Invariant: text from a replica is truncated to
+//! [`QUOTED_CHARS`] and stripped of control characters before it reaches a terminal or log.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -10,32 +10,35 @@ use serde::{Deserialize, Serialize};
 use quorate_documents::certified::CertificateError;
 use quorate_runtime::http::client::HttpError;
 
-/// As much of a replica's own words as a person reads.
+/// The maximum number of characters to quote from a replica's response.
 const QUOTED_CHARS: usize = 200;
 
-/// The kinds of faults, from silence to signed contradiction.
+/// The kinds of faulty replica response, ranging from no response to a signed contradiction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// It cannot be reached, is not trusted, broke the connection off, or does not speak HTTP.
+    /// The replica is unreachable, has an untrusted certificate, closed the connection, or does not speak
+    /// HTTP.
     Unreachable,
-    /// The whole answer was not there in time.
+    /// The complete response did not arrive in time.
     Slow,
-    /// The answer is larger than any honest one.
+    /// The response is larger than any that an honest replica sends.
     TooLarge,
-    /// It answers with another status than asked for; redirects are not followed.
+    /// The response has an unexpected HTTP status. Redirects are not followed.
     Status,
-    /// The body is not the JSON that was asked for.
+    /// The response body is not the expected JSON.
     Malformed,
-    /// A document does not verify.
+    /// A document failed verification.
     Uncertified,
-    /// A document verifies and is about something else: another shard, target or plan.
+    /// A document is validly signed but is for a different shard, target or plan.
     Foreign,
-    /// The head is older than what was seen before. Replicas that lag do this too.
+    /// The head is older than one received earlier. An honest replica that lags also causes this.
     OldHead,
-    /// The head is of another epoch than the newest known one. Replicas that are behind or ahead do this too.
+    /// The head is not from the latest known epoch. An honest replica that is behind or ahead also causes
+    /// this.
     OtherEpoch,
-    /// It does not have the plan that the head names. Replicas that lag do this too.
+    /// The replica does not have the plan that the head references. An honest replica that lags also causes
+    /// this.
     NoPlan,
     /// A certified document contradicts another one.
     Contradiction,
@@ -49,7 +52,8 @@ impl FaultKind {
         }
     }
 
-    /// Whether no honest replica does this, however late or overloaded: it is told in receipts.
+    /// Returns whether an honest replica can never cause this fault, even if it lags or is overloaded. Such
+    /// faults are counted in receipts.
     #[must_use]
     pub const fn is_sign_of_attack(self) -> bool {
         match self {
@@ -84,7 +88,7 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// One fault with its explanation.
+/// A faulty replica response, with its kind and an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) kind: FaultKind,
@@ -110,13 +114,14 @@ impl Fault {
     }
 }
 
-/// How often each replica showed each kind of fault, in this run. It has one number a replica and kind.
+/// The number of faults per replica and kind since the agent started.
 #[derive(Debug, Default)]
 pub(crate) struct Tally(BTreeMap<(Arc<str>, FaultKind), u64>);
 
 impl Tally {
-    /// Counts one. Returns the count when it is to be told: at 1, 2, 4, 8 and so on, so that a replica that
-    /// lies with every answer fills no log and its count is known within a factor of two.
+    /// Counts one fault. Returns the new count if it should be logged, which is at 1, 2, 4, 8 and so on. A
+    /// replica whose every response is faulty then cannot flood the log, and the log still shows its count
+    /// within a factor of two.
     pub(crate) fn count(&mut self, replica: &Arc<str>, kind: FaultKind) -> Option<u64> {
         let count = self.0.entry((Arc::clone(replica), kind)).or_default();
         *count = count.saturating_add(1);
@@ -124,7 +129,7 @@ impl Tally {
     }
 }
 
-/// A stranger's words, cut and without control characters.
+/// Truncates untrusted text and replaces its control characters with spaces.
 fn quoted(words: &str) -> String {
     let plain = |char: char| if char.is_control() { ' ' } else { char };
     let mut quoted: String = words.chars().take(QUOTED_CHARS).map(plain).collect();

@@ -1,6 +1,8 @@
-//! The agent of many targets: one follower of heads, and a worker for each target that heads name, its settings cover and it is entitled to.
+//! The fleet agent, which serves many targets. One follower polls for heads. A target gets a worker if a head
+//! lists it, the agent's settings match it, and the agent is authorized for it.
 //!
-//! Invariant: only a certified head adds a target, and a target that cannot be served keeps no other from it.
+//! Invariant: only a certified head can add a target, and a target that cannot be served does not block any
+//! other.
 
 mod assignment;
 
@@ -29,34 +31,37 @@ use crate::{
 use quorate_documents::root::VerifiedRoot;
 use quorate_types::{Millis, SecretKey, TargetId};
 
-/// What an agent of many targets is given.
+/// The settings of a fleet agent.
 #[derive(Debug)]
 pub struct FleetSettings {
     /// The pinned root.
     pub root: VerifiedRoot,
     /// The key that signs the receipts of all targets.
     pub key: SecretKey,
-    /// Whom it asks.
+    /// The client for the replicas that the agent polls.
     pub replicas: Replicas,
-    /// How long a head's number may stand still.
+    /// The time without a higher head number after which heads are considered stale.
     pub stale_after: Millis,
-    /// How far the wall clock may be from a head's time.
+    /// The maximum allowed difference between the wall clock and a head's time.
     pub clock_tolerance: Millis,
-    /// Where its memory is kept.
+    /// The directory for the agent's persistent state.
     pub state_folder: PathBuf,
-    /// Where each target gets a folder for its documents; nowhere when absent.
+    /// The directory in which each target gets a subdirectory for its signed documents, or `None` to not save
+    /// them.
     pub envelopes_folder: Option<PathBuf>,
 }
 
-/// Which targets an agent serves, and through what.
+/// Selects the targets that an agent serves and creates their actuators.
 pub trait Targets {
-    /// What changes them.
+    /// The type of actuator that changes the targets.
     type Actuator: Actuator + 'static;
 
-    /// The target's actuator and engine, or why there can be none; `None` when it is not one of these targets.
+    /// Returns the target's actuator and engine limiter, or an error if they cannot be created. Returns
+    /// `None` if the target is not selected.
     fn actuator(&mut self, target: &TargetId) -> Option<Result<(Self::Actuator, Engine), String>>;
 
-    /// Like [`Self::actuator`], with the target's labels. The agent calls this one.
+    /// Works like [`Self::actuator`], but also receives the target's labels. This is the method that the
+    /// agent calls.
     fn actuator_with_labels(
         &mut self,
         target: &TargetId,
@@ -66,32 +71,33 @@ pub trait Targets {
         self.actuator(target)
     }
 
-    /// Returns false if this is certainly not one of these targets. It has no side effects.
+    /// Returns false if the target is definitely not selected. Has no side effects.
     fn covers(&self, target: &TargetId, labels: &BTreeMap<String, String>) -> bool {
         let _ = (target, labels);
         true
     }
 
-    /// Returns the owners whose targets may be served. Without any, the agent pins those of the first targets that it serves.
+    /// Returns the owners whose targets may be served. If this is `None`, the agent pins the owners of the
+    /// first targets that it serves.
     fn owners(&self) -> Option<BTreeSet<String>> {
         None
     }
 
-    /// The patterns that no target has matched so far.
+    /// Returns the patterns that have not matched any target yet.
     fn unmatched(&self) -> Vec<String>;
 }
 
-/// A running agent of many targets.
+/// An agent that serves many targets.
 #[derive(Debug)]
 pub struct FleetAgent {
     follower: Follower,
 }
 
 impl FleetAgent {
-    /// Takes the state folder.
+    /// Locks and opens the state directory, and creates the agent.
     ///
     /// # Errors
-    /// [`AgentError`] when it cannot be used.
+    /// Returns [`AgentError`] if the state directory cannot be used.
     pub fn open(settings: FleetSettings, events: mpsc::Sender<TargetEvent>) -> Result<Self, AgentError> {
         let FleetSettings {
             root,
@@ -118,21 +124,23 @@ impl FleetAgent {
         Ok(Self { follower: Follower::new(common, folder, Wanted::All, marks) })
     }
 
-    /// Takes the `stale_after` of its settings as a default, which the cluster's replaces even if that is shorter.
+    /// Treats the configured `stale_after` as a default, so that the cluster's value replaces it even when it
+    /// is shorter.
     pub fn use_cluster_stale_after(&mut self) {
         self.follower.common().is_stale_after_default.store(true, Relaxed);
     }
 
-    /// What can be known of it while it runs.
+    /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
     pub fn insight(&self) -> Insight {
         self.follower.common().insight.clone()
     }
 
-    /// Runs until `stop` is ready. Changes that have begun are finished first.
+    /// Runs until `stop` completes. Changes that are in progress are finished first.
     ///
     /// # Errors
-    /// [`AgentError`] when it ends by itself, which an agent that has seen a contradiction does at every start.
+    /// Returns [`AgentError`] on a fatal error. An agent that has recorded a contradiction fails this way at
+    /// every start.
     pub async fn run(self, targets: impl Targets, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let mut assignment = Assignment::new(Arc::clone(self.follower.common()), targets)?;
         Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)).await

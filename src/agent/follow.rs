@@ -1,6 +1,7 @@
-//! The follower: it asks the replicas for heads and roots, once for all of an agent's targets.
+//! The follower polls the replicas for heads and roots on behalf of all of an agent's targets.
 //!
-//! It touches no target. Invariant: workers see a head only after f + 1 replicas have answered and the rules have admitted it.
+//! It never accesses a target. Invariant: workers see a head only after f + 1 replicas have responded and the
+//! head has passed validation.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,17 +26,18 @@ use quorate_execute::agent::{
 };
 use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
-/// Shards are asked for in multiples of this (8,192 targets), so that certified heads, not a replica, set an answer's limit.
+/// The number of shards requested is rounded up to a multiple of this (8,192 targets). The response size
+/// limit then depends on certified heads, and a single replica cannot raise it.
 const SHARDS_STEP: usize = 32;
 
-/// Whose heads are wanted.
+/// The shards whose heads the follower requests.
 #[derive(Clone, Debug)]
 pub(crate) enum Wanted {
-    /// Those of one target's shard.
+    /// The shard of one target.
     Target { target: TargetId, shard: Shard, is_guess: bool },
-    /// All, until one names this target.
+    /// All shards, until a head lists this target.
     Search(TargetId),
-    /// All: a new target may appear in any shard.
+    /// All shards, because a new target may appear in any of them.
     All,
 }
 
@@ -45,13 +47,13 @@ pub(crate) struct Follower {
     folder: StateFolder,
     wanted: Wanted,
     questions: HeadQuestions,
-    /// How many replicas answered in the last round.
+    /// The number of replicas that responded in the last round.
     answered: Option<usize>,
-    /// When the next round may begin, after one without news.
+    /// The earliest start of the next round, if the last one returned nothing new.
     rests_until: Option<Instant>,
 }
 
-/// What refused heads showed in one round.
+/// The conclusions drawn from the heads rejected in one round.
 #[derive(Default)]
 struct Signs {
     contradiction: Option<Box<Equivocation>>,
@@ -62,7 +64,7 @@ struct Signs {
 type Heads = Vec<Certified<Head>>;
 
 impl Follower {
-    /// Begins with the marks of earlier runs.
+    /// Creates a follower that starts from the high-water marks saved by earlier runs.
     pub(crate) fn new(
         common: Arc<Common>,
         folder: StateFolder,
@@ -90,7 +92,8 @@ impl Follower {
         &self.common
     }
 
-    /// The one target's shard is where an earlier run found it, or else a guess.
+    /// Uses the shard in which an earlier run found the single target. If there is none, marks the configured
+    /// shard as a guess.
     pub(crate) fn doubt_shard(&mut self) {
         if let Wanted::Target { target, shard, is_guess } = &mut self.wanted {
             let known = self.common.view.borrow().places.get(target).copied();
@@ -98,7 +101,7 @@ impl Follower {
         }
     }
 
-    /// Asks once, and wakes the workers.
+    /// Runs one polling round and wakes the workers.
     pub(crate) async fn round(&mut self) -> Result<(), AgentError> {
         if let Some(until) = self.rests_until {
             tokio::time::sleep_until(until).await;
@@ -126,13 +129,13 @@ impl Follower {
         HeadQuestion {
             shards,
             after: numbers.map(|(shard, known)| (*shard, known.mark.number)).collect(),
-            // A third of the time after which heads are stale, so that two answers may be lost before that. At least a second,
-            // so that idle replicas are not asked without a pause.
+            // Wait for a third of `stale_after`, so that two responses can be lost before heads become stale.
+            // Wait at least 1 s, so that idle replicas are not polled in a busy loop.
             wait_seconds: (self.common.stale_after(&view).as_millis() / 3000).max(1),
         }
     }
 
-    /// Asks for news, and returns whether there were any.
+    /// Polls the replicas for new heads, and returns whether anything changed.
     async fn pull(&mut self) -> Result<bool, AgentError> {
         let (common, question) = (Arc::clone(&self.common), Arc::new(self.question()));
         let (wanted, mut signs) = (&self.wanted, Signs::default());
@@ -163,7 +166,7 @@ impl Follower {
         if is_enough { self.take(round.accepted.into_iter().flatten()) } else { Ok(false) }
     }
 
-    /// Takes each shard's newest head, and returns whether there was one.
+    /// Stores the latest head of each shard, and returns whether there were any.
     fn take(&mut self, heads: impl Iterator<Item = Certified<Head>>) -> Result<bool, AgentError> {
         let mut by_shard: BTreeMap<Shard, Heads> = BTreeMap::new();
         heads.for_each(|head| by_shard.entry(head.document().shard).or_default().push(head));
@@ -208,7 +211,7 @@ impl Follower {
         Ok(has_news)
     }
 
-    /// AGENT-10: follows the root of the next epoch, if there is one; says whether there is.
+    /// Switches to the root of the next epoch if one exists, and returns whether it does (rule AGENT-10).
     async fn follow_root(&mut self) -> Result<bool, AgentError> {
         let newest = self.folder.roots().newest();
         let next = newest.committee().epoch().next();
@@ -236,7 +239,8 @@ impl Follower {
     }
 }
 
-/// Notes the shard of the head's targets, before the head replaces its shard's last one. Returns whether its targets are others.
+/// Records the shard of each target in the head. Call it before the head replaces the shard's previous head.
+/// Returns whether the shard's set of targets changed.
 fn place(view: &mut View, head: &Head, scope: Scope) -> bool {
     fn names(head: &Head) -> impl Iterator<Item = &TargetId> {
         head.targets.iter().map(|entry| &entry.target)
@@ -262,12 +266,12 @@ fn place(view: &mut View, head: &Head, scope: Scope) -> bool {
     has_other_targets
 }
 
-/// One replica's answer before the rules.
+/// Validates the heads in one replica's response.
 struct Admitting<'a> {
     view: &'a View,
-    /// This round's question.
+    /// The request of the current round.
     question: &'a HeadQuestion,
-    /// The one that it answers, which may be older.
+    /// The request that the response belongs to, which may be from an earlier round.
     asked: &'a HeadQuestion,
     signs: &'a mut Signs,
 }
@@ -290,7 +294,7 @@ impl Admitting<'_> {
         };
         let mark = self.mark(trust.shard);
         let admitted = admit_head(trust, mark, &envelope).or_else(|refusal| {
-            // AGENT-12: an earlier head of this shard has named it.
+            // AGENT-12: an earlier head of this shard listed the target, so it has been removed.
             let is_removed = matches!(refusal, HeadRefusal::NotNamed(_)) && mark.is_some();
             if is_removed { keeps_mark(mark, verify_head(&trust.roots, &envelope)?) } else { Err(refusal) }
         });
@@ -310,7 +314,8 @@ impl Admitting<'_> {
         if got > asked { Admission::NoNews } else { old(got, asked) }
     }
 
-    /// One head that does not pass voids the whole answer: it would count for a shard of which it says nothing.
+    /// Validates a response for all shards. One invalid head invalidates the whole response, which would
+    /// otherwise count for a shard that it has no valid head for.
     fn of_all(&mut self, envelopes: &[Envelope]) -> Admission<Heads> {
         let (mut news, mut without_news, mut last) = (Vec::new(), Admission::NoNews, None);
         for envelope in envelopes {
@@ -333,7 +338,7 @@ impl Admitting<'_> {
                 Ok(_) | Err(HeadRefusal::GoneBack { .. }) => {}
                 Err(refusal) => return self.refuse(refusal),
             }
-            // An equal number is no fault: the first released replicas always send all heads.
+            // An equal number is not a fault, because replicas of the first release always send all heads.
             if number < self.asked.after(shard) {
                 without_news = old(number, self.asked.after(shard));
             }

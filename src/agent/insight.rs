@@ -1,7 +1,8 @@
-//! What a running agent tells of itself over HTTP: `/v1/status`, `/metrics`, `/livez` and `/readyz`.
+//! The HTTP status endpoints of a running agent: `/v1/status`, `/metrics`, `/livez` and `/readyz`.
 //!
-//! Nothing that the agent does depends on who asks. Invariant: it is ready exactly while enough replicas and its engines answer.
-//! An engine answers unless every target of it that was tried has failed.
+//! Requests to them do not affect the agent's behavior. Invariant: the agent is ready if and only if enough
+//! replicas and all of its engines respond. An engine counts as responding unless every one of its targets
+//! that was tried has failed.
 
 use std::{
     collections::BTreeMap,
@@ -34,49 +35,50 @@ use quorate_runtime::{
 };
 use quorate_types::{CycleNumber, TargetId};
 
-/// What can be known of a running agent.
+/// A shared handle to the status of a running agent.
 #[derive(Clone, Debug)]
 pub struct Insight(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// The target of an agent that has only one.
+    /// The target of a single-target agent.
     target: Option<TargetId>,
     needed: usize,
     replicas: Vec<SharedEdge>,
     targets: Mutex<BTreeMap<TargetId, (TargetStatus, Option<SharedEdge>)>>,
 }
 
-/// One of many targets at one moment.
+/// A snapshot of the status of one of an agent's targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct TargetStatus {
-    /// The newest plan by which it is what it is, as far as this process knows; zero before there is one.
+    /// The latest plan that this process applied to the target or found already in effect. Zero if there is
+    /// none.
     pub plan: CycleNumber,
-    /// Why nothing is applied; absent before that is known.
+    /// The reason why the agent is idle for this target, or `None` if that is not known yet.
     pub idle: Option<String>,
-    /// Why it cannot be read or is not served; absent when all is well.
+    /// The reason why the target cannot be read or is not served, or `None` if it is healthy.
     pub trouble: Option<String>,
 }
 
-/// An agent at one moment.
+/// A snapshot of an agent's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AgentStatus {
-    /// The product's version.
+    /// The quorate version.
     pub version: &'static str,
-    /// What it changes, if that is one target.
+    /// The target of a single-target agent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<TargetId>,
-    /// Whether it can act.
+    /// Whether the agent can apply plans.
     pub ready: bool,
-    /// Why not; empty when it can.
+    /// The reasons why the agent is not ready. Empty if it is ready.
     pub reasons: Vec<String>,
-    /// The newest plan by which the target is what it is, as far as this process knows; zero before there is one.
+    /// The latest plan that this process applied or found already in effect. Zero if there is none.
     pub plan: CycleNumber,
-    /// Why nothing is applied; absent before that is known.
+    /// The reason why the agent is idle, or `None` if that is not known yet.
     pub idle: Option<String>,
-    /// The replicas, and the engines.
+    /// The status of the agent's dependencies: the replicas and the engines.
     pub edges: Vec<EdgeStatus>,
-    /// Each of its targets.
+    /// The status of each of the agent's targets.
     pub targets: BTreeMap<TargetId, TargetStatus>,
 }
 
@@ -85,17 +87,17 @@ impl Insight {
         Self(Arc::new(Inner { target, needed, replicas, targets: Mutex::default() }))
     }
 
-    /// Adds a target, whose edge has the name of its engine.
+    /// Adds a target with its circuit breaker, which is named after the target's engine.
     pub(crate) fn add(&self, target: TargetId, edge: SharedEdge) {
         self.targets().insert(target, (TargetStatus::default(), Some(edge)));
     }
 
-    /// Forgets a target that is no longer served.
+    /// Removes a target that is no longer served.
     pub(crate) fn remove(&self, target: &TargetId) {
         self.targets().remove(target);
     }
 
-    /// Takes what the agent told.
+    /// Updates the target's status from an event.
     pub(crate) fn note(&self, target: &TargetId, event: &Event) {
         let mut targets = self.targets();
         let (line, _) = targets.entry(target.clone()).or_default();
@@ -108,7 +110,7 @@ impl Insight {
         }
     }
 
-    /// How things stand.
+    /// Returns a snapshot of the agent's current status.
     #[must_use]
     pub fn status(&self) -> AgentStatus {
         let Inner { target, needed, replicas, .. } = &*self.0;
@@ -147,7 +149,7 @@ impl Insight {
         }
     }
 
-    /// What is served, with the metrics of the entrance.
+    /// Returns the router for the status endpoints. `/metrics` also includes the HTTP listener's metrics.
     pub fn routes(&self, entrance: EntranceMetrics) -> Router {
         let mut registry = Registry::with_prefix("quorate");
         registry.register_collector(Box::new(entrance.clone()));
@@ -162,7 +164,7 @@ impl Insight {
     }
 
     fn targets(&self) -> MutexGuard<'_, BTreeMap<TargetId, (TargetStatus, Option<SharedEdge>)>> {
-        // Each change is whole by itself, so it is also after a panic.
+        // Every update leaves the map consistent, so a poisoned lock is safe to use.
         self.0.targets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -172,7 +174,8 @@ fn trouble(edge: &EdgeStatus) -> Option<String> {
         .then(|| edge.trouble.clone().unwrap_or_default())
 }
 
-/// Adds a target's edge to that of its engine, which is in the best state of any target that was tried.
+/// Merges a target's circuit breaker status into its engine's. The engine gets the best state of any target
+/// that was tried.
 fn join(engine: &mut EdgeStatus, target: &EdgeStatus) {
     let (attempts, failures) = (engine.attempts + target.attempts, engine.failures + target.failures);
     if engine.state != EdgeState::Up && target.state != EdgeState::Untried {

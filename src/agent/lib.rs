@@ -1,12 +1,12 @@
-//! The running agent: it pulls from the replicas, lets the pure rules of [`quorate_execute::agent`] decide,
-//! keeps its state on disk, acts through an actuator and sends receipts.
+//! The agent runtime. It pulls heads and plans from the replicas, calls the pure decision logic in
+//! [`quorate_execute::agent`], persists its state, applies plans through an actuator and sends receipts.
 //!
-//! One follower asks for heads, one task fetches rosters, one sends state reports, and each target has a worker of its own.
-//! [`Agent`] and [`FleetAgent`] differ only in how they
-//! come by their workers and where marks are kept.
+//! One task (the follower) polls for heads, one fetches rosters, one sends state reports, and each target has
+//! a worker task. [`Agent`] and [`FleetAgent`] differ only in how they create workers and where they store
+//! high-water marks.
 //!
-//! It has no opinion of its own: nothing here looks into a plan to decide anything. Invariant: what the
-//! agent is about to do is on disk before it does it, and a receipt before it is sent.
+//! This crate never inspects a plan to make a decision. Invariant: every action is written to disk before it
+//! is performed, and every receipt before it is sent.
 
 pub mod actuator;
 mod common;

@@ -1,4 +1,5 @@
-//! Who hears an agent's events. Invariant: no event is dropped; a listener that stands still holds the agent up.
+//! The channel that receives an agent's events. Invariant: no event is dropped, so a stalled receiver blocks
+//! the agent.
 
 use tokio::sync::mpsc;
 
@@ -10,7 +11,7 @@ use quorate_types::TargetId;
 
 #[derive(Debug)]
 pub(crate) enum Listener {
-    /// There is one target, so events do not name it.
+    /// The channel of a single-target agent, whose events do not include the target.
     Plain(mpsc::Sender<Event>),
     ByTarget(mpsc::Sender<TargetEvent>),
 }

@@ -1,10 +1,11 @@
-//! Asking the replicas: heads, plans, and where receipts go. Every question goes to all of them at once, and
-//! an answer counts only once per replica and round.
+//! The agent's client for the replicas. It fetches heads and plans, and sends receipts. Each request goes to
+//! all replicas concurrently, and at most one response per replica counts in a round.
 //!
-//! A replica that is away or has too much to do is left alone for a while, as [`edge`](quorate_runtime::edge) says.
+//! A circuit breaker backs off from a replica that is down or overloaded; see
+//! [`edge`](quorate_runtime::edge).
 //!
-//! Invariant: no result is given before f + 1 distinct replicas have answered validly, so that at least one
-//! honest replica is among them; a replica that lies, stalls or is gone changes nothing beyond that.
+//! Invariant: no result is returned until f + 1 distinct replicas have sent valid responses, so at least one
+//! of them is honest. A replica that lies, stalls or is down has no other effect.
 
 mod side;
 
@@ -40,39 +41,44 @@ use quorate_types::{
     Shard, TargetId, from_strict_json,
 };
 
-/// How many plans are fetched at once, and how many receipts sent: at 50 ms each, 160 a second.
+/// The maximum number of concurrent plan fetches, and of concurrent receipt submissions. At 50 ms each, this
+/// allows 160 per second.
 const DOCUMENTS_AT_ONCE: u32 = 8;
-/// Replicas send at most [`PLANS_PER_ANSWER`](quorate_execute::feed::PLANS_PER_ANSWER) plans in one answer.
+/// The size limit for a response with plans. Replicas send at most
+/// [`PLANS_PER_ANSWER`](quorate_execute::feed::PLANS_PER_ANSWER) plans per response.
 const PLANS_BYTES: usize = quorate_execute::feed::PLANS_PER_ANSWER * MAX_ENVELOPE_BYTES;
-/// What a replica says to a receipt fits in a line.
+/// The size limit for a replica's response to a receipt, which is a single line.
 const RECEIPT_ANSWER_BYTES: usize = 4 * 1024;
 
-/// How soon a replica is asked again that was away: its return is noticed within 5 s, and all of them together are asked at most once
-/// a second, so larger committees pause longer. Whoever answers wakes the others.
+/// Returns the circuit breaker limits for a replica. Its recovery is noticed within 5 s. Unreachable replicas
+/// together are retried at most once per second, so larger committees back off for longer. When one replica
+/// recovers, the others are retried immediately.
 fn limits(replicas: usize) -> EdgeLimits {
     let longest = Millis::from_secs(5).max(Millis::new(1_250 * replicas as u64));
-    // A question for heads, one for a plan, and receipts.
+    // Allow concurrent requests for heads, a plan and receipts.
     EdgeLimits { at_once: 4, first: Millis::new(500), longest, longest_asked: Millis::from_secs(5) }
 }
 
-/// The replicas' addresses.
+/// A client that sends an agent's requests to all replicas.
 #[derive(Debug)]
 pub struct Replicas {
     client: HttpClient,
     peers: Vec<Peer>,
     plans: Lane,
     receipts: Lane,
-    /// The same replicas for rosters and state reports, whose failures must not delay heads, plans or receipts.
+    /// The same replicas with separate circuit breakers for rosters and state reports, whose failures must
+    /// not delay heads, plans or receipts.
     side: Vec<Peer>,
     needed: AtomicUsize,
 }
 
-/// The requests for one kind of document, of all targets together.
+/// The queue of requests for one kind of document, shared by all targets.
 #[derive(Debug)]
 struct Lane {
     peers: Vec<Peer>,
     turns: Semaphore,
-    /// Whether requests run to their end once enough others have answered. One that is cut off costs its connection.
+    /// Whether outstanding requests run to completion after enough replicas have responded. Cancelling a
+    /// request closes its connection.
     finishes: bool,
 }
 
@@ -88,67 +94,68 @@ impl Lane {
     }
 }
 
-/// A replica, and whether it answers.
+/// A replica's address and circuit breaker.
 #[derive(Clone, Debug)]
 struct Peer {
     address: Arc<str>,
     edge: SharedEdge,
 }
 
-/// Why these addresses are not enough.
+/// An error in the list of replica addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicasError {
-    /// One stands twice and would answer for two.
+    /// An address is listed twice, so one replica would count as two.
     #[error("replica {0} is given twice")]
     Twice(String),
-    /// Requests cannot go to an address.
+    /// An address is not a valid URL.
     #[error("{0:?} is not an address of a replica, such as https://10.0.0.1:8100")]
     Address(String),
-    /// There are too few.
+    /// There are too few addresses for the committee.
     #[error("{got} replicas are given, but with this root at least {needed} must answer")]
     TooFew {
-        /// How many.
+        /// The number of addresses given.
         got: usize,
-        /// f + 1.
+        /// The number of addresses required, f + 1.
         needed: usize,
     },
 }
 
-/// What one round of questions brought.
+/// The result of one round of requests to the replicas.
 #[derive(Debug)]
 pub(crate) struct Round<T> {
-    /// What was accepted.
+    /// The documents that passed validation.
     pub(crate) accepted: Vec<T>,
-    /// How many distinct replicas answered validly.
+    /// The number of distinct replicas that sent a valid response.
     pub(crate) answered: usize,
-    /// What was wrong with which replica's answer.
+    /// The faulty responses, each with the replica's address.
     pub(crate) faults: Vec<(Arc<str>, Fault)>,
 }
 
-/// What the rules say to a replica's head.
+/// The result of validating a replica's head.
 #[derive(Debug)]
 pub(crate) enum Admission<T> {
-    /// It is admitted.
+    /// The head is valid and new.
     Admitted(T),
-    /// It was news when the question was put, and others were faster.
+    /// The head was new when it was requested, but other replicas delivered it first.
     NoNews,
-    /// It is not above what was asked for: the replica has answered, and has no news.
+    /// The head is not newer than the number in the request. The replica still counts as having responded.
     Old(Fault),
-    /// It does not pass; the replica has not answered.
+    /// The head is invalid. The replica does not count as having responded.
     Refused(Fault),
 }
 
-/// A question for heads.
+/// A long-poll request for heads.
 #[derive(Debug)]
 pub(crate) struct HeadQuestion {
     pub(crate) shards: Shards,
-    /// Only a head above its shard's number is news.
+    /// The latest known head number of each shard. Only a higher number is new.
     pub(crate) after: BTreeMap<Shard, HeadNumber>,
-    /// How long a replica may wait for one.
+    /// The maximum time that a replica may wait for a new head.
     pub(crate) wait_seconds: u64,
 }
 
-/// Which shards are asked for, and by whom: replicas notice when an agent no longer asks.
+/// The shards to request, and the requester's identity. Replicas use the identity to detect that an agent has
+/// stopped polling.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Shards {
     Of { target: TargetId, shard: Shard },
@@ -191,14 +198,15 @@ impl HeadQuestion {
             )
         });
         let timeout = Duration::from_secs(self.wait_seconds) + ANSWER_TIMEOUT;
-        // With room for the JSON around the heads.
+        // The extra envelope allows for the JSON around the heads.
         let bounds = Bounds { timeout, body_bytes: (heads + 1) * MAX_ENVELOPE_BYTES };
         (format!("/v1/heads?{query}wait={}", self.wait_seconds), headers.collect(), bounds)
     }
 }
 
-/// Questions for heads that stand open: at most one with each replica, over as many rounds as its answer takes. So
-/// a slow replica costs one connection, and is counted although others were enough.
+/// The head requests in flight, at most one per replica. A request stays open across rounds until its
+/// response arrives. A slow replica therefore costs one connection, and its response is counted even if
+/// enough others responded first.
 #[derive(Debug, Default)]
 pub(crate) struct HeadQuestions {
     about: Option<Shards>,
@@ -209,7 +217,7 @@ pub(crate) struct HeadQuestions {
 #[derive(Debug)]
 struct HeadAnswer {
     peer: Peer,
-    /// Whether it was away until now.
+    /// Whether the replica was down before this response.
     is_back: bool,
     asked: Arc<HeadQuestion>,
     answer: Result<HttpAnswer, Fault>,
@@ -222,7 +230,8 @@ impl HeadQuestions {
                 self.open.remove(&answer.peer.address);
                 Some(answer)
             }
-            // A task panicked or was aborted, which none does; it is not known whose it was.
+            // A task panicked or was aborted, which should never happen. Its replica is unknown, so reset all
+            // requests.
             Err(_) => {
                 *self = Self::default();
                 None
@@ -232,10 +241,11 @@ impl HeadQuestions {
 }
 
 impl Replicas {
-    /// Checks the addresses: distinct, and enough for the committee.
+    /// Creates a client after checking that the addresses are valid, distinct and sufficient for the
+    /// committee.
     ///
     /// # Errors
-    /// [`ReplicasError`] says what is wrong with them.
+    /// Returns [`ReplicasError`] if they are not.
     pub fn new(
         client: HttpClient,
         addresses: &[String],
@@ -269,44 +279,48 @@ impl Replicas {
         Ok(Self { client, peers, plans, receipts, side, needed: needed.into() })
     }
 
-    /// Gives plans and receipts pauses of their own: a replica without room for more receipts is still asked for heads and plans.
+    /// Gives plans and receipts separate circuit breakers, so that a replica that is overloaded with receipts
+    /// is still polled for heads and plans.
     pub(crate) fn for_many_targets(self) -> Self {
-        // Twice the turns, because slower replicas still answer earlier requests.
+        // Allow twice as many requests as permits, because slower replicas are still responding to earlier
+        // requests.
         let limits = EdgeLimits { at_once: 2 * DOCUMENTS_AT_ONCE, ..limits(self.len()) };
         let own = |peer: &Peer| Peer { edge: SharedEdge::new(&*peer.address, limits), ..peer.clone() };
         let [plans, receipts] = [(); 2].map(|()| Lane::new(self.peers.iter().map(own).collect(), true));
         Self { plans, receipts, ..self }
     }
 
-    /// How many there are.
+    /// Returns the number of replicas.
     #[must_use]
     pub fn len(&self) -> usize {
         self.peers.len()
     }
 
-    /// Whether there are none, which no committee allows.
+    /// Returns whether there are no replicas, which no committee allows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.peers.is_empty()
     }
 
-    /// Whether each of them answers.
+    /// Returns the circuit breaker of each replica.
     pub(crate) fn edges(&self) -> impl Iterator<Item = SharedEdge> {
         self.peers.iter().map(|peer| peer.edge.clone())
     }
 
-    /// How many must answer: f + 1.
+    /// Returns the number of replicas that must respond, f + 1.
     #[must_use]
     pub fn needed(&self) -> usize {
         self.needed.load(Relaxed)
     }
 
-    /// Another committee decides. Where more must answer than there are addresses, all must.
+    /// Updates the number of required responses for a new committee. The number is capped at the number of
+    /// addresses.
     pub(crate) fn require(&self, committee: CommitteeSize) {
         self.needed.store(committee.one_honest().min(self.peers.len()), Relaxed);
     }
 
-    /// Asks for the root of an epoch: the one that enough replicas serve. `verify` says by which digest a root counts.
+    /// Fetches the root of an epoch, and returns it once enough replicas have served the same one. `verify`
+    /// returns the digest of a valid root.
     pub(crate) async fn root(
         &self,
         epoch: Epoch,
@@ -327,15 +341,15 @@ impl Replicas {
         None
     }
 
-    /// Asks for heads, each replica waiting for one as long as the question says, until enough have answered or all that do not
-    /// pause have. `admit` says what the rules make of the heads that were sent for a question.
+    /// Long-polls the replicas for heads until enough have responded, or until all that are not in backoff
+    /// have. `admit` validates the heads in a response against the request that it belongs to.
     pub(crate) async fn heads<T>(
         &self,
         questions: &mut HeadQuestions,
         question: &Arc<HeadQuestion>,
         mut admit: impl FnMut(&[Envelope], &HeadQuestion) -> Admission<T>,
     ) -> Round<T> {
-        // An answer about other shards must not count for these.
+        // Cancel requests for other shards, because their responses must not count for these.
         if questions.about.as_ref() != Some(&question.shards) {
             questions.answers.shutdown().await;
             *questions = HeadQuestions { about: Some(question.shards.clone()), ..HeadQuestions::default() };
@@ -360,7 +374,7 @@ impl Replicas {
                     round.answered += 1;
                     round.accepted.push(head);
                 }
-                // It answers an earlier round's question; this round's is still to be put.
+                // This response belongs to an earlier round, so send the current round's request now.
                 Ok(Admission::NoNews) if asked.after != question.after => {
                     self.ask_head(questions, &peer, question);
                 }
@@ -375,7 +389,7 @@ impl Replicas {
         round
     }
 
-    /// Puts the question, unless an earlier one stands open or the replica is left alone.
+    /// Sends the request, unless an earlier one is still in flight or the replica is in backoff.
     fn ask_head(&self, questions: &mut HeadQuestions, peer: &Peer, question: &Arc<HeadQuestion>) {
         if questions.open.contains(&peer.address) {
             return;
@@ -392,8 +406,8 @@ impl Replicas {
         });
     }
 
-    /// Asks for the plan with this sequence number and digest, until one replica has sent one that `verify`
-    /// accepts.
+    /// Fetches the plan with this sequence number and digest. Returns as soon as one replica sends a copy
+    /// that `verify` accepts.
     pub(crate) async fn plan<T>(
         &self,
         target: &TargetId,
@@ -436,7 +450,7 @@ impl Replicas {
         round
     }
 
-    /// Sends a receipt to all, until enough have taken it.
+    /// Sends a receipt to all replicas, and returns once enough have accepted it.
     pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> Round<()> {
         let _turn = self.receipts.turns.acquire().await;
         let mut asked = JoinSet::new();
@@ -456,7 +470,7 @@ impl Replicas {
             && let Some((address, answer)) = next(&mut asked).await
         {
             match answer {
-                // A conflict is an end as well: it was logged before, or can count no more.
+                // A conflict is final too: the receipt is already logged, or can no longer count.
                 Ok(answer)
                     if matches!(
                         answer.status,
@@ -487,12 +501,13 @@ impl Replicas {
     }
 }
 
-/// How long an answer may take beyond the wait that was asked for.
+/// The time allowed for a response, in addition to the requested long-poll wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A replica that certified the head has the plan, or will in a moment.
+/// The long-poll wait for a plan. It is short because a replica that certified the head has the plan, or soon
+/// will.
 const PLAN_WAIT_SECONDS: u64 = 1;
 
-/// A replica and what came from it.
+/// A replica's address and the result of a request to it.
 type Asked = (Arc<str>, Result<HttpAnswer, Fault>);
 
 impl<T> Default for Round<T> {
@@ -504,12 +519,12 @@ impl<T> Default for Round<T> {
 async fn next(asked: &mut JoinSet<Asked>) -> Option<Asked> {
     match asked.join_next().await? {
         Ok(answer) => Some(answer),
-        // The task panicked or was aborted: neither happens while the set is whole.
+        // The task panicked or was aborted. Neither should happen while the set exists.
         Err(error) => Some((Arc::from("a replica"), Err(Fault::new(FaultKind::Unreachable, error)))),
     }
 }
 
-/// The replicas that are not left alone now.
+/// Starts an attempt on each replica whose circuit breaker allows one.
 fn reachable(peers: &[Peer]) -> impl Iterator<Item = (Arc<str>, UnderWay)> {
     peers.iter().filter_map(|peer| Some((Arc::clone(&peer.address), peer.edge.begin()?)))
 }

@@ -1,7 +1,8 @@
 //! Sends the workers' observations to the replicas as state reports.
 //!
-//! It sends a change at once, and everything regularly. That shows which targets have a live agent, and repairs whatever the cluster has
-//! missed, so nothing needs to be stored or retried.
+//! A change is sent immediately, and all observations are sent periodically. The periodic report shows which
+//! targets have a live agent and makes up for any report that the cluster missed, so reports need not be
+//! persisted or retried individually.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,10 +17,10 @@ use quorate_documents::state_report::{Found, MAX_REPORTED_TARGETS, Observation, 
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
 
-/// How soon everything is sent again after too few replicas took a report.
+/// The delay before all observations are resent after too few replicas accepted a report.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// The newest observation of each target that the agent could act on.
+/// The latest observation of each target that the agent is able to act on.
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
     newest: Mutex<Newest>,
@@ -38,7 +39,7 @@ impl Observations {
         let before = newest.all.insert(target.clone(), observation);
         let is_same =
             |before: Observation| (before.seq, before.found) == (observation.seq, observation.found);
-        // After a plan, its receipt has the news.
+        // After a plan, the receipt already reports the change.
         if before.is_none_or(|before| !is_same(before) && observation.found != Found::Served) {
             newest.unsent.insert(target.clone());
             self.changed.notify_one();
@@ -55,14 +56,14 @@ impl Observations {
     }
 }
 
-/// Sends reports until it is dropped.
+/// Sends state reports until the future is dropped.
 pub(crate) async fn report_states(common: &Common) -> ! {
     let observations = &common.observations;
     let period = || Duration::from_millis(common.observe_every(&common.view.borrow()).as_millis());
     let mut all_due = Instant::now();
     loop {
         drop(tokio::time::timeout_at(all_due, observations.changed.notified()).await);
-        // Changes often come together.
+        // Wait briefly to batch changes, which often arrive together.
         tokio::time::sleep(REST).await;
         let mut targets = std::mem::take(&mut observations.lock().unsent);
         if Instant::now() >= all_due {
@@ -83,7 +84,8 @@ pub(crate) async fn report_states(common: &Common) -> ! {
     }
 }
 
-/// Sends the newest observations of these targets. Returns the replicas' different lists of news, or `None` if too few took the report.
+/// Sends the latest observations of these targets. Returns the distinct lists of targets that replicas
+/// reported as new, or `None` if too few replicas accepted the report.
 async fn send(common: &Common, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
     let cluster = common.view.borrow().roots.newest().committee().cluster();
     let newest = |target: &TargetId| Some((target.clone(), *common.observations.lock().all.get(target)?));

@@ -1,4 +1,5 @@
-//! Keeps each shard's roster up to date (rule AGENT-11). It runs beside the follower, so a missing roster never delays a stop.
+//! Keeps each shard's roster up to date (rule AGENT-11). This task runs concurrently with the follower, so a
+//! missing roster never delays a stop.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,17 +14,19 @@ use crate::{
 use quorate_documents::roster::{Roster, RosterEntry};
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
-/// After so many failures in a row the agent warns. A few are normal, because a roster changes a moment before its head does.
+/// The number of consecutive failures after which the agent warns. A few are normal, because a roster changes
+/// shortly before its head does.
 const WARN_AFTER: u32 = 10;
 
-/// What the agent knows of one shard's roster.
+/// The agent's copy of one shard's roster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShardRoster {
     roster: Option<Arc<Roster>>,
     pub(crate) digest: Option<Digest>,
-    /// Whether the replicas are too old to have rosters.
+    /// Whether the replicas are too old to support rosters.
     pub(crate) is_unsupported: bool,
-    /// Whether it was fetched since the head's targets last changed. That counts only for heads without a digest.
+    /// Whether the roster was fetched after the head's targets last changed. Used only for heads without a
+    /// roster digest.
     pub(crate) is_current: bool,
 }
 
@@ -33,7 +36,8 @@ impl ShardRoster {
         Self { is_unsupported: roster.is_none(), roster: roster.map(Arc::new), digest, is_current }
     }
 
-    /// Returns the roster of an earlier run, so that a restart during an outage still knows its targets.
+    /// Loads the roster saved by an earlier run, so that an agent restarted during an outage still has its
+    /// targets.
     pub(crate) fn saved(common: &Common, shard: Shard) -> Self {
         common.paths.roster(shard).map_or_else(Self::default, |mut saved| Self::of(saved.pop(), false))
     }
@@ -47,7 +51,7 @@ impl ShardRoster {
     }
 }
 
-/// Fetches rosters until it is dropped, or fails to save one.
+/// Fetches rosters until the future is dropped or saving a roster fails.
 pub(crate) async fn keep_rosters(common: &Common) -> Result<(), AgentError> {
     let mut rounds = common.view.subscribe();
     let mut task =
@@ -75,21 +79,22 @@ struct RosterTask<'a> {
     /// When each shard's roster was last fetched.
     fetched: BTreeMap<Shard, Instant>,
     failures: u32,
-    /// Whether the replicas no longer serve rosters.
+    /// Whether the replicas have stopped serving rosters, as after a downgrade.
     is_outdated: bool,
-    /// The warnings that hold and were given.
+    /// The active warnings that have already been emitted.
     warned: Vec<String>,
 }
 
 impl RosterTask<'_> {
-    /// Returns the shards to ask for, each with the digest and the targets in its head.
+    /// Returns the shards whose rosters need fetching, each with the roster digest and targets from its head.
     fn due(&self, view: &View) -> Vec<(Shard, Option<Digest>, Vec<TargetId>)> {
         let heads = || {
             view.shards
                 .iter()
                 .filter_map(|(shard, known)| Some((*shard, known, known.head.as_ref()?.document())))
         };
-        // Heads before rules 3 do not show a change of keys or owners, so their rosters are fetched again in turn.
+        // Before rules version 3, heads do not reflect changes of keys or owners, so their rosters are
+        // refetched round-robin.
         let gap = Duration::from_millis(self.common.stale_after(view).as_millis() / 3);
         let is_turn = self.fetched.values().all(|at| at.elapsed() >= gap);
         let undated =
@@ -119,7 +124,7 @@ impl RosterTask<'_> {
             FetchedRoster::Confirmed(roster) if targets.iter().all(|it| roster.targets.contains_key(it)) => {
                 Some(roster)
             }
-            // After a downgrade, the last roster stays in force: replicas cannot switch the check off.
+            // After a downgrade, the last roster stays in effect, so replicas cannot disable the check.
             FetchedRoster::Unsupported => known.roster.as_deref().cloned(),
             FetchedRoster::Confirmed(_) | FetchedRoster::Unconfirmed => return Ok(false),
         };

@@ -1,6 +1,6 @@
-//! The agent of one target: a follower of heads and one worker.
+//! The single-target agent, which runs one follower to poll for heads and one worker.
 //!
-//! Invariant: all that it remembers of heads and plans is in one file.
+//! Invariant: all of its persistent state about heads and plans is in one file.
 
 use std::{
     path::PathBuf,
@@ -26,22 +26,22 @@ use crate::{
 use quorate_execute::agent::Trust;
 use quorate_types::{SecretKey, TargetId};
 
-/// What an agent is given.
+/// The settings of a single-target agent.
 #[derive(Debug)]
 pub struct AgentSettings {
-    /// What it trusts.
+    /// The pinned roots, target and time limits that documents are validated against.
     pub trust: Trust,
-    /// The key that signs its receipts.
+    /// The key that signs the agent's receipts.
     pub key: SecretKey,
-    /// Whom it asks.
+    /// The client for the replicas that the agent polls.
     pub replicas: Replicas,
-    /// Where its memory is kept.
+    /// The directory for the agent's persistent state.
     pub state_folder: PathBuf,
-    /// Where the documents are kept as they were received and sent; nowhere when absent.
+    /// The directory for exact copies of the documents received and sent, or `None` to not save them.
     pub envelopes_folder: Option<PathBuf>,
 }
 
-/// A running agent of one target.
+/// An agent that serves one target.
 #[derive(Debug)]
 pub struct Agent<A> {
     target: TargetId,
@@ -50,11 +50,11 @@ pub struct Agent<A> {
 }
 
 impl<A: Actuator + 'static> Agent<A> {
-    /// Takes the state folder and keeps the root. Receipts that wait are signed with the given key, whichever key
-    /// signed them first.
+    /// Locks and opens the state directory, and saves the root. Unsent receipts are re-signed with the given
+    /// key, whichever key signed them originally.
     ///
     /// # Errors
-    /// [`AgentError`] when the state cannot be used.
+    /// Returns [`AgentError`] if the state cannot be used.
     pub fn open(
         settings: AgentSettings,
         actuator: A,
@@ -83,26 +83,29 @@ impl<A: Actuator + 'static> Agent<A> {
         Ok(Self { target, follower, worker })
     }
 
-    /// Takes the shard of its settings as a guess: if that does not name the target, it looks through all shards.
+    /// Treats the configured shard as a guess. If that shard's head does not list the target, the agent
+    /// searches all shards.
     pub fn find_shard(&mut self) {
         self.follower.doubt_shard();
     }
 
-    /// Takes the `stale_after` of its settings as a default, which the cluster's replaces even if that is shorter.
+    /// Treats the configured `stale_after` as a default, so that the cluster's value replaces it even when it
+    /// is shorter.
     pub fn use_cluster_stale_after(&mut self) {
         self.follower.common().is_stale_after_default.store(true, Relaxed);
     }
 
-    /// What can be known of it while it runs.
+    /// Returns a handle for reading the agent's status while it runs.
     #[must_use]
     pub fn insight(&self) -> Insight {
         self.follower.common().insight.clone()
     }
 
-    /// Runs until `stop` is ready. A change of the target that has begun is finished first.
+    /// Runs until `stop` completes. A change to the target that is in progress is finished first.
     ///
     /// # Errors
-    /// [`AgentError`] when it ends by itself, which an agent that has seen a contradiction does at every start.
+    /// Returns [`AgentError`] on a fatal error. An agent that has recorded a contradiction fails this way at
+    /// every start.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let Self { target, follower, worker } = self;
         let common = follower.common();

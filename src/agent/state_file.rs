@@ -1,10 +1,12 @@
-//! The agent's memory on disk: files that are replaced as a whole, with checksums, and a lock that keeps a second agent away.
+//! The agent's persistent state. Files are checksummed and replaced atomically, and a lock prevents a second
+//! agent from using the directory.
 //!
-//! The agent of one target has the file `state`. The agent of many has one such file for each target in `targets/`, each shard's mark
-//! and roster in `heads/`, and `stopped` after a contradiction. Both have the pinned owners in `owners`.
+//! A single-target agent uses the file `state`. A fleet agent has one such file per target in `targets/`,
+//! each shard's high-water mark and roster in `heads/`, and the file `stopped` after a contradiction. Both
+//! store the pinned owners in `owners`.
 //!
-//! Invariant: a file that is not exactly what was written is refused. Starting with an empty memory instead
-//! would forget the high-water marks, which are all that an agent has against old documents.
+//! Invariant: a corrupt file is an error. Starting with an empty state instead would lose the high-water
+//! marks, which are the agent's only defense against replayed documents.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +27,8 @@ use quorate_runtime::durable::replace_file;
 use quorate_types::{Digest, Envelope, Shard, TargetId, from_strict_json};
 
 const STATE: &str = "state";
-/// The roots from the one that was pinned first to the newest, once there are several.
+/// The file with the chain of roots, from the first pinned root to the latest. It exists only once there is
+/// more than one.
 const ROOTS: &str = "roots.json";
 const TARGETS: &str = "targets";
 const HEADS: &str = "heads";
@@ -33,72 +36,72 @@ const STOPPED: &str = "stopped";
 const OWNERS: &str = "owners";
 const LOCK: &str = "lock";
 
-/// Why the agent cannot use its state.
+/// An error from reading or writing the agent's persistent state.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
-    /// The folder cannot be used.
+    /// The state directory cannot be used.
     #[error("cannot use the state folder {}", path.display())]
     Folder {
-        /// Which.
+        /// The path of the state directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Another agent runs on the same folder.
+    /// Another agent holds the lock on the state directory.
     #[error("another agent uses the state folder {}", .0.display())]
     Taken(PathBuf),
-    /// The folder was written with `--target` and is opened with `--config`, or the other way round.
+    /// The state directory was written with `--target` and is opened with `--config`, or the other way round.
     #[error("{} is the state folder of an agent {belongs_to}", path.display())]
     OtherAgent {
-        /// Which.
+        /// The path of the state directory.
         path: PathBuf,
-        /// Whose it is.
+        /// A description of the agent that the directory belongs to.
         belongs_to: &'static str,
     },
-    /// The file is damaged.
+    /// A state file failed its checksum.
     #[error(
         "the agent's state in {} is damaged, so it is unknown which plans were applied; nothing is done",
         .0.display()
     )]
     Damaged(PathBuf),
-    /// The file is whole but not this agent's.
+    /// A state file is intact but is not valid for this agent.
     #[error("the agent's state in {} cannot be used: {error}", path.display())]
     Unusable {
-        /// Which.
+        /// The path of the state file.
         path: PathBuf,
-        /// Why.
+        /// The reason why the state is not valid.
         error: StateError,
     },
-    /// The roots that were followed cannot be used.
+    /// The saved chain of roots cannot be used.
     #[error("{}: {error}; remove it, and the agent follows the roots anew", path.display())]
     Roots {
-        /// The file.
+        /// The path of the roots file.
         path: PathBuf,
-        /// Why.
+        /// The reason why the roots cannot be used.
         error: String,
     },
-    /// The file cannot be written.
+    /// A state file could not be written.
     #[error("cannot write the agent's state to {}", path.display())]
     Write {
-        /// Which.
+        /// The path of the state file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
 }
 
-/// The state of the agent of one target, and the lock on its folder for as long as this value lives.
+/// The state file of a single-target agent. Its directory stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct StateFile(StateFolder);
 
 impl StateFile {
-    /// Takes the folder (made when it is missing) and reads the state in it; a new one when there is none. Beside the pinned root
-    /// those count that were followed before.
+    /// Locks the directory, creating it if necessary, and reads the state. Returns a new state if there is
+    /// none. The saved chain of roots is trusted in addition to the pinned root.
     ///
     /// # Errors
-    /// [`StateFileError`] when the folder is taken or the state cannot be used.
+    /// Returns [`StateFileError`] if the directory is locked by another agent or the state cannot be used.
     pub fn open(
         folder: &Path,
         pinned: &VerifiedRoot,
@@ -119,16 +122,16 @@ impl StateFile {
         self.0
     }
 
-    /// Writes the state; it is on disk when this returns.
+    /// Writes the state durably to disk.
     ///
     /// # Errors
-    /// [`StateFileError::Write`]; the earlier state is then still there.
+    /// Returns [`StateFileError::Write`] if the write fails. The previous state is then still on disk.
     pub fn save(&self, state: &AgentState) -> Result<(), StateFileError> {
         write_checked(&self.0.paths.only_state(), &state.to_bytes())
     }
 }
 
-/// A state folder with its roots, locked for as long as this value lives.
+/// A state directory and its roots. The directory stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct StateFolder {
     paths: StatePaths,
@@ -137,10 +140,10 @@ pub struct StateFolder {
 }
 
 impl StateFolder {
-    /// Takes the folder of an agent of many targets, which is made when it is missing.
+    /// Locks and opens the state directory of a fleet agent, creating it if necessary.
     ///
     /// # Errors
-    /// [`StateFileError`] when it is taken or cannot be used.
+    /// Returns [`StateFileError`] if the directory is locked by another agent or cannot be used.
     pub fn open(folder: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
         if folder.join(STATE).is_file() {
             return Err(StateFileError::OtherAgent { path: folder.to_owned(), belongs_to: "of one target" });
@@ -172,10 +175,10 @@ impl StateFolder {
         &self.roots
     }
 
-    /// Follows the root of the next epoch; it is on disk when this returns.
+    /// Appends the root of the next epoch to the chain, and writes the chain durably to disk.
     ///
     /// # Errors
-    /// [`StateFileError::Roots`] and [`StateFileError::Write`]; the roots are then as before.
+    /// Returns [`StateFileError::Roots`] or [`StateFileError::Write`]. The roots are then unchanged.
     pub(crate) fn follow(&mut self, envelope: &[u8]) -> Result<(), StateFileError> {
         let path = self.paths.0.join(ROOTS);
         let mut roots = self.roots.clone();
@@ -190,13 +193,13 @@ impl StateFolder {
         Ok(())
     }
 
-    /// Each shard's mark.
+    /// Reads the high-water mark of each shard.
     pub(crate) fn heads(&self) -> Result<Vec<HeadMark>, StateFileError> {
         let failed = |source| self.paths.failed(source);
         let mut marks: Vec<HeadMark> = Vec::new();
         for entry in fs::read_dir(self.paths.0.join(HEADS)).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            // Anything else is what a crash left of a write.
+            // Skip other files, such as those left by a crash during a write.
             if entry.file_name().to_str().is_some_and(|name| name.parse::<u16>().is_ok()) {
                 marks.extend(read_json::<HeadMark>(&entry.path())?);
             }
@@ -211,25 +214,25 @@ impl StateFolder {
         Ok(marks)
     }
 
-    /// What the agent has stopped over.
+    /// Returns the contradiction that stopped the agent, if any.
     ///
     /// # Errors
-    /// [`StateFileError`] when that cannot be read.
+    /// Returns [`StateFileError`] if its file cannot be read.
     pub fn contradiction(&self) -> Result<Option<Equivocation>, StateFileError> {
         read_json(&self.paths.0.join(STOPPED))
     }
 
-    /// Takes the stop back. All marks stay.
+    /// Clears the contradiction so that the agent can run again. All high-water marks are kept.
     ///
     /// # Errors
-    /// [`StateFileError::Folder`].
+    /// Returns [`StateFileError::Folder`] if the file cannot be removed.
     pub fn clear(&self) -> Result<(), StateFileError> {
         let removed = fs::remove_file(self.paths.0.join(STOPPED)).and_then(|()| self.paths.flush());
         removed.map_err(|source| self.paths.failed(source))
     }
 }
 
-/// Where the files of a state folder are.
+/// The paths of the files in a state directory.
 #[derive(Clone, Debug)]
 pub(crate) struct StatePaths(PathBuf);
 
@@ -254,12 +257,13 @@ impl StatePaths {
         self.0.join(HEADS).join(format!("{shard}.roster"))
     }
 
-    /// Saves a shard's roster, or that the replicas are too old to have one.
+    /// Saves a shard's roster. `None` records that the replicas are too old to support rosters.
     pub(crate) fn save_roster(&self, shard: Shard, roster: Option<&Roster>) -> Result<(), StateFileError> {
         write_json(&self.roster_of(shard), &Vec::from_iter(roster))
     }
 
-    /// Reads what [`Self::save_roster`] wrote. It can be fetched again, so a damaged file counts as none.
+    /// Reads the file that [`Self::save_roster`] wrote. A corrupt file is treated as missing, because the
+    /// roster can be fetched again.
     pub(crate) fn roster(&self, shard: Shard) -> Option<Vec<Roster>> {
         read_json(&self.roster_of(shard)).ok().flatten()
     }
@@ -285,12 +289,12 @@ impl StatePaths {
     }
 }
 
-/// One of a target's files in the state folder of an agent of many targets.
+/// Returns the path of one of a target's files in the state directory of a fleet agent.
 pub(crate) fn target_file(folder: &Path, target: &TargetId, extension: &str) -> PathBuf {
     folder.join(TARGETS).join(format!("{}.{extension}", target.file_name()))
 }
 
-/// The state in this file; a new one when there is none.
+/// Reads the state from `path`, or returns a new state if the file does not exist.
 pub(crate) fn read_state(
     path: &Path,
     roots: &Roots,
@@ -327,7 +331,8 @@ pub(crate) fn write_checked(path: &Path, body: &[u8]) -> Result<(), StateFileErr
     replace_file(path, &bytes).map_err(|source| StateFileError::Write { path: path.to_owned(), source })
 }
 
-/// The roots that were followed from a pinned one, or from an earlier one that this one then comes after.
+/// Loads the saved chain of roots. The pinned root must either be in the chain, or be a later root of the
+/// same cluster, which is then appended.
 fn known_roots(folder: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileError> {
     let path = folder.join(ROOTS);
     let refused = |error: String| StateFileError::Roots { path: path.clone(), error };
@@ -349,7 +354,7 @@ fn known_roots(folder: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileE
     }
     let newest = roots.newest().committee();
     if newest.cluster() == pinned.committee().cluster() && newest.epoch() < pinned.committee().epoch() {
-        // What was applied before stays known by the root of its own epoch.
+        // Keep the earlier roots, so that plans applied in their epochs can still be verified.
         roots.push(pinned.clone());
         return Ok(roots);
     }
@@ -415,7 +420,7 @@ mod tests {
         let pinned = |envelope: &[u8]| VerifiedRoot::pinned(envelope).expect("its owners have signed it");
         assert_eq!(epochs(&verified_root()).expect("it is known"), [2, 1]);
         assert_eq!(epochs(&pinned(&second)).expect("so is this one"), [2, 1]);
-        // Handed over by hand, a later root needs nobody who serves those between.
+        // A later root that is pinned manually works even if no replica serves the roots in between.
         assert_eq!(epochs(&pinned(&signed(&third))).expect("it is newer"), [3, 2, 1]);
 
         let other = Root { genesis: Digest::ZERO, ..verified_root().root().clone() };

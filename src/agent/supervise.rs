@@ -1,6 +1,7 @@
-//! Runs an agent's tasks and workers, and ends them in order.
+//! Runs an agent's tasks and workers, and shuts them down gracefully.
 //!
-//! Invariant: it returns only when every worker has, so a change that has begun is finished first.
+//! Invariant: the supervisor returns only after every worker has exited, so a change in progress is finished
+//! first.
 
 use std::sync::Arc;
 
@@ -21,10 +22,12 @@ use quorate_types::TargetId;
 /// Workers to start, and the events about them.
 pub(crate) type NewWorkers<A> = (Vec<Box<Worker<A>>>, Vec<TargetEvent>);
 
-/// Each returns its target.
+/// The running worker tasks. Each returns its target when it exits.
 type Workers = JoinSet<Result<TargetId, AgentError>>;
 
-/// `workers_for` is called at the start, whenever targets or rosters have changed, and with the targets whose workers have ended.
+/// Runs the agent until `stop` completes or a fatal error occurs. `workers_for` is called at startup,
+/// whenever targets or rosters change, and whenever workers exit. It receives the targets of the exited
+/// workers.
 pub(crate) async fn supervise<A: Actuator + 'static>(
     mut follower: Follower,
     workers_for: impl FnMut(Vec<TargetId>) -> Result<NewWorkers<A>, AgentError>,
@@ -57,7 +60,7 @@ pub(crate) async fn supervise<A: Actuator + 'static>(
         () = stop => {
             end();
             match work.await {
-                // Whoever asks for the end need not listen any longer.
+                // A caller that requested the shutdown may already have dropped the event receiver.
                 Ok(()) | Err(AgentError::Unheard) => {}
                 Err(error) => return Err(error),
             }

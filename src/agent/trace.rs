@@ -1,13 +1,13 @@
-//! The agent's part in a control cycle's trace, put together from what it tells.
+//! Builds the agent's stage of a control cycle's trace from the agent's events.
 //!
-//! The plan's sequence number is the cycle's number, so the stage joins the replicas' trace by itself.
-//! Invariant: a plan's stage is recorded once, when its receipt has been sent.
+//! The plan's sequence number is also the cycle number, so the stage automatically joins the replicas' trace.
+//! Invariant: a plan's stage is recorded once, after its receipt has been sent.
 
 use crate::event::{Event, TargetEvent};
 use quorate_runtime::telemetry::{CycleTracer, Stage, system_time};
 use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis};
 
-/// Follows one plan at a time from its verification to its receipt.
+/// A tracer that covers one plan at a time, from its verification to its receipt.
 #[derive(Clone, Debug)]
 pub struct AgentTrace {
     cluster: Digest,
@@ -24,13 +24,13 @@ struct Acting {
 }
 
 impl AgentTrace {
-    /// Follows an agent of this cluster.
+    /// Creates a tracer for an agent of this cluster.
     #[must_use]
     pub const fn new(cluster: Digest, tracer: CycleTracer) -> Self {
         Self { cluster, tracer, acting: None }
     }
 
-    /// Takes note of an event that happened now.
+    /// Records an event that occurred at `now`.
     pub fn note(&mut self, TargetEvent { event, target }: &TargetEvent, now: UnixMillis) {
         match event {
             Event::Verified { seq, .. } => {
@@ -63,7 +63,7 @@ impl AgentTrace {
         }
     }
 
-    /// Returns whether it follows a plan whose receipt has not been sent yet.
+    /// Returns whether a plan is being traced whose receipt has not been sent yet.
     #[must_use]
     pub const fn is_open(&self) -> bool {
         self.acting.is_some()

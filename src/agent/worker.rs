@@ -1,7 +1,8 @@
-//! A worker: the task of one target. It lets the rules decide, acts, and sends receipts.
+//! The worker task of one target. It calls the decision logic, performs the resulting steps and sends
+//! receipts.
 //!
-//! It decides nothing itself, and waits for no other target but through its engine's turns. Invariant: a step's state is on disk
-//! before the step touches the target or the network.
+//! It makes no decisions itself, and waits for other targets only through its engine's concurrency limit.
+//! Invariant: the state for a step is written to disk before the step accesses the target or the network.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -36,22 +37,25 @@ use quorate_execute::agent::{
 use quorate_runtime::{causes::with_causes, clock::wall_clock, edge::EdgeLimits, edges::SharedEdge};
 use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 
-/// One judgement asks for at most a plan and a state before it is final; one more change may follow.
+/// The maximum number of steps per round. A decision needs at most one plan fetch and one read before it is
+/// final, and one more change may follow.
 const STEPS_PER_ROUND: usize = 6;
-/// How soon a target is read again that could not be. What it asks for itself is heeded up to a minute.
+/// The backoff for retrying a target that could not be read. A `Retry-After` delay from the engine is honored
+/// for up to one minute.
 const ENGINE_LIMITS: EdgeLimits = EdgeLimits {
     at_once: 1,
     first: Millis::new(500),
     longest: Millis::from_secs(5),
     longest_asked: Millis::from_secs(60),
 };
-/// How often the last receipt is sent before an agent ends that has seen a contradiction. A later start goes on.
+/// The number of attempts to send the final receipt before the agent exits because of a contradiction. The
+/// next start resumes sending.
 const LAST_ATTEMPTS: usize = 5;
 
 #[derive(Debug)]
 pub(crate) struct Worker<A> {
     common: Arc<Common>,
-    /// Changes with each of the follower's rounds.
+    /// The agent's view of the cluster. It is marked as changed after each of the follower's rounds.
     rounds: watch::Receiver<View>,
     trust: Trust,
     state: AgentState,
@@ -59,25 +63,27 @@ pub(crate) struct Worker<A> {
     freshness: Freshness,
     actuator: A,
     engine: Engine,
-    /// Held from the first reading to the last, so that no queue lies between comparing and setting.
+    /// The engine permit. It is held from the first read to the last, so that the worker never queues between
+    /// comparing and setting the state.
     turn: Option<Turn>,
-    /// Whether this target can be read.
+    /// The circuit breaker for reads of this target.
     edge: SharedEdge,
     envelopes_folder: Option<PathBuf>,
     grant: Grant,
-    /// Whether the target no longer qualifies, so that the worker ends.
+    /// Whether the target no longer qualifies, in which case the worker exits.
     is_dismissed: bool,
-    /// When the next routine read is due. `None` means at once.
+    /// The time when the next routine read is due. `None` means immediately.
     next_look: Option<Instant>,
-    /// When the newest receipt was made. Older lists do not show the target's state.
+    /// The time when the latest receipt was created. A target list read before then is out of date.
     changed_at: UnixMillis,
-    /// How many of the follower's refused heads are in the state's count.
+    /// The number of heads rejected by the follower that have already been added to this target's count.
     refused_heads: u64,
-    /// When to try again without waiting for a round.
+    /// The time to retry without waiting for the follower's next round.
     retry_at: Option<Instant>,
     fetching: Backoff,
     sending: Backoff,
-    /// Whether an earlier run has accounted for the contradiction.
+    /// Whether the contradiction was already recorded at startup, in which case an earlier run has reported
+    /// it.
     began_stopped: bool,
     told: Told,
 }
@@ -125,7 +131,7 @@ impl<A: Actuator> Worker<A> {
             told: Told::default(),
             common,
         };
-        // Of many targets, only those with a plan get a folder.
+        // In a fleet agent, only targets that have a plan get a directory.
         if worker.common.scope == Scope::One {
             worker.keep_root()?;
         }
@@ -135,7 +141,8 @@ impl<A: Actuator> Worker<A> {
         Ok(Box::new(worker))
     }
 
-    /// Works until the agent halts or the target no longer qualifies, and returns the target. It and its steps are boxed, so that an idle target costs little memory.
+    /// Runs until the agent halts or the target no longer qualifies, and returns the target. The worker and
+    /// its steps are boxed so that an idle target uses little memory.
     pub(crate) async fn run(mut self: Box<Self>) -> Result<TargetId, AgentError> {
         while !self.common.halt.borrow().holds() {
             Box::pin(self.settle(When::Later)).await?;
@@ -158,7 +165,7 @@ impl<A: Actuator> Worker<A> {
                 Box::pin(self.send_receipts()).await?;
             }
         }
-        // A stop that the follower has just admitted must outlast this process.
+        // Persist a stop that the follower has just accepted, so that it survives a restart.
         self.catch_up().await?;
         if let Some(proof) = self.common.contradiction() {
             Box::pin(self.stop(&proof)).await?;
@@ -174,7 +181,8 @@ impl<A: Actuator> Worker<A> {
         self.common.save(&self.trust.target, &self.state).await
     }
 
-    /// Takes what the follower has admitted. Returns whether the head's mark rose.
+    /// Copies the follower's latest roots and head into the worker. Returns whether the head's high-water
+    /// mark advanced.
     async fn catch_up(&mut self) -> Result<bool, AgentError> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
@@ -192,23 +200,26 @@ impl<A: Actuator> Worker<A> {
         let has_risen = self.state.raise_mark(&mark);
         if has_risen && self.common.scope == Scope::One {
             self.save().await?;
-            // The cluster works, and one target's receipts are no load.
+            // A new head shows that the cluster is up, and one target's receipts add little load, so reset
+            // the backoff.
             self.sending = Backoff::default();
         }
-        // AGENT-2: a state that was moved here from the agent of one target may know a newer head than the follower.
+        // AGENT-2: a state file moved here from a single-target agent may have a newer head than the
+        // follower.
         self.head = head.filter(|head| self.state.head().is_some_and(|own| own.digest == head.digest()));
         (self.trust.shard, self.freshness) = (mark.shard, freshness);
         Ok(has_risen)
     }
 
-    /// What a judgement rests on: the target's line in the head, and whether heads are stale.
+    /// Returns the inputs that a decision depends on: the target's entry in the head, and whether heads are
+    /// stale.
     fn premises(&self, head: Option<&Certified<Head>>, freshness: Freshness) -> (Option<HeadEntry>, bool) {
         let entry = head.and_then(|head| entry_of(head.document(), &self.trust.target)).cloned();
         (entry, freshness.is_stale(self.trust.stale_after, self.common.stopwatch.elapsed()))
     }
 
-    /// Follows the rules' steps until there is nothing more to do. Each is judged by the newest head: operators may stop the
-    /// target while it is read or waits for its turn.
+    /// Performs the steps returned by the decision logic until none are left. Each step is decided against
+    /// the latest head, because an operator may stop the target during a read or while it waits for a permit.
     async fn act(&mut self) -> Result<(), AgentError> {
         let (mut plan, mut observed, mut judged_by) = (None, None, None);
         for _ in 0..STEPS_PER_ROUND {
@@ -218,7 +229,8 @@ impl<A: Actuator> Worker<A> {
             self.is_dismissed = permission == Permission::End;
             match permission {
                 Permission::Act => {}
-                // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
+                // With stale heads, the only possible action is to roll back a plan that was applied under a
+                // confirmed roster.
                 Permission::AwaitRoster if premises.1 => {}
                 Permission::AwaitRoster | Permission::Wait | Permission::End => {
                     self.common.observations.forget(&self.trust.target);
@@ -226,7 +238,7 @@ impl<A: Actuator> Worker<A> {
                     return Ok(());
                 }
             }
-            // Only a new head ends this, and judging it again means parsing the old one.
+            // Only a new head can end the hold, and deciding again would mean re-parsing the old head.
             let stays_held = premises.1 && !has_risen && self.told.idle == Some(Idle::StaleOnHold);
             if stays_held || self.common.halt.borrow().holds() {
                 return Ok(());
@@ -304,13 +316,13 @@ impl<A: Actuator> Worker<A> {
         Ok(fetched.accepted.pop())
     }
 
-    /// Waits for a turn at the engine.
+    /// Waits for an engine permit. Returns `None` if the wait is interrupted.
     async fn wait_for_turn(&self, priority: Priority) -> Option<Turn> {
         self.unless_interrupted(self.engine.turn(if self.edge.is_away() { Priority::Low } else { priority }))
             .await
     }
 
-    /// Runs `work`, but gives up when the agent ends, or when the step that wanted it may no longer be the right one.
+    /// Runs `work`, but cancels it if the agent shuts down or the inputs to the current decision change.
     async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let premises = |view: &View| {
             view.of(&self.trust.target).map(|shard| self.premises(shard.head.as_deref(), shard.freshness))
@@ -325,7 +337,7 @@ impl<A: Actuator> Worker<A> {
         }
     }
 
-    /// The target's state, unless it cannot be read now.
+    /// Reads the target's state. Returns `None` if it cannot be read right now.
     async fn read(
         &mut self,
         plan: &Certified<Plan>,
@@ -337,7 +349,8 @@ impl<A: Actuator> Worker<A> {
             self.turn = Some(turn);
         }
         if let (Limits::Notice {}, document) = (&plan.document().limits, plan.document()) {
-            // Nobody can read what people know. An agent that was killed while it told them tells them again.
+            // A notification has no state to read. If the agent is killed while sending one, it sends it
+            // again after a restart.
             let was_taken = self.told.notice == Some(plan.digest());
             return Ok(Some(if was_taken { document.desired } else { document.preconditions.state }));
         }
@@ -364,7 +377,7 @@ impl<A: Actuator> Worker<A> {
         self.tell(Event::TargetFailed { seq, error }).await
     }
 
-    /// Accounts for a contradiction, and gives the replicas the receipts that are due.
+    /// Records a contradiction and sends the pending receipts to the replicas.
     async fn stop(&mut self, proof: &Equivocation) -> Result<(), AgentError> {
         if self.common.scope == Scope::One {
             self.state.stop(proof.clone());
@@ -386,7 +399,8 @@ impl<A: Actuator> Worker<A> {
         Ok(())
     }
 
-    /// The receipt that tells the quorum of the stop. What the target has been given stays noted as it was.
+    /// Creates the receipt that reports the contradiction to the quorum. The recorded progress of the current
+    /// plan is unchanged.
     async fn account_for_stop(&mut self) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan().cloned() else { return Ok(()) };
         if let Progress::Applying { .. } = mark.progress {

@@ -1,4 +1,4 @@
-//! [`AnyActuator`]: the one that flags or a file have chosen.
+//! [`AnyActuator`] dispatches to the actuator selected by the flags or the config file.
 
 use super::{Actuator, ActuatorError, Airflow, Exec, Http, Listed, WorkerPool};
 use crate::engine::Engine;
@@ -12,13 +12,13 @@ use quorate_types::Millis;
 /// One of the built-in actuators.
 #[derive(Debug)]
 pub enum AnyActuator {
-    /// A command.
+    /// Runs an external command.
     Exec(Exec),
-    /// Requests that a file describes.
+    /// Sends the HTTP requests defined in a file.
     Http(Http),
-    /// A part of an Airflow.
+    /// Controls an Airflow pool or DAG.
     Airflow(Airflow),
-    /// Workers inside this process.
+    /// Controls a worker pool inside this process.
     WorkerPool(WorkerPool),
 }
 

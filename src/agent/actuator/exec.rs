@@ -1,11 +1,12 @@
-//! The actuator that runs a command of the operator's.
+//! The actuator that runs an operator-supplied command.
 //!
 //! `COMMAND [ARGS] read` writes the target's state to standard output, for example
-//! `{"kind":"slots","slots":3}`. `COMMAND [ARGS] apply` and `COMMAND [ARGS] rollback` get the plan's exact
-//! bytes on standard input and give the target its `desired` or its `rollback` state. Exit code 0 is success.
+//! `{"kind":"slots","slots":3}`. `COMMAND [ARGS] apply` and `COMMAND [ARGS] rollback` receive the plan's
+//! exact bytes on standard input and set the target to the plan's `desired` or `rollback` state. Exit code 0
+//! means success.
 //!
-//! It judges no answer. Invariant: a command that does not end in time is killed with its whole process
-//! group, so that it cannot change the target after it was given up.
+//! The actuator makes no decisions based on the output. Invariant: on a timeout the command's whole process
+//! group is killed, so it cannot change the target afterwards.
 
 use std::{process::Stdio, time::Duration};
 
@@ -22,12 +23,13 @@ use quorate_documents::{
 use quorate_execute::agent::{Aim, Attempt};
 use quorate_types::from_strict_json;
 
-/// A state is some 30 bytes; this leaves room for spaces and a line end.
+/// The maximum number of bytes kept from standard output. A state is about 30 bytes, and the rest allows for
+/// whitespace.
 const STATE_BYTES: u64 = 4 * 1024;
-/// As much of a complaint as a person reads.
+/// The maximum number of bytes kept from standard error for the error message.
 const COMPLAINT_BYTES: u64 = 4 * 1024;
 
-/// Runs a command of the operator's.
+/// An actuator that runs an operator-supplied command.
 #[derive(Clone, Debug)]
 pub struct Exec {
     program: String,
@@ -36,7 +38,8 @@ pub struct Exec {
 }
 
 impl Exec {
-    /// The command with its first arguments; a call that takes longer than the timeout is killed.
+    /// Creates an actuator that runs `program` with these leading arguments. A call that exceeds `timeout` is
+    /// killed.
     #[must_use]
     pub const fn new(program: String, arguments: Vec<String>, timeout: Duration) -> Self {
         Self { program, arguments, timeout }
@@ -93,7 +96,8 @@ impl Actuator for Exec {
     }
 }
 
-/// Writes the input, reads both outputs and waits for the end, all at once, so that no full pipe blocks.
+/// Writes the input, reads both outputs and waits for the process to exit. These run concurrently so that a
+/// full pipe cannot block.
 async fn converse(
     child: &mut Child,
     input: &[u8],
@@ -101,7 +105,7 @@ async fn converse(
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let write = async {
         if let Some(mut stdin) = stdin {
-            // A command that does not read its input has closed the pipe: that is its choice.
+            // Ignore a broken pipe: the command is not required to read its input.
             let _ = stdin.write_all(input).await;
         }
     };
@@ -110,7 +114,7 @@ async fn converse(
     Ok((status?, output?, complaint?))
 }
 
-/// Reads to the end, and keeps so much of it.
+/// Reads the pipe to the end and returns the first `keep` bytes.
 async fn read_some(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std::io::Result<Vec<u8>> {
     let mut kept = Vec::new();
     if let Some(mut pipe) = pipe {
@@ -123,7 +127,7 @@ async fn read_some(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std::io::
 fn kill_group(group: Option<u32>) {
     let pid = group.and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
-        // It fails only when nothing of the group is left, which is what is wanted.
+        // This fails only if the whole group has already exited, which is the goal.
         let _ = rustix::process::kill_process_group(pid, rustix::process::Signal::KILL);
     }
 }
@@ -141,7 +145,7 @@ mod tests {
         time::Duration,
     };
 
-    /// A shell with this script, whose `$1` is the verb and whose `$0` is the folder.
+    /// Returns an actuator that runs a shell script, with the directory as `$0` and the subcommand as `$1`.
     fn shell(script: &str, folder: &Path, timeout: Duration) -> Exec {
         let arguments = ["-c", script, &folder.to_string_lossy()].map(str::to_owned).to_vec();
         Exec::new("/bin/sh".to_owned(), arguments, timeout)
@@ -198,7 +202,7 @@ mod tests {
         let hanging = shell(script, folder.path(), Duration::from_millis(500));
         let read = hanging.read(&plan()).await;
         assert!(matches!(read, Err(ActuatorError::Timeout { .. })), "{read:?}");
-        // The child's end may come a moment later.
+        // The child process may exit slightly later.
         let gone = async {
             while is_given(folder.path()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -207,11 +211,11 @@ mod tests {
         tokio::time::timeout(LONG, gone).await.expect("nothing of the command is left");
     }
 
-    /// Whether any process runs that was given the folder, as an argument or in its environment.
+    /// Returns whether any running process has the directory in its arguments or environment.
     fn is_given(folder: &Path) -> bool {
         let folder = folder.as_os_str().as_encoded_bytes();
         let names = |file: PathBuf| {
-            // Nothing can be read of a process that has ended.
+            // The read fails if the process has exited.
             let text = std::fs::read(file).unwrap_or_default();
             text.windows(folder.len()).any(|part| part == folder)
         };

@@ -1,7 +1,8 @@
-//! What changes the target: a command of the operator's, requests to an engine, or the built-in worker pool.
+//! Actuators change a target by running an operator's command, sending HTTP requests to an engine, or
+//! configuring the built-in worker pool.
 //!
-//! An actuator decides nothing. Invariant: it is given a plan only as [`Certified`], and a state only out of
-//! that plan.
+//! An actuator makes no decisions. Invariant: it applies only a [`Certified`] plan, and sets only a state
+//! that this plan contains.
 
 mod airflow;
 mod any;
@@ -32,16 +33,18 @@ use quorate_execute::agent::{Aim, Attempt};
 use quorate_runtime::http::client::{HttpAnswer, HttpError};
 use quorate_types::{Millis, UnixMillis};
 
-/// Reads and sets one target.
+/// Reads and sets the state of one target.
 pub trait Actuator: Send + Sync {
-    /// The state that the target is in now, in the kind that the plan speaks of. It is not asked of a notice: nobody can read
-    /// what people know.
+    /// Reads the target's current state, as the kind of state that the plan uses. It is never called for a
+    /// notification plan, which has no state to read.
     fn read(&self, plan: &Plan) -> impl Future<Output = Result<DesiredState, ActuatorError>> + Send;
 
-    /// Returns the target's state without a request of its own: from a list of all targets that is at most `max_age` old, or from
-    /// memory. Without that, `read` is called at the engine's rate.
+    /// Returns the target's state without a per-target request, either from a list of all targets that is at
+    /// most `max_age` old, or from memory. If this returns `None`, the agent calls `read` at the engine's
+    /// rate limit instead.
     ///
-    /// `probe` is no real plan. Like the one that `read` gets for a routine read, it only names the target and its kind.
+    /// `probe` is a placeholder plan that only identifies the target and its kind, like the one that `read`
+    /// receives for a routine read.
     fn observe(
         &self,
         probe: &Plan,
@@ -52,8 +55,9 @@ pub trait Actuator: Send + Sync {
         async { None }
     }
 
-    /// Gives the target the state that the plan has for this aim. Doing it twice is doing it once, and the attempt
-    /// tells a repetition from the same change made anew. Whether it worked is told by reading, not by this answer.
+    /// Sets the target to the plan's state for `aim` (desired or rollback). The call must be idempotent.
+    /// `attempt` distinguishes a retry from a later application of the same change. The agent determines
+    /// success by reading the target back, not from this result.
     fn set(
         &self,
         plan: &Certified<Plan>,
@@ -62,142 +66,143 @@ pub trait Actuator: Send + Sync {
     ) -> impl Future<Output = Result<(), ActuatorError>> + Send;
 }
 
-/// A target's state in a list of all targets.
+/// A target's state, taken from a list of all targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its state, or `None` if the list changed while it was read and may have skipped the target.
+    /// The target's state, or `None` if the list changed while it was being read and may have skipped the
+    /// target.
     pub state: Option<DesiredState>,
-    /// When the reading of the list began.
+    /// The time when reading the list started.
     pub at: UnixMillis,
 }
 
-/// Why the target could not be read or set.
+/// An error from reading or setting a target.
 #[derive(Debug, thiserror::Error)]
 pub enum ActuatorError {
-    /// The command could not be started or talked to.
+    /// The command could not be started, or I/O with it failed.
     #[error("cannot run {command}")]
     Command {
-        /// Which.
+        /// The command that was run.
         command: String,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// It did not end in time and was killed.
+    /// The command timed out and was killed.
     #[error("{command} did not end within {seconds} s and was killed")]
     Timeout {
-        /// Which.
+        /// The command that was run.
         command: String,
-        /// The limit.
+        /// The timeout in seconds.
         seconds: u64,
     },
-    /// It ended with a failure.
+    /// The command exited with a failure status.
     #[error("{command} failed ({status}): {complaint}")]
     Failed {
-        /// Which.
+        /// The command that was run.
         command: String,
-        /// How it ended.
+        /// The command's exit status.
         status: std::process::ExitStatus,
-        /// The end of what it wrote to standard error.
+        /// The first 4 KiB of the command's standard error.
         complaint: String,
     },
-    /// What it said is not a state.
+    /// The command's output is not a valid state.
     #[error("{command} printed no valid state: {error}")]
     NoState {
-        /// Which.
+        /// The command that was run.
         command: String,
-        /// What is wrong with it.
+        /// The parse error.
         error: String,
     },
-    /// The engine gave no answer.
+    /// The engine did not respond.
     #[error("cannot {doing}")]
     NoAnswer {
-        /// What was being done, and where.
+        /// The operation that failed, including the engine's address.
         doing: String,
-        /// Why.
+        /// The underlying HTTP error.
         #[source]
         source: HttpError,
     },
-    /// The engine answered with a status that means no.
+    /// The engine responded with an error status.
     #[error("cannot {doing}: it answered {status}: {said}; {next}")]
     EngineRefused {
-        /// What was being done, and where.
+        /// The operation that failed, including the engine's address.
         doing: String,
-        /// The status.
+        /// The HTTP status of the response.
         status: StatusCode,
-        /// The beginning of what it said, on one line and without secrets.
+        /// The start of the response body, on one line and with secrets redacted.
         said: String,
-        /// What a person can do.
+        /// The suggested next step for the operator.
         next: &'static str,
-        /// For how long it asks to be left alone.
+        /// The delay requested by the engine's `Retry-After` header.
         retry_after: Option<Duration>,
     },
-    /// The engine's answer does not say what it must.
+    /// The engine's response does not have the expected content.
     #[error("cannot {doing}: {problem}")]
     WrongAnswer {
-        /// What was being done, and where.
+        /// The operation that failed.
         doing: String,
-        /// What is wrong with the answer.
+        /// The problem with the response.
         problem: String,
     },
-    /// The plan speaks of another kind of target.
+    /// The plan is for a different kind of target than this actuator handles.
     #[error(
         "the plan is for {plan}, but this agent was started for {actuator}: compare the target in the policy \
          file with the agent's flags or file"
     )]
     OtherKind {
-        /// What the plan is for.
+        /// The kind of target that the plan is for.
         plan: &'static str,
-        /// What the agent was started for.
+        /// The kind of target that the agent is configured for.
         actuator: String,
     },
-    /// More would be changed than the plan allows.
+    /// The change would affect more tasks than the plan allows.
     #[error(
         "cannot {doing}: {found} is more than the {most} that the plan allows; next: retry them by hand, or raise `most`"
     )]
     TooMany {
-        /// What was being done, and where.
+        /// The operation that was refused.
         doing: String,
-        /// How many there are.
+        /// The number of tasks that would be affected.
         found: u64,
-        /// How many there may be.
+        /// The maximum number of tasks that the plan allows.
         most: u32,
     },
-    /// A change of several steps failed when some of them were done.
+    /// A multi-step change failed after some of its steps had completed.
     #[error("{done} of {of} failed tasks run again, then: {source}")]
     Halfway {
-        /// How many tasks were told to run again.
+        /// The number of tasks that were retried.
         done: u64,
-        /// How many were to be.
+        /// The number of tasks that should have been retried.
         of: u64,
-        /// What then failed.
+        /// The error that interrupted the change.
         #[source]
         source: Box<ActuatorError>,
     },
-    /// A secret cannot be had.
+    /// A secret could not be read.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// A secret or value has characters that no header can carry.
+    /// A secret or other value contains characters that are invalid in an HTTP header.
     #[error("cannot {doing}: the value of the header {header} has characters that headers cannot carry")]
     Header {
-        /// What was being done, and where.
+        /// The operation that failed, including the engine's address.
         doing: String,
-        /// Which header.
+        /// The name of the header.
         header: String,
     },
-    /// The worker pool has ended or cannot keep its state.
+    /// The worker pool has stopped or cannot save its state.
     #[error("the worker pool: {0}")]
     Pool(String),
 }
 
 impl ActuatorError {
-    /// For how long the engine asks to be left alone.
+    /// Returns the delay requested by the engine's `Retry-After` header, if any.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         if let Self::EngineRefused { retry_after, .. } = self { *retry_after } else { None }
     }
 }
 
-/// What a plan is for, in words.
+/// Describes the plan's kind of target for error messages.
 const fn kind(plan: &Plan) -> &'static str {
     match &plan.limits {
         Limits::Slots { .. } => "a pool's slots",
@@ -209,15 +214,15 @@ const fn kind(plan: &Plan) -> &'static str {
     }
 }
 
-/// As much of an answer as a person reads.
+/// The maximum number of characters of a response body to quote in an error.
 const SAID_CHARACTERS: usize = 200;
 
-/// The beginning of an engine's answer, on one line and without secrets.
+/// Returns the start of an engine's response body, on one line and with secrets redacted.
 pub fn said<'a>(answer: &HttpAnswer, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
     shown(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
 }
 
-/// The beginning of what an engine has said, on one line and without secrets.
+/// Returns the start of `text`, on one line and with secrets redacted.
 fn shown<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
     let hidden = secrets.into_iter().fold(text, |text, secret| secret.hide_in(&text));
     let line = hidden.trim().chars().map(|character| if character.is_control() { ' ' } else { character });
@@ -225,7 +230,7 @@ fn shown<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> Str
     if said.is_empty() { "nothing".to_owned() } else { said }
 }
 
-/// What a person can do about a status.
+/// Returns the suggested next step for an HTTP error status.
 const fn advice(status: StatusCode) -> &'static str {
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {

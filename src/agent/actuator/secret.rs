@@ -1,6 +1,7 @@
-//! Secrets that an actuator sends along: read from a file or from the environment, never written anywhere.
+//! Secrets that actuators include in requests. They are read from a file or the environment, and are never
+//! written anywhere.
 //!
-//! It knows no request. Invariant: nothing here formats a secret, so none gets into a log, an event or an error.
+//! Invariant: this module never formats a secret, so none can end up in a log, event or error.
 
 use std::{fmt, io::Read as _, path::PathBuf};
 
@@ -9,55 +10,56 @@ use quorate_runtime::{
     text_file,
 };
 
-/// Tokens with many claims have some 4 KiB; more than that is the wrong file.
+/// The maximum size of a secret. Tokens with many claims are about 4 KiB, so a larger file is the wrong file.
 const SECRET_BYTES: u64 = 16 * 1024;
 
-/// From so many characters a part of an address may let somebody in by itself.
+/// The length from which one component of a secret URL may be a credential by itself, and is redacted.
 const LONG_PART: usize = 8;
 
-/// What people see in a secret's place.
+/// The text that replaces a redacted secret.
 pub(super) const HIDDEN: &str = "(secret)";
 
-/// Where a secret is.
+/// The location that a secret is read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretSource {
-    /// The whole content of a file, without the line end.
+    /// The contents of a file, without the trailing newline.
     File(PathBuf),
-    /// A variable of the environment.
+    /// An environment variable.
     Environment(String),
 }
 
-/// A secret. It can be compared and sent, and not shown.
+/// A secret value. It can be compared and sent, but not printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// Why there is no secret.
+/// An error from reading a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
-    /// The file cannot be read, or others can read it.
+    /// The file is unreadable, or is readable by other users.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// The variable is not there.
+    /// The environment variable is not set.
     #[error("the environment variable {0} is not set; it must hold the secret")]
     NotSet(String),
-    /// What is there cannot be sent.
+    /// The secret is empty, too long, or contains a control character.
     #[error("the secret in {place} cannot be used: {problem}")]
     Unusable {
-        /// The file or the variable.
+        /// The file or variable that holds the secret.
         place: String,
-        /// What is wrong, without the secret itself.
+        /// The problem, described without quoting the secret.
         problem: &'static str,
     },
 }
 
 impl SecretSource {
-    /// Reads it anew: a file may be replaced while the process runs.
+    /// Reads the secret. It is not cached, because the file may be replaced while the process runs.
     #[doc(hidden)]
     pub fn read(&self) -> Result<Secret, SecretError> {
         let (place, text) = match self {
             Self::File(path) => {
                 let unreadable = |source| SecretFileError::Unreadable { path: path.clone(), source };
-                // In UTF-16, a secret that is too long must still be too long when it is cut.
+                // Read more than twice the limit, so that an oversized UTF-16 secret is still too long after
+                // truncation.
                 let text = text_file::read_from(open_secret(path)?.take(2 * SECRET_BYTES + 8))
                     .map_err(unreadable)?;
                 (path.display().to_string(), text)
@@ -85,17 +87,18 @@ impl SecretSource {
 }
 
 impl Secret {
-    /// A secret that came over the network.
+    /// Wraps a secret that was received over the network.
     pub const fn received(text: String) -> Self {
         Self(text)
     }
 
-    /// The secret itself, for a request.
+    /// Returns the secret's value for use in a request.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// The text without this secret, should an engine have repeated it. Of an address it may have repeated a part.
+    /// Redacts this secret from `text`, in case an engine echoed it. If the secret is a URL, its long
+    /// components are redacted too.
     pub(super) fn hide_in(&self, text: &str) -> String {
         let text = text.replace(&self.0, HIDDEN);
         let parts = self.0.split(['/', '?', '&', '=']).filter(|part| part.len() >= LONG_PART);

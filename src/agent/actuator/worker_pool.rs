@@ -1,8 +1,8 @@
-//! The built-in target: a pool of workers inside the agent's process. It runs jobs, at most as many at once
-//! as it has slots, keeps slots and pause over a restart, and posts its own OTLP metrics.
+//! The built-in target: a worker pool inside the agent's process. It runs at most one job per slot, persists
+//! its slot count and paused flag across restarts, and exports OTLP metrics.
 //!
-//! One task owns the pool; everybody else sends it requests. Invariant: slots and pause are on disk before
-//! they are in force.
+//! One task owns the pool, and other tasks send it requests. Invariant: the slot count and paused flag are
+//! written to disk before they take effect.
 
 use std::{
     collections::BTreeMap,
@@ -41,39 +41,41 @@ use quorate_types::{TargetId, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::worker_pool";
 
-/// Jobs beyond this are turned away: a queue that long has no meaning for anybody any more.
+/// The maximum number of queued jobs. Further jobs are dropped, because a longer queue serves no purpose.
 const LONGEST_QUEUE: u64 = 100_000;
-/// One agent asks at a time.
+/// The capacity of the request channel. It is small because only one agent uses the pool.
 const REQUESTS: usize = 4;
-/// A collector's answer to one export is empty or a line.
+/// The timeout and response size limit for a metrics export. A collector's response is empty or one line.
 const EXPORT_BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
-/// How a worker pool begins and what it does.
+/// The initial state and workload of a worker pool.
 #[derive(Clone, Debug)]
 pub struct WorkerPoolSettings {
-    /// The target's name, which is the attribute `pool` of its metrics.
+    /// The target's name, exported as the `pool` attribute of its metrics.
     pub target: TargetId,
-    /// Where slots and pause are kept.
+    /// The file that stores the slot count and paused flag.
     pub state_file: PathBuf,
-    /// Slots before the first plan.
+    /// The number of slots before the first plan.
     pub initial_slots: u32,
-    /// How often a job arrives; never when absent.
+    /// The interval between job arrivals, or `None` for no jobs.
     pub job_every: Option<Duration>,
     /// How long a job runs.
     pub job_takes: Duration,
-    /// What posts its metrics; nothing when absent.
+    /// The exporter for the pool's metrics, or `None` to export nothing.
     pub metrics: Option<PoolMetrics>,
 }
 
-/// Posts the metrics of any number of pools in one request. It ends when the last copy is gone.
+/// An exporter that posts the metrics of any number of pools in one request. It stops when the last clone is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct PoolMetrics(Arc<Mutex<BTreeMap<TargetId, Levels>>>);
 
-/// A pool's slots, running jobs and queued jobs.
+/// A pool's numbers of slots, running jobs and queued jobs.
 type Levels = [u64; 3];
 
 impl PoolMetrics {
-    /// Posts to this address (`/v1/metrics` is added) so often. It needs a tokio runtime.
+    /// Starts posting metrics to `address` (with `/v1/metrics` appended) once per `period`. Requires a tokio
+    /// runtime.
     #[must_use]
     pub fn start(address: String, period: Duration) -> Self {
         let pools = Self(Arc::default());
@@ -97,29 +99,29 @@ impl PoolMetrics {
     }
 }
 
-/// Why a worker pool cannot begin.
+/// An error from starting a worker pool.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerPoolError {
-    /// Its file cannot be read.
+    /// The state file could not be read.
     #[error("cannot read the worker pool's state from {}", path.display())]
     Read {
-        /// Which.
+        /// The path of the state file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Its file is damaged.
+    /// The state file is corrupt.
     #[error("the worker pool's state in {} is damaged: {error}", path.display())]
     Damaged {
-        /// Which.
+        /// The path of the state file.
         path: PathBuf,
-        /// Why.
+        /// The parse error.
         error: serde_json::Error,
     },
 }
 
-/// A handle to the pool. The pool ends when the last handle is gone; running jobs end with it.
+/// A handle to a worker pool. Dropping the last handle stops the pool and its running jobs.
 #[derive(Clone, Debug)]
 pub struct WorkerPool {
     requests: mpsc::Sender<PoolRequest>,
@@ -139,11 +141,11 @@ enum PoolRequest {
 }
 
 impl WorkerPool {
-    /// Starts the pool with what its file says, or with its initial slots when there is none. It needs a
+    /// Starts the pool from its state file, or with the initial slots if the file does not exist. Requires a
     /// tokio runtime.
     ///
     /// # Errors
-    /// [`WorkerPoolError`] when the file is there and cannot be used.
+    /// Returns [`WorkerPoolError`] if the state file exists but is unreadable or corrupt.
     pub fn start(settings: WorkerPoolSettings) -> Result<Self, WorkerPoolError> {
         let path = settings.state_file.clone();
         let kept = match std::fs::read(&path) {
@@ -177,7 +179,7 @@ impl Actuator for WorkerPool {
         let Kept { slots, paused } = self.kept().await?;
         match (&plan.limits, paused) {
             (Limits::Slots { .. }, _) => Ok(DesiredState::Slots { slots }),
-            // How many jobs run at once.
+            // For a worker pool, the number is how many jobs run concurrently.
             (Limits::Number { .. }, _) => Ok(DesiredState::Number { value: slots }),
             (Limits::Switch {}, true) => Ok(DesiredState::Paused {}),
             (Limits::Switch {}, false) => Ok(DesiredState::Running {}),
@@ -197,7 +199,7 @@ impl Actuator for WorkerPool {
     }
 }
 
-/// The pool itself, owned by its task.
+/// The state owned by the pool's task.
 struct Pool {
     kept: Kept,
     queued: u64,
@@ -235,7 +237,7 @@ impl Pool {
     }
 
     fn answer(&mut self, request: PoolRequest) {
-        // Whoever asked and did not wait for the answer does not need it.
+        // Ignore send errors: the caller has stopped waiting for the reply.
         match request {
             PoolRequest::Read(answer) => drop(answer.send(self.kept)),
             PoolRequest::Set(state, answer) => drop(answer.send(self.set(state))),
@@ -304,7 +306,7 @@ fn text(key: &str, value: &str) -> KeyValue {
 }
 
 fn every(period: Duration) -> Interval {
-    // A period of zero would spin; a millisecond is as often as anybody can mean.
+    // A zero period would busy-loop, so use at least 1 ms.
     let mut interval = tokio::time::interval(period.max(Duration::from_millis(1)));
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
@@ -317,7 +319,7 @@ async fn tick(interval: &mut Option<Interval>) {
     }
 }
 
-/// A lost export is followed by the next: gauges need no repetition.
+/// Posts one metrics export. A failure is not retried, because the next export replaces the gauges.
 async fn export(client: &HttpClient, address: &str, request: ExportMetricsServiceRequest) {
     let url = format!("{}/v1/metrics", address.trim_end_matches('/'));
     match client.post(&url, "application/x-protobuf", request.encode_to_vec(), EXPORT_BOUNDS).await {

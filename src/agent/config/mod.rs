@@ -1,7 +1,8 @@
-//! The file of an agent of many targets: whom it asks, its engines, and which targets each of them has.
+//! The config file of a fleet agent (an agent with many targets). It lists the replicas, the engines, and the
+//! targets of each engine.
 //!
-//! Reading it opens nothing that it names; [`FileTargets::open`] does. Invariant: every placeholder has a value for every target
-//! that its table covers.
+//! Parsing it does not open the files that it refers to; [`FileTargets::open`] does that. Invariant: every
+//! placeholder has a value for every target that its table matches.
 
 mod pattern;
 mod targets;
@@ -28,45 +29,46 @@ use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VAR
 use quorate_runtime::config_file::{ConfigError, Source, SpanText};
 use quorate_types::{Millis, ShortName, TargetId};
 
-/// A file with every key.
+/// An example config file that uses every key.
 pub const AGENT_EXAMPLE: &str = include_str!("agent.example.toml");
 
-/// A plan takes three or four requests, so an engine that answers in 100 ms gets through a thousand plans within ten seconds.
+/// The default number of concurrent requests per engine. A plan takes three or four requests, so an engine
+/// that responds in 100 ms can apply 1,000 plans within 10 s.
 const AT_ONCE: NonZeroU16 = NonZeroU16::new(48).expect("not zero");
-/// The default of `reads_per_second` for an Airflow. Its lists give 5,000 DAGs in 50 requests.
+/// The default `reads_per_second` for Airflow. Its list endpoints return 5,000 DAGs in 50 requests.
 const AIRFLOW_READS_PER_SECOND: NonZeroU16 = NonZeroU16::new(4).expect("not zero");
-/// As `--command-timeout`.
+/// The default command timeout, the same as for `--command-timeout`.
 const COMMAND_TIMEOUT: Millis = Millis::from_secs(30);
-/// As `--airflow-timeout`.
+/// The default Airflow request timeout, the same as for `--airflow-timeout`.
 const AIRFLOW_TIMEOUT: Millis = Millis::from_secs(10);
 
-/// A checked file. Flags may give what it leaves out.
+/// A validated agent config file. Command-line flags can supply the settings that it omits.
 #[derive(Debug, Default)]
 pub struct AgentFile {
-    /// The pinned root.
+    /// The file that holds the pinned root.
     pub root_file: Option<PathBuf>,
-    /// The agent's secret key.
+    /// The file that holds the agent's secret key.
     pub key_file: Option<PathBuf>,
-    /// Where its memory is kept.
+    /// The directory for the agent's persistent state.
     pub state_dir: Option<PathBuf>,
     /// The replicas' addresses.
     pub replicas: Vec<String>,
-    /// What signs their certificates.
+    /// The file with the CA certificate that signed the replicas' TLS certificates.
     pub ca_file: Option<PathBuf>,
-    /// What lets the agent in at them.
+    /// The file with the token that authenticates the agent to the replicas.
     pub token_file: Option<PathBuf>,
-    /// How long heads may stand still.
+    /// The time without a new head after which heads are considered stale.
     pub stale_after: Option<Millis>,
-    /// How far the clock may be from the quorum's time.
+    /// The maximum allowed difference between the local clock and the quorum's time.
     pub clock_tolerance: Option<Millis>,
-    /// Where documents are kept.
+    /// The directory where signed documents are saved.
     pub envelopes_dir: Option<PathBuf>,
-    /// Where status and metrics are served.
+    /// The listen address for status and metrics.
     pub http: Option<SocketAddr>,
-    /// Where traces go.
+    /// The OTLP endpoint that traces are exported to.
     pub otlp_traces: Option<String>,
     name: String,
-    /// The owners whose targets it serves. Without any, they are pinned at the first start.
+    /// The owners whose targets the agent serves. If unset, the owners are pinned at the first start.
     owners: Option<BTreeSet<String>>,
     engines: Vec<EngineTable>,
 }
@@ -81,14 +83,14 @@ struct EngineTable {
     targets: Vec<(Cover, Through)>,
 }
 
-/// The targets of one table.
+/// The patterns that select the targets of one `[[engine.target]]` table.
 #[derive(Clone, Debug)]
 struct Cover {
     ids: Vec<Pattern>,
     except: Vec<Pattern>,
 }
 
-/// What changes the targets of one table. Its texts still have their placeholders.
+/// The actuator settings of one `[[engine.target]]` table, with placeholders not yet substituted.
 #[derive(Debug)]
 enum Through {
     Airflow(AirflowSettings),
@@ -105,7 +107,7 @@ struct Command {
 }
 
 impl AgentFile {
-    /// Whether a file is meant as one of these.
+    /// Returns whether the file at `path` looks like an agent config file.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
         let table = quorate_runtime::text_file::read(path)
@@ -114,10 +116,10 @@ impl AgentFile {
         table.is_some_and(|table| table.contains_key("engine") || table.contains_key("state_dir"))
     }
 
-    /// Reads and checks a file.
+    /// Reads and validates a config file.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong, and where.
+    /// Returns a [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)
@@ -125,10 +127,10 @@ impl AgentFile {
         Self::parse(&name, &text, path.parent().unwrap_or(Path::new("")))
     }
 
-    /// Checks a file's text, whose paths are relative to this folder.
+    /// Parses and validates the text of a config file. Paths in it are relative to `folder`.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// See [`Self::read`].
     pub fn parse(name: &str, text: &str, folder: &Path) -> Result<Self, ConfigError> {
         let checking = Checking { source: Source { file: name, text }, folder };
         let file: FileText = checking.source.parse()?;
@@ -166,14 +168,15 @@ impl AgentFile {
 }
 
 impl Cover {
-    /// Returns the place of the pattern that covers a target, and the values of its placeholders.
+    /// Returns the index of the pattern that matches a target, and the values of that pattern's placeholders.
     fn parts(&self, target: &TargetId, labels: &Parts) -> Option<(usize, Parts)> {
         let found =
             self.ids.iter().enumerate().find_map(|(place, id)| Some((place, id.values(target, labels)?)));
         found.filter(|_| !self.except.iter().any(|except| except.values(target, labels).is_some()))
     }
 
-    /// Checks the parts of the name that an actuator uses. One that tells no two targets apart would apply the plans of all to one thing.
+    /// Validates the `{target.NAME}` placeholders that an actuator uses. An actuator that cannot distinguish
+    /// its targets would apply all of their plans to the same resource.
     fn check_use(&self, parts: &[&str], uses_name: bool) -> Result<(), String> {
         for (id, part) in self.ids.iter().flat_map(|id| parts.iter().map(move |part| (id, part))) {
             if !id.has_part(part) {

@@ -1,19 +1,20 @@
-//! Patterns for targets' names, and texts that use the parts of a name.
+//! Patterns that match target names, and substitution of the captured parts into other strings.
 //!
-//! Invariant: a part of a name is never empty, has no `/`, and is not `.` or `..`, so it stays within its place in a path. A label can be
-//! any other text, so it is never filled into a program's path.
+//! Invariant: a captured part is never empty, contains no `/`, and is not `.` or `..`, so it cannot escape
+//! its path segment. A label can be any other text, so it is never substituted into a program's path.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use quorate_types::TargetId;
 
-/// Matching tries every length for each wildcard.
+/// The maximum number of wildcards in a pattern. It is limited because matching tries every length for each
+/// wildcard.
 const MOST_WILDCARDS: usize = 4;
 
-/// The parts of a name, by their placeholders.
+/// The parts captured from a target name, keyed by placeholder name.
 pub(super) type Parts = BTreeMap<String, String>;
 
-/// A name in which `*` stands for any text, and `{NAME}` for a part without `/`.
+/// A pattern for target names. `*` matches any text, and `{NAME}` captures a part that contains no `/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: String,
@@ -60,24 +61,26 @@ impl FromStr for Pattern {
 }
 
 impl Pattern {
-    /// The one target that it names, if it has no wildcard.
+    /// Returns the single target that the pattern matches, if it has no wildcards.
     #[must_use]
     pub fn only(&self) -> Option<TargetId> {
         TargetId::new(&*self.text).ok()
     }
 
-    /// Whether it covers this target.
+    /// Returns whether the pattern matches this target.
     #[must_use]
     pub fn matches(&self, target: &TargetId) -> bool {
         self.parts(target).is_some()
     }
 
-    /// The parts of a name that it covers. Earlier wildcards take as little as they can.
+    /// Returns the parts captured from the target's name, or `None` if it does not match. Earlier wildcards
+    /// match as little as possible.
     pub(super) fn parts(&self, target: &TargetId) -> Option<Parts> {
         parts(&self.pieces, target.as_str())
     }
 
-    /// Like [`Self::parts`], but a label replaces the part of the same name. A label with a `/` can also stand for several parts.
+    /// Returns the captured parts like [`Self::parts`], but a label overrides the part with the same name. A
+    /// label that contains `/` can match several path segments.
     pub(super) fn values(&self, target: &TargetId, labels: &Parts) -> Option<Parts> {
         let label = |key: &String| labels.get(key).filter(|label| !matches!(label.as_str(), "." | ".."));
         let labelled = |piece: &Piece| match piece {
@@ -106,7 +109,8 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }
 
-/// Names are ASCII, so they can be cut anywhere.
+/// Matches `name` against the segments and returns the captured parts. Names are ASCII, so they can be split
+/// at any byte.
 fn parts(pieces: &[Piece], name: &str) -> Option<Parts> {
     let Some((first, others)) = pieces.split_first() else { return name.is_empty().then(Parts::new) };
     match first {
@@ -121,12 +125,13 @@ fn parts(pieces: &[Piece], name: &str) -> Option<Parts> {
     }
 }
 
-/// The names in a text's placeholders `{target.NAME}`.
+/// Returns the names used in the `{target.NAME}` placeholders of `text`.
 pub(super) fn parts_in(text: &str) -> impl Iterator<Item = &str> {
     text.split("{target.").skip(1).map(|rest| rest.split_once('}').map_or(rest, |(name, _)| name))
 }
 
-/// Returns the text with `{target}` and each `{target.NAME}` replaced. Braces in a value stay as they are.
+/// Returns the text with `{target}` and each `{target.NAME}` replaced. Braces inside a substituted value are
+/// not expanded.
 pub(super) fn fill(text: &str, target: &TargetId, parts: &Parts) -> String {
     let mut pieces = text.split('{');
     let first = pieces.next().unwrap_or_default().to_owned();

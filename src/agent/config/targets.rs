@@ -1,6 +1,6 @@
-//! From an agent's file to an actuator for each target that it covers.
+//! Creates an actuator for each target that an agent's config file matches.
 //!
-//! Invariant: the targets of one engine share one pool of connections, one login and one limit.
+//! Invariant: all targets of one engine share one connection pool, one login and one concurrency limit.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,7 @@ use quorate_runtime::{
 };
 use quorate_types::TargetId;
 
-/// The targets that a file covers.
+/// The targets that an agent's config file matches, and the means to create their actuators.
 #[derive(Debug)]
 pub struct FileTargets {
     tables: Vec<Table>,
@@ -39,13 +39,13 @@ pub struct FileTargets {
 #[derive(Debug)]
 struct Table {
     cover: Cover,
-    /// The places of the patterns that have matched.
+    /// The indexes of the patterns that have matched at least one target.
     matched: BTreeSet<usize>,
     engine: Engine,
     model: Model,
 }
 
-/// What each target's actuator is made from.
+/// The prototype from which each target's actuator is created.
 #[derive(Debug)]
 enum Model {
     Airflow(Airflow, AirflowTarget),
@@ -55,10 +55,10 @@ enum Model {
 }
 
 impl FileTargets {
-    /// Reads the files and secrets that the engines need. It sends nothing, and needs a tokio runtime.
+    /// Reads the files and secrets that the engines need. Sends no requests. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`ConfigError`] names the engine and what it lacks.
+    /// Returns a [`ConfigError`] that names the engine and what is missing or invalid.
     pub fn open(file: &AgentFile, state_folder: &Path) -> Result<Self, ConfigError> {
         let mut tables = Vec::new();
         for engine in &file.engines {
@@ -68,7 +68,7 @@ impl FileTargets {
         Ok(Self { tables, state_folder: state_folder.to_owned(), owners: file.owners.clone() })
     }
 
-    /// One actuator for each kind of target of each Airflow, to check logins and versions with.
+    /// Returns one actuator per Airflow and kind of target, for checking logins and versions.
     pub fn airflows(&self) -> impl Iterator<Item = &Airflow> {
         let mut seen = Vec::new();
         self.tables.iter().filter_map(move |table| {

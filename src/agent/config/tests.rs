@@ -1,4 +1,4 @@
-//! Agents' files: what is refused, and where the requests of those that pass go.
+//! Tests which agent config files are rejected, and which requests the valid ones produce.
 
 use std::{
     path::Path,

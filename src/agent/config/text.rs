@@ -1,4 +1,5 @@
-//! The agent's file as it is written; `agent.example.toml` explains the keys. Invariant: an unknown key is refused.
+//! The raw TOML structure of the agent's config file. `agent.example.toml` explains the keys. Invariant:
+//! unknown keys are rejected.
 
 use std::{net::SocketAddr, num::NonZeroU16, path::PathBuf};
 

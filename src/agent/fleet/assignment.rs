@@ -1,4 +1,5 @@
-//! Decides which targets of a fleet get a worker (rule AGENT-11). A worker ends by itself when its target no longer qualifies.
+//! Decides which targets of a fleet get a worker (rule AGENT-11). A worker exits when its target no longer
+//! qualifies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,16 +24,16 @@ use quorate_types::{Digest, TargetId};
 pub(super) struct Assignment<T> {
     common: Arc<Common>,
     targets: T,
-    /// `None` until they are pinned.
+    /// The owners whose targets may be served, or `None` until they are pinned.
     owners: Option<Arc<BTreeSet<String>>>,
     served: BTreeSet<TargetId>,
-    /// Why each covered target has no worker, so that each reason is logged once.
+    /// The reason why each selected target has no worker, stored so that it is logged only once.
     refused: BTreeMap<TargetId, String>,
-    /// How many targets are served and how many are not, as last logged.
+    /// The numbers of served and unserved targets that were last logged.
     counts: Option<(usize, usize)>,
 }
 
-/// A target without a worker, and its roster's entry unless the replicas have no rosters.
+/// A target without a worker, and its roster entry if the replicas support rosters.
 type Candidate = (TargetId, Option<RosterEntry>);
 
 impl<T: Targets> Assignment<T> {
@@ -45,7 +46,7 @@ impl<T: Targets> Assignment<T> {
         Ok(Self { common, targets, owners: owners.map(Arc::new), served, refused, counts: None })
     }
 
-    /// Returns the workers to start. Those of the targets in `ended` have ended.
+    /// Returns the workers to start. `ended` lists the targets whose workers have exited.
     pub(super) fn update(&mut self, ended: Vec<TargetId>) -> Result<NewWorkers<T::Actuator>, AgentError> {
         let common = Arc::clone(&self.common);
         for target in ended {
@@ -87,7 +88,7 @@ impl<T: Targets> Assignment<T> {
         Ok((workers, events))
     }
 
-    /// Returns the covered targets that have no worker, and whose rosters are known.
+    /// Returns the selected targets that have no worker and whose roster is known.
     fn candidates(&self, view: &View) -> Vec<Candidate> {
         let unserved = view.places.keys().filter(|target| !self.served.contains(*target));
         let candidate = |target: &TargetId| {
@@ -102,10 +103,10 @@ impl<T: Targets> Assignment<T> {
         unserved.filter_map(candidate).collect()
     }
 
-    /// Pins the owners of the covered targets to which the agent's key is bound, if there are any.
+    /// Pins the owners of the selected targets that the agent's key is bound to, if there are any.
     fn pin_owners(&mut self, candidates: &[Candidate]) -> Result<Option<TargetEvent>, AgentError> {
         let (key, view) = (self.common.key.public().id(), self.common.view.borrow());
-        // Targets that were served by name alone have workers already.
+        // Include targets that were served before rosters were available. They already have workers.
         let served = self.served.iter().filter_map(|target| view.of(target)?.roster.entry(target));
         let entries = candidates.iter().filter_map(|(_, entry)| entry.as_ref()).chain(served);
         let owners: BTreeSet<String> =
@@ -121,7 +122,8 @@ impl<T: Targets> Assignment<T> {
         Ok(Some(Event::Warning { message }.into()))
     }
 
-    /// Returns a target's worker, or why it gets none. Returns `None` if it is not one of the agent's, or that is not known yet.
+    /// Creates a target's worker, or returns the reason why it gets none. Returns `None` if the target does
+    /// not belong to this agent, or if that is not known yet.
     fn worker(
         &mut self,
         target: &TargetId,

@@ -1,4 +1,4 @@
-//! An agent's status routes, for tests.
+//! Test helpers for an agent's status endpoints.
 
 use axum::{body::Body, http::Request};
 use http_body_util::BodyExt as _;
@@ -17,7 +17,7 @@ pub(super) const LIMITS: EdgeLimits = EdgeLimits {
     longest_asked: Millis::ZERO,
 };
 
-/// An agent that needs two of three replicas.
+/// Returns the status handle of an agent that needs two of three replicas.
 pub fn insight() -> Insight {
     let edge = |name: &str| SharedEdge::new(name, LIMITS);
     let insight = Insight::new(Some(target()), 2, ["r0", "r1", "r2"].map(edge).into());

@@ -12,26 +12,27 @@ use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
 use quorate_runtime::http::client::{Bounds, end_attempt};
 use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
 
-/// The result of asking for a roster.
+/// The result of fetching a roster.
 #[derive(Debug)]
 pub(crate) enum FetchedRoster {
-    /// It has the head's digest, or f + 1 replicas serve it.
+    /// The roster matches the digest in the head, or f + 1 replicas served it.
     Confirmed(Roster),
-    /// At least f + 1 replicas are of a release without rosters.
+    /// At least f + 1 replicas run a release that does not support rosters.
     Unsupported,
     /// Too few replicas agree.
     Unconfirmed,
 }
 
 impl Replicas {
-    /// AGENT-11: asks for a shard's roster. `digest` is the one in its head, if that has one.
+    /// Fetches a shard's roster (rule AGENT-11). `digest` is the roster digest in the shard's head, if it has
+    /// one.
     pub(crate) async fn roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let bounds = Bounds { timeout: 5 * ANSWER_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
         let mut asked = self.ask(&self.side, &format!("/v1/rosters/{shard}"), bounds);
         let (mut served, mut unsupported) = (BTreeMap::<Digest, usize>::new(), 0);
         while let Some((_, answer)) = next(&mut asked).await {
             let Ok(answer) = answer else { continue };
-            // An earlier release refuses an agent's token for every route that it does not know.
+            // Earlier releases return 403 to an agent's token on any unknown route.
             unsupported +=
                 usize::from(matches!(answer.status, StatusCode::NOT_FOUND | StatusCode::FORBIDDEN));
             let own = Digest::of(&answer.body);
@@ -51,9 +52,11 @@ impl Replicas {
         }
     }
 
-    /// Sends a state report to all replicas. Returns what f + 1 of them call news, or `None` if fewer took it.
+    /// Sends a state report to all replicas. Returns, for each of f + 1 replicas, the targets whose state is
+    /// new to it. Returns `None` if fewer accepted the report.
     ///
-    /// The lists stay apart: a replica orders only a report of nothing but news, so one false name in a union would block it.
+    /// The lists are not merged. A replica submits a report to consensus only if every entry is new, so one
+    /// false entry in a union would block it.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
         let (mut asked, body) = (JoinSet::<Asked>::new(), Bytes::from(report.to_json()));
         for (address, attempt) in reachable(&self.side) {

@@ -1,4 +1,4 @@
-//! The agent against real HTTP servers that serve the fixture cluster's documents.
+//! Tests the agent against real HTTP servers that serve the fixture cluster's documents.
 
 mod cluster;
 mod fleet;
@@ -76,7 +76,7 @@ async fn a_plan_is_verified_applied_read_back_and_accounted_for() {
     assert_eq!(receipt_kept.map(|kept| kept.receipt().clone()), Ok(receipt));
 }
 
-/// A target that notes how many events were told when it was set.
+/// A target that records how many events had been emitted each time it is set.
 struct Watching {
     target: Target,
     events: mpsc::WeakSender<Event>,
@@ -96,7 +96,8 @@ impl Actuator for Watching {
     }
 }
 
-/// Whoever listens may take long: a plan that was judged long ago must not be set.
+/// Emitting an event can block for a long time. Doing that first could apply a plan whose validation is out
+/// of date.
 #[tokio::test]
 async fn a_plan_is_told_of_only_after_the_target_was_set() {
     let folder = tempfile::tempdir().expect("a folder for the test");
@@ -109,7 +110,7 @@ async fn a_plan_is_told_of_only_after_the_target_was_set() {
         events: events.downgrade(),
         told: Arc::clone(&told),
     });
-    // Nothing is read from the events before the target is set.
+    // No events are consumed until the target has been set.
     assert_eq!(cluster.receipt().await.outcome, Outcome::Applied {});
     let [told] = told.lock().expect("no test panics while it holds this")[..] else {
         panic!("it was set once")
@@ -125,7 +126,7 @@ async fn a_plan_is_told_of_only_after_the_target_was_set() {
     agent.stop().await;
 }
 
-/// A target that takes its time to be read, and says when somebody begins to.
+/// A target that is slow to read, and signals when a read starts.
 struct Slow {
     target: Target,
     began: Arc<Notify>,
@@ -166,7 +167,7 @@ async fn a_stop_that_comes_while_the_target_is_read_is_heeded() {
     agent.stop().await;
 }
 
-/// Nothing can be read of what people know: what counts is whether the actuator took the notice.
+/// A notification has no state to read, so the outcome depends only on whether the actuator accepted it.
 #[tokio::test]
 async fn people_are_told_without_a_target_to_read() {
     let policy = ShortName::new("scheduler-silent").expect("it is one");
@@ -178,7 +179,7 @@ async fn people_are_told_without_a_target_to_read() {
         rollback: DesiredState::Untold {},
         ..plan_of_today()
     };
-    // What the target reads as would make the agent refuse, were it asked.
+    // If the agent did read the target, this state would make it refuse the plan.
     let takes = Target::new(slots(3), |_, _| Some(slots(3)));
     let refuses = Target::new(slots(3), |_, _| None);
     let refused = Outcome::Refused { why: Refusal::TargetFailed };
@@ -270,7 +271,7 @@ async fn a_lying_a_stalling_and_a_missing_replica_change_nothing() {
     server.abort();
     let asked = [vec![liar, stalling, missing], cluster.addresses[..2].to_vec()].concat();
     let target = Target::obedient(slots(3));
-    // Without news a round ends after a third of this.
+    // Without a new head, a round ends after a third of this `stale_after`.
     let mut agent = start(settings(&asked, folder.path(), Millis::from_secs(3)), &target);
     let uncertified =
         |event: &Event| matches!(event, Event::ReplicaFault { kind: FaultKind::Uncertified, .. });
@@ -318,7 +319,7 @@ async fn one_replica_alone_moves_nothing_and_stale_heads_take_the_plan_back() {
     assert_eq!(cluster.receipt().await.outcome, Outcome::Applied {});
     agent.stop().await;
 
-    // The same documents, but only one replica is left to tell.
+    // The documents are unchanged, but only one replica is still reachable.
     let alone = [cluster.addresses[0].clone(), "http://127.0.0.1:9".to_owned()];
     let mut agent = start(settings(&alone, folder.path(), Millis::from_secs(1)), &target);
     agent.wait_for(|event| matches!(event, Event::Answers { answered: 1, needed: 2 }).then_some(())).await;
@@ -328,7 +329,7 @@ async fn one_replica_alone_moves_nothing_and_stale_heads_take_the_plan_back() {
     assert_eq!(agent.wait_for(taken_back).await, slots(3));
     agent.stop().await;
 
-    // With the cluster back and a new head the plan is in force again.
+    // Once the cluster is back and publishes a new head, the plan is applied again.
     let agent = start(settings(&cluster.addresses, folder.path(), CALM), &target);
     cluster.publish(&plan, &head_of_today(9, Mode::Act, &plan));
     let mut last = cluster.receipt().await;
@@ -347,7 +348,8 @@ async fn a_target_that_somebody_else_moves_is_left_there_and_told() {
     let folder = tempfile::tempdir().expect("a folder for the test");
     let mut cluster = Cluster::start().await;
     let target = Target::obedient(slots(3));
-    // A target is looked at as often as heads may grow stale. Here that is soon, and must change nothing.
+    // The target is read once per `stale_after`. That is short here, so the plan must not roll back on stale
+    // heads.
     let plan = Plan { on_stale: OnStale::Hold, ..plan_of_today() };
     let mut heads = (8..).map(|number| head_of_today(number, Mode::Act, &plan));
     cluster.publish(&plan, &heads.next().expect("there is always another"));
@@ -456,13 +458,13 @@ async fn two_plans_under_one_number_stop_the_agent_until_a_person_clears_it() {
         assert_eq!(kept, envelope.to_json());
     }
 
-    // A restart changes nothing: neither the same number nor a later one is looked at.
+    // A restart does not help: the agent ignores plans with the same number and with later numbers.
     let later = Plan { seq: CycleNumber::new(38), preconditions: Preconditions { state: slots(6) }, ..other };
     cluster.publish(&later, &head_of_today(10, Mode::Act, &later));
     stops_over(start(settings(&cluster.addresses, folder.path(), CALM), &target), &proof).await;
     assert_eq!(target.state(), slots(6));
 
-    // After a person has cleared it, the agent goes on with what came later.
+    // After an operator clears the contradiction, the agent continues with later plans.
     {
         let opened = StateFile::open(&folder.path().join("state"), &verified_root(), &self::target());
         let (file, mut state) = opened.expect("the agent has ended");
@@ -485,7 +487,7 @@ async fn two_heads_under_one_number_stop_the_agent_whoever_serves_them() {
     let (acting, holding) = (head_of_today(8, Mode::Act, &plan), head_of_today(8, Mode::Hold, &plan));
     one.publish(&plan, &acting);
     other.publish(&plan, &holding);
-    // Two answers are needed and there are two replicas: one serves the one head, one the other.
+    // Both replicas must respond, and each serves a different head.
     let addresses = [one.addresses[0].clone(), other.addresses[0].clone()];
     let target = Target::obedient(slots(3));
     let agent = start(settings(&addresses, folder.path(), CALM), &target);
@@ -507,7 +509,7 @@ async fn two_heads_under_one_number_stop_the_agent_whoever_serves_them() {
 #[tokio::test]
 async fn a_clock_a_day_off_keeps_what_is_applied_applies_nothing_new_says_so_and_recovers() {
     const DAY: Millis = Millis::from_secs(86_400);
-    // What counts is the distance, so the quorum's clock is moved and not the machine's.
+    // Only the skew matters, so shift the quorum's clock instead of the machine's.
     let shifts: [fn(UnixMillis) -> UnixMillis; 2] = [|now| now.plus(DAY), |now| now.minus(DAY)];
     for shift in shifts {
         let folder = tempfile::tempdir().expect("a folder for the test");
@@ -577,7 +579,7 @@ async fn a_stopped_target_is_left_as_it_is_by_an_agent_that_is_cut_off() {
     assert_eq!(cluster.receipt().await.outcome, Outcome::Applied {});
     agent.stop().await;
 
-    // It has heard of the stop, and then of nothing any more.
+    // The agent receives the stop, and then loses contact with the cluster.
     cluster.kill();
     {
         let opened = StateFile::open(&folder.path().join("state"), &verified_root(), &self::target());
@@ -632,7 +634,7 @@ async fn an_agent_that_is_cut_off_never_undoes_what_came_later() {
     assert_eq!(cluster.receipt().await.outcome, Outcome::Applied {});
     agent.stop().await;
 
-    // Another agent, which hears the quorum, has applied a newer plan since.
+    // Meanwhile another agent, which can reach the quorum, has applied a newer plan.
     *target.state.lock().expect("no test panics while it holds this") = slots(9);
     cluster.publish_head(&Head { time: wall_clock().minus(CALM), ..head_of_today(9, Mode::Act, &plan) });
     let agent = start(settings(&cluster.addresses, folder.path(), Millis::from_secs(1)), &target);

@@ -1,6 +1,6 @@
-//! Changing the target, reading where it landed, and concluding.
+//! Changes the target, reads its state back and creates the receipt.
 //!
-//! Invariant: a receipt tells what was read, never what was sent.
+//! Invariant: a receipt reports the state that was read back, never the state that was requested.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ use quorate_documents::{
 use quorate_execute::agent::{Account, Aim, Attempt, Progress, Settlement};
 use quorate_runtime::{causes::with_causes, clock::wall_clock};
 
-/// Whether the target was set a moment ago, or by an earlier run or round.
+/// Whether the target was set just now, or in an earlier round or run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum When {
     AtOnce,
-    /// A moment ago, and by its own words not all the way.
+    /// The target was set just now, and the actuator reported that the change was only partly applied.
     Halfway,
     Later,
 }
@@ -38,7 +38,7 @@ impl<A: Actuator> Worker<A> {
         why: Refusal,
         observed: Option<DesiredState>,
     ) -> Result<(), AgentError> {
-        // The receipt tells the target's state, so it waits until that can be read.
+        // The receipt includes the target's state, so it is not created until the target can be read.
         let state = match observed {
             Some(state) => state,
             None => match self.read(&plan, Priority::Normal).await? {
@@ -65,7 +65,8 @@ impl<A: Actuator> Worker<A> {
         self.save().await?;
         let attempt = self.state.plan().map_or(Attempt::FIRST, |mark| mark.attempt);
         let set = Box::pin(self.actuator.set(&plan, aim, attempt)).await;
-        // Only now: whoever listens may take long, and a plan that was judged long ago must not be set.
+        // Emit events only after the change. Emitting can block for a long time, and a plan must not be
+        // applied long after it was validated.
         if aim == Aim::Desired {
             self.tell_verified(&plan).await?;
         }
@@ -86,7 +87,7 @@ impl<A: Actuator> Worker<A> {
         self.settle(when).await
     }
 
-    /// Reads where the target landed that was being set, and concludes.
+    /// Reads the target back after a pending change, and records the outcome.
     pub(super) async fn settle(&mut self, when: When) -> Result<(), AgentError> {
         let Some(mark) = self.state.plan() else { return Ok(()) };
         let Progress::Applying { before, aim } = mark.progress else { return Ok(()) };
@@ -109,7 +110,8 @@ impl<A: Actuator> Worker<A> {
             }
             (Settlement::Elsewhere, Aim::Desired) => match when {
                 When::AtOnce | When::Halfway => Box::pin(self.apply(plan, before, Aim::Revert)).await,
-                // Since this agent was killed, somebody else may have moved the target on: that is not undone.
+                // The target may have been changed externally since this agent was killed. Do not undo that
+                // change.
                 When::Later => self.give_up(plan, Refusal::Precondition, before, after).await,
             },
             (Settlement::Elsewhere, Aim::Rollback)

@@ -7,26 +7,28 @@ use crate::{actuator::Actuator, error::AgentError, event::Event};
 use quorate_execute::agent::{Idle, check_entitlement};
 use quorate_types::Digest;
 
-/// On what grounds a worker serves its target.
+/// The basis on which a worker is authorized to serve its target.
 #[derive(Clone, Debug)]
 pub(crate) enum Grant {
-    /// The agent's operator has named the target. Its owner is pinned when the first roster arrives.
+    /// The agent's operator specified the target explicitly. Its owner is pinned when the first roster
+    /// arrives.
     OneTarget { owners: Option<BTreeSet<String>> },
-    /// A pattern covers the target, and the replicas have no rosters.
+    /// A pattern matches the target, and the replicas do not support rosters.
     ByName,
-    /// A pattern covers the target, and the roster entitles the agent. The actuator was made for the labels with this digest.
+    /// A pattern matches the target, and the roster authorizes the agent. `labels` is the digest of the
+    /// labels that the actuator was created with.
     ByRoster { owners: Arc<BTreeSet<String>>, labels: Digest },
 }
 
-/// What a worker may do now.
+/// The action that a worker is currently allowed to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Permission {
     Act,
-    /// It applies nothing new until the roster is confirmed.
+    /// The worker applies no new plan until the roster is confirmed.
     AwaitRoster,
-    /// It leaves the target alone, but stays.
+    /// The worker keeps running but does not access the target.
     Wait,
-    /// It ends. The target gets a new worker if it still qualifies.
+    /// The worker exits. The target gets a new worker if it still qualifies.
     End,
 }
 
@@ -70,7 +72,8 @@ impl<A: Actuator> Worker<A> {
             {
                 Permission::Act
             }
-            // Before rules 3 a roster can be ahead of the head, which then shows the removal.
+            // Before rules version 3, a roster can be ahead of the head. Wait for the head that shows the
+            // removal.
             (Grant::ByRoster { .. } | Grant::ByName, None) => Permission::Wait,
             (Grant::ByRoster { .. } | Grant::ByName, Some(_)) => Permission::End,
         })

@@ -1,6 +1,7 @@
-//! Reads the target while there is no plan to apply, and hands the result to the reporter (rule AGENT-9).
+//! Reads the target while there is no plan to apply, and passes the result to the reporter (rule AGENT-9).
 //!
-//! Invariant: no state is reported while a receipt waits, or the cluster could take the agent's own change for a manual one.
+//! Invariant: no state is reported while a receipt is unsent. Otherwise the cluster could mistake the agent's
+//! own change for a manual one.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{CycleNumber, Digest, Millis, Quantity, UnixMillis};
 
 impl<A: Actuator> Worker<A> {
-    /// Hands an observation to the reporter, if the replicas take state reports.
+    /// Passes an observation to the reporter, if the replicas support state reports.
     pub(super) fn report(&self, found: Found, at: UnixMillis) {
         let target = &self.trust.target;
         let entry = self.head.as_ref().and_then(|head| entry_of(head.document(), target));
@@ -38,7 +39,7 @@ impl<A: Actuator> Worker<A> {
         }
     }
 
-    /// Reads the target if that is due.
+    /// Performs a routine read of the target if one is due.
     pub(super) async fn look(&mut self, idle: Idle) -> Result<(), AgentError> {
         if !idle.is_at_rest() {
             self.common.observations.forget(&self.trust.target);
@@ -52,7 +53,7 @@ impl<A: Actuator> Worker<A> {
             let every = self.common.observe_every(&self.rounds.borrow());
             self.observe(idle, every).await?;
         }
-        // A look that could not begin leaves a time in the past.
+        // If the read could not start, the due time is still in the past, so enforce a minimum delay.
         self.next_look.into_iter().for_each(|due| self.retry_by(due.max(Instant::now() + REST)));
         Ok(())
     }
@@ -89,13 +90,15 @@ impl<A: Actuator> Worker<A> {
         match in_force.filter(|(_, resting)| *resting != state) {
             None => self.report(Found::State(state), at),
             Some((plan, resting)) => {
-                // A list can be older than the plan, and a receipt must state what is true now.
+                // Read the target again: a cached list can predate the plan, and a receipt must report the
+                // current state.
                 let Some(state) = self.read(&plan, Priority::Low).await?.filter(|state| *state != resting)
                 else {
                     return Ok(());
                 };
                 self.tell(Event::Moved { seq: plan.document().seq, before: resting, state }).await?;
-                // Under rules 3, equal states show that the agent itself changed nothing (FOLD-S2).
+                // Under rules version 3, equal before and after states show that the agent itself changed
+                // nothing (FOLD-S2).
                 let has_roster = self.head.as_ref().is_some_and(|head| head.document().roster.is_some());
                 self.conclude(plan, Outcome::Reverted {}, if has_roster { state } else { resting }, state)
                     .await?;
@@ -104,7 +107,8 @@ impl<A: Actuator> Worker<A> {
         Ok(())
     }
 
-    /// Reads the target at the engine's rate. Returns `None` if a plan or the agent's end comes first.
+    /// Reads the target within the engine's rate limit. Returns `None` if a new plan or a shutdown interrupts
+    /// the read.
     async fn read_routinely(&self, probe: &Plan, max_age: Millis) -> Option<Result<Listed, ActuatorError>> {
         self.unless_interrupted(Box::pin(async {
             if let Some(listed) = self.actuator.observe(probe, &self.engine, max_age).await {
@@ -117,7 +121,8 @@ impl<A: Actuator> Worker<A> {
         .await
     }
 
-    /// Returns a stand-in for a plan, by which an actuator knows which kind of state to read. It is never signed or applied.
+    /// Returns a placeholder plan from which the actuator determines the kind of state to read. It is never
+    /// signed or applied.
     fn probe(&self) -> Option<Plan> {
         let target = &self.trust.target;
         let view = self.rounds.borrow();

@@ -1,4 +1,5 @@
-//! Sending the receipts that wait. Invariant: a receipt leaves the outbox only when f + 1 replicas have taken it.
+//! Sends the receipts in the outbox. Invariant: a receipt leaves the outbox only after f + 1 replicas have
+//! accepted it.
 
 use std::time::Duration;
 
@@ -7,10 +8,11 @@ use tokio::time::Instant;
 use super::Worker;
 use crate::{actuator::Actuator, common::REST, error::AgentError, event::Event};
 
-/// A thousand targets whose key is not bound then cost a replica a hundred requests a second.
+/// The maximum backoff. At this interval, 1,000 targets whose key is not bound cost a replica 100 requests
+/// per second.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// A pause that doubles with each failure.
+/// An exponential backoff that doubles with each failure.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     pause: Duration,
@@ -18,7 +20,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// When to try again.
+    /// Records a failure and returns the time of the next attempt.
     pub(super) fn fail(&mut self) -> Instant {
         self.pause = (self.pause * 2).clamp(REST, LONGEST_PAUSE);
         *self.until.insert(Instant::now() + self.pause)
@@ -26,7 +28,7 @@ impl Backoff {
 }
 
 impl<A: Actuator> Worker<A> {
-    /// Sends what waits, oldest first, until replicas take no more.
+    /// Sends the receipts in the outbox, oldest first, until it is empty or too few replicas accept one.
     pub(super) async fn send_receipts(&mut self) -> Result<(), AgentError> {
         if let Some(until) = self.sending.until.filter(|until| *until > Instant::now()) {
             self.retry_by(until);
@@ -39,7 +41,8 @@ impl<A: Actuator> Worker<A> {
             };
             let (replicas, needed) = (round.answered, self.common.replicas.needed());
             if replicas < needed {
-                // Where no replica was asked, their own pauses set the pace.
+                // If every replica's circuit breaker was open, nothing was sent. The breakers already limit
+                // the rate, so do not increase the backoff.
                 let was_sent = replicas > 0 || !round.faults.is_empty();
                 let at = if was_sent { self.sending.fail() } else { Instant::now() + REST };
                 self.retry_by(at);

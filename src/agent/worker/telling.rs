@@ -1,4 +1,4 @@
-//! What a worker tells whoever listens: each thing once, until it changes.
+//! Emits a worker's events, and suppresses repeats of a condition until it changes.
 
 use super::Worker;
 use crate::{actuator::Actuator, common::keep_in, error::AgentError, event::Event};
@@ -6,13 +6,13 @@ use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_execute::agent::Idle;
 use quorate_types::{Digest, Envelope};
 
-/// What was told last, so that only changes are told.
+/// The conditions that were last emitted, stored so that only changes produce events.
 #[derive(Debug, Default)]
 pub(super) struct Told {
     pub(super) idle: Option<Idle>,
     pub(super) receipt_delayed: bool,
     pub(super) trouble: Option<String>,
-    /// The notice that the actuator took.
+    /// The digest of the last plan that the actuator accepted. It shows whether a notification was sent.
     pub(super) notice: Option<Digest>,
 }
 
@@ -22,7 +22,7 @@ impl<A: Actuator> Worker<A> {
     }
 
     pub(super) async fn tell_idle(&mut self, idle: Idle) -> Result<(), AgentError> {
-        // A figure that grows is told once.
+        // Compare only the variant, so that a growing value such as an age does not repeat the event.
         let before = self.told.idle.replace(idle);
         if before.is_some_and(|before| std::mem::discriminant(&before) == std::mem::discriminant(&idle)) {
             return Ok(());
@@ -30,7 +30,7 @@ impl<A: Actuator> Worker<A> {
         self.tell(Event::Idle { why: idle.to_string() }).await
     }
 
-    /// Tells that a plan passed, and keeps it with the head that names it.
+    /// Emits the event for a verified plan, and saves the plan and the head that references it.
     pub(super) async fn tell_verified(&mut self, plan: &Certified<Plan>) -> Result<(), AgentError> {
         let Some(head) = &self.head else { return Ok(()) };
         self.keep_root()?;
@@ -56,7 +56,7 @@ impl<A: Actuator> Worker<A> {
         keep_in(folder, name, envelope)
     }
 
-    /// Tells of a refused document of the quorum's, unless it is the one told of last.
+    /// Emits an event for a rejected quorum document, unless the reason is the same as last time.
     pub(super) async fn trouble(&mut self, why: String) -> Result<(), AgentError> {
         if self.told.trouble.as_ref() == Some(&why) {
             return Ok(());

@@ -1,6 +1,7 @@
-//! Calls of Airflow's REST API, with the token that they need.
+//! An authenticated client for Airflow's REST API.
 //!
-//! It knows no pool and no DAG. Invariant: the token is kept in memory only, and is renewed at most once a call.
+//! It has no logic specific to pools or DAGs. Invariant: the token is stored only in memory, and is renewed
+//! at most once per call.
 
 use std::time::Duration;
 
@@ -18,10 +19,11 @@ use super::{
 };
 use quorate_runtime::http::client::{Bounds, HttpAnswer, HttpClient};
 
-/// A task instance or a DAG takes about 1.5 KB in a list, and at most a few hundred are asked for. Descriptions and tags add to that.
+/// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
+/// tags, and a request asks for at most a few hundred.
 const ANSWER_BYTES: usize = 4 * 1024 * 1024;
 
-/// An Airflow's API and how it lets us in.
+/// The API client and credentials for one Airflow.
 #[derive(Debug)]
 pub(super) struct Api {
     client: HttpClient,
@@ -29,7 +31,7 @@ pub(super) struct Api {
     login: AirflowLogin,
     bounds: Bounds,
     token: watch::Sender<Option<Secret>>,
-    /// Targets share the token, and one logs in for all.
+    /// Allows one login at a time, because all targets share the token.
     logging_in: Semaphore,
 }
 
@@ -44,8 +46,8 @@ impl Api {
         Self { client, url, login, bounds, token: watch::Sender::new(None), logging_in: Semaphore::new(1) }
     }
 
-    /// Sends a request and reads its answer. A token that Airflow does not take any more is renewed once:
-    /// 401 says that it has expired, 403 that the API server has another key since a restart.
+    /// Sends a request and parses the response. If Airflow rejects the token, renews it once. A 401 means
+    /// that the token has expired, and a 403 that the API server restarted with a different key.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         doing: &str,
@@ -69,13 +71,13 @@ impl Api {
         parsed(&doing, &answer, &[&token])
     }
 
-    /// A newer token than the one that was seen last.
+    /// Returns a token newer than the last one that `seen` observed, logging in if necessary.
     async fn new_token(
         &self,
         doing: &str,
         seen: &watch::Receiver<Option<Secret>>,
     ) -> Result<Secret, ActuatorError> {
-        // Logins that hang must not add up.
+        // Limit the wait, so that the timeouts of hanging logins do not accumulate.
         let _turn = tokio::time::timeout(self.bounds.timeout, self.logging_in.acquire()).await;
         if seen.has_changed().unwrap_or(false)
             && let Some(token) = seen.borrow().clone()
@@ -128,7 +130,7 @@ impl Api {
     }
 }
 
-/// The answer's JSON, when its status is one of success.
+/// Parses the response body as JSON, or returns an error if the status is not a success.
 fn parsed<T: DeserializeOwned>(
     doing: &str,
     answer: &HttpAnswer,

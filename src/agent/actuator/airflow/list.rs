@@ -1,6 +1,8 @@
-//! Reads the states of all DAGs or all pools with Airflow's list calls, for all targets of one Airflow together.
+//! Reads the states of all DAGs or all pools from Airflow's list endpoints, and caches them for all targets
+//! of that Airflow.
 //!
-//! Whichever target finds the list too old reads it again, while the others wait. Invariant: a read that is cancelled loses no page.
+//! The first target that finds the list out of date refreshes it while the others wait. Invariant: cancelling
+//! a refresh does not lose the pages already read.
 
 use std::collections::BTreeMap;
 
@@ -20,39 +22,40 @@ use quorate_types::{Millis, UnixMillis};
 /// Airflow's default `maximum_page_limit`.
 const PAGE: usize = 100;
 
-/// The most entries that are read: five times the largest fleet.
+/// The maximum number of entries to read: five times the largest fleet.
 const MAX_ENTRIES: usize = 100_000;
 
-/// How often a page is requested before the pass fails. One lost request must not mark thousands of targets as unreadable.
+/// The number of attempts per page before the scan fails. One lost request must not mark thousands of targets
+/// as unreadable.
 const ATTEMPTS: u8 = 3;
 
-/// The list of one kind of target.
+/// The cached list of all DAGs or all pools.
 #[derive(Debug)]
 pub(super) struct List {
-    /// The path and query, without the page.
+    /// The request path and query, without the pagination parameters.
     path: &'static str,
     reads: Mutex<Reads>,
 }
 
 #[derive(Debug, Default)]
 struct Reads {
-    /// The newest one that has ended, and why it failed if it did.
+    /// The latest finished scan, and its error if it failed.
     ended: Option<(Read, Option<String>)>,
     running: Option<Read>,
 }
 
-/// One pass over all pages.
+/// One scan of all pages of a list.
 #[derive(Debug)]
 struct Read {
     began: Instant,
     at: UnixMillis,
-    /// `None` stands for a pool without a limit.
+    /// The state of each entry by name. `None` means an unlimited pool.
     states: BTreeMap<String, Option<DesiredState>>,
     offset: usize,
     total: Option<usize>,
-    /// Whether entries came or went between two pages, so that others may have been skipped.
+    /// Whether entries were added or removed between two pages, in which case others may have been skipped.
     has_shifted: bool,
-    /// How often the next page has failed.
+    /// The number of failed attempts to fetch the next page.
     failures: u8,
 }
 
@@ -74,7 +77,7 @@ enum Entry {
         name: String,
         slots: i64,
     },
-    /// One odd entry must not hide the others.
+    /// An unrecognized entry. It is ignored so that the others can still be parsed.
     Other(IgnoredAny),
 }
 
@@ -87,7 +90,7 @@ impl List {
         Self { path: "/api/v2/pools?order_by=id", reads: Mutex::default() }
     }
 
-    /// Returns the state of the entry with this name. `what` names it for people.
+    /// Returns the state of the entry called `name`. `what` describes the entry in error messages.
     pub(super) async fn find(
         &self,
         api: &Api,
@@ -97,7 +100,8 @@ impl List {
     ) -> Result<Listed, ActuatorError> {
         let asked = Instant::now();
         let mut reads = self.reads.lock().await;
-        // The age counts until the question, or a list that takes longer than that would be read again for every target.
+        // Measure the age at the time of the call. Otherwise a list that takes longer than `max_age` to read
+        // would be read again for every target.
         let is_old = |read: &Read| {
             asked.saturating_duration_since(read.began).as_millis() >= max_age.as_millis().into()
         };

@@ -1,28 +1,33 @@
-//! The actuator for Apache Airflow 3: a pool's slots, whether a DAG is paused, and retries of a DAG's failed tasks,
-//! by its public REST API.
+//! The actuator for Apache Airflow 3. It uses the public REST API to set a pool's slots, pause or unpause a
+//! DAG, and retry a DAG's failed tasks.
 //!
-//! It decides nothing and knows no other engine. The calls are those that all versions from 3.0 to 3.4 know, with their traps:
+//! It makes no decisions and is specific to Airflow. It uses only calls that versions 3.0 to 3.4 all support.
+//! They have these pitfalls:
 //!
-//! 1. A pool's PATCH needs `pool` and `include_deferred`, though the OpenAPI document calls them optional; the
-//!    pool's own value is read first and written back. Only `default_pool` takes `slots` alone.
-//! 2. `update_mask` names the one field that changes, so nothing else of the pool or the DAG does.
-//! 3. -1 slots means no limit, which is not a number that a plan can compare with.
-//! 4. `~` stands for every DAG in a path, so it is not a name.
-//! 5. Pausing a DAG freezes its running work: tasks that run go on, but nothing that follows them starts, and
-//!    what waits for a retry waits on. Fewer failures after that are not a recovery.
-//! 6. Clearing tasks has `dry_run` true unless the request says otherwise, and then answers 200 and does nothing.
-//! 7. Clearing by a window of dates passes runs by that were started by hand: they have no logical date. So failed
-//!    tasks are looked up by when they ended, and cleared run by run.
-//! 8. Clearing a run clears all its failed tasks, whenever they failed, so tasks are named: by id, or by id and index
-//!    where they are mapped. A dry run tells what waits for them.
-//! 9. Each run is cleared by a request of its own, so a retry can fail in the middle; what was cleared runs again.
-//! 10. Airflow 3.0 ignores filters that it does not know, `end_date_gt` among them, and would name every old failure.
-//! 11. Before 3.2, whoever names one index of a mapped task along with other tasks clears all its failed indexes. So where a
-//!     request names an index, a dry run of that very request comes first.
-//! 12. A task's process posts its metrics before Airflow notes that it has failed. So failed tasks are looked up a while
-//!     after the plan's span, and as long past its end: a plan that is on its way at once finds all that it was made for.
+//! 1. A PATCH of a pool requires `pool` and `include_deferred`, although the OpenAPI document marks them
+//!    optional. The actuator reads the pool's current value first and writes it back. Only `default_pool`
+//!    accepts `slots` alone.
+//! 2. `update_mask` names the one field to change, so the rest of the pool or DAG is untouched.
+//! 3. A pool with -1 slots is unlimited, which a plan cannot compare with a number.
+//! 4. In a path, `~` matches every DAG, so it is rejected as a name.
+//! 5. Pausing a DAG freezes its active runs: running tasks continue, but no downstream task starts and no
+//!    pending retry runs. A drop in failures after a pause is therefore not a recovery.
+//! 6. When clearing tasks, `dry_run` defaults to true. Airflow then returns 200 and does nothing.
+//! 7. Clearing by date range skips manually triggered runs, because they have no logical date. The actuator
+//!    therefore looks up failed tasks by end time and clears them one run at a time.
+//! 8. Clearing a run clears all of its failed tasks, no matter when they failed. The actuator therefore lists
+//!    tasks explicitly: by id, or by id and index if they are mapped. A dry run returns their downstream
+//!    tasks.
+//! 9. Each run is cleared by a separate request, so a retry can fail partway. Tasks that were already cleared
+//!    still run again.
+//! 10. Airflow 3.0 ignores unknown filters, including `end_date_gt`, and would return every old failure.
+//! 11. Before 3.2, a request that names one index of a mapped task together with other tasks clears all
+//!     failed indexes of that task. A request that names an index is therefore sent as a dry run first.
+//! 12. A task's process posts its metrics before Airflow records the failure. The actuator therefore waits a
+//!     while after the plan's period ends, and extends the period by the same amount. A plan that arrives
+//!     immediately then still finds all the failures that triggered it.
 //!
-//! Invariant: a request that the engine did not authenticate is repeated once with a new token, never more.
+//! Invariant: a request that fails authentication is retried at most once, with a new token.
 
 mod api;
 mod list;
@@ -50,55 +55,57 @@ use quorate_types::{Millis, UnixMillis, Utc};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::airflow";
 
-/// What holds the password when no file does.
+/// The environment variable that holds the password if no password file is given.
 pub const PASSWORD_VARIABLE: &str = "QUORATE_AIRFLOW_PASSWORD";
-/// Its PATCH takes `slots` alone.
+/// The only pool whose PATCH request accepts `slots` alone.
 const DEFAULT_POOL: &str = "default_pool";
-/// How long after a failure was told Airflow may note it. On a loaded machine it has taken 5 s.
+/// The maximum delay between a task reporting its failure and Airflow recording it. On a loaded machine, 5 s
+/// has been observed.
 const NOTED_WITHIN: Millis = Millis::from_secs(10);
-/// How the versions begin that the calls were read or run against.
+/// The prefixes of the Airflow versions that these calls were reviewed or tested against.
 const TRIED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
-/// Airflow's columns for names have 250 (DAGs) and 256 (pools) characters.
+/// The maximum name length. Airflow's name columns hold 250 characters for DAGs and 256 for pools.
 const LONGEST_NAME: usize = 256;
 
-/// From so many targets of one Airflow on, routine reads use its lists. Fewer are cheaper to read one by one if it has many DAGs.
+/// The number of targets on one Airflow at which routine reads switch to the list endpoints. Fewer targets
+/// are cheaper to read individually if the Airflow has many DAGs.
 const LISTS_FROM: usize = 32;
 
-/// What an agent of Airflow is given.
+/// The settings of an Airflow actuator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AirflowSettings {
-    /// Where its API server is, such as `http://127.0.0.1:8080`, with the path below which it is served.
+    /// The base URL of Airflow's API server, including any path prefix, such as `http://127.0.0.1:8080`.
     pub url: String,
-    /// Whether the password or token may go over http:// to another machine.
+    /// Whether the password or token may be sent to another machine over plain http://.
     pub in_clear: bool,
-    /// How it lets the agent in.
+    /// The credentials that the agent uses for Airflow.
     pub login: AirflowLogin,
-    /// What the agent is for.
+    /// The pool or DAG that the agent controls.
     pub target: AirflowTarget,
-    /// How long one request may take.
+    /// The timeout for one request.
     pub timeout: Duration,
 }
 
-/// How Airflow lets an agent in.
+/// The way an agent authenticates to Airflow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AirflowLogin {
-    /// A user and a password, for which `POST /auth/token` gives a token.
+    /// A user name and password, which `POST /auth/token` exchanges for a token.
     Password {
-        /// The user.
+        /// The Airflow user name.
         user: String,
-        /// Where the password is.
+        /// The source of the password.
         password: SecretSource,
     },
-    /// A token that something else renews.
+    /// A token that an external process keeps up to date.
     Token(SecretSource),
 }
 
-/// What of an Airflow is the target.
+/// The Airflow resource that a target refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AirflowTarget {
     /// The slots of the pool with this name.
     Pool(String),
-    /// Whether the DAG with this id is paused.
+    /// The paused state of the DAG with this id.
     Dag(String),
     /// The failed tasks of the DAG with this id.
     FailedTasks(String),
@@ -129,40 +136,40 @@ impl fmt::Display for AirflowTarget {
     }
 }
 
-/// Why these settings cannot be used.
+/// An error in the settings of an Airflow actuator.
 #[derive(Debug, thiserror::Error)]
 pub enum AirflowSettingsError {
-    /// The address is none.
+    /// The URL is invalid.
     #[error(transparent)]
     Address(#[from] HttpError),
-    /// Whoever is on the way could read the secret.
+    /// The secret would be sent unencrypted to another machine.
     #[error("{0} is not on this machine: a password or token is sent there only over https://")]
     InClear(String),
-    /// Nothing can have this name.
+    /// The pool or DAG name is invalid.
     #[error(
         "{0:?} is not the name of a pool or DAG: 1 to 256 characters, and not `~`, which means all of them"
     )]
     Name(String),
-    /// The secret cannot be had.
+    /// The secret could not be read.
     #[error(transparent)]
     Secret(#[from] super::SecretError),
 }
 
-/// Reads and sets one pool or DAG of an Airflow.
+/// An actuator that reads and sets one Airflow pool or DAG.
 #[derive(Debug)]
 pub struct Airflow {
     api: Arc<Api>,
-    /// The lists of DAGs and of pools.
+    /// The cached lists of DAGs and pools, shared by all targets of this Airflow.
     lists: Arc<[List; 2]>,
     target: AirflowTarget,
     noted_within: Millis,
 }
 
 impl Airflow {
-    /// Checks the settings, and reads the secret once to see that it is there. Nothing is sent.
+    /// Validates the settings and checks that the secret is readable. Sends no request.
     ///
     /// # Errors
-    /// [`AirflowSettingsError`] says which of them cannot be used.
+    /// Returns [`AirflowSettingsError`] if a setting is invalid or the secret cannot be read.
     pub fn new(settings: AirflowSettings, client: HttpClient) -> Result<Self, AirflowSettingsError> {
         let AirflowSettings { url, in_clear, login, target, timeout } = settings;
         let url = url.trim_end_matches('/').to_owned();
@@ -182,10 +189,10 @@ impl Airflow {
         })
     }
 
-    /// Another target of the same Airflow, with the same connections and token.
+    /// Creates an actuator for another target of the same Airflow, sharing the connections and token.
     ///
     /// # Errors
-    /// [`AirflowSettingsError::Name`].
+    /// Returns [`AirflowSettingsError::Name`] if the pool or DAG name is invalid.
     pub fn for_target(&self, target: AirflowTarget) -> Result<Self, AirflowSettingsError> {
         target.check()?;
         Ok(Self {
@@ -196,10 +203,11 @@ impl Airflow {
         })
     }
 
-    /// Reads the version and the target once, to see at the start whether the address, the login and the name are right.
+    /// Reads the Airflow version and the target once, to verify the URL, credentials and name at startup.
     ///
     /// # Errors
-    /// [`ActuatorError`] as for reading, and where the version is not one of those that were tried.
+    /// Returns [`ActuatorError`] if a read fails, or if the Airflow version is not supported for this kind of
+    /// target.
     pub async fn check(&self) -> Result<(), ActuatorError> {
         self.check_kind().await?;
         match &self.target {
@@ -219,11 +227,12 @@ impl Airflow {
         }
     }
 
-    /// Logs in and checks that this version can serve this kind of target. Nobody knows what a later version does with these
-    /// calls: setting slots or a switch is read back, but a retry cannot be.
+    /// Logs in and checks that this Airflow version supports this kind of target. An untested version may
+    /// handle the calls differently. It is accepted for slots and pausing, which are verified by reading
+    /// back, but not for retries, which cannot be.
     ///
     /// # Errors
-    /// As [`Self::check`].
+    /// See [`Self::check`].
     pub async fn check_kind(&self) -> Result<(), ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
@@ -293,8 +302,9 @@ impl Airflow {
         self.api.call::<DagAnswer>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
-    /// The span in which Airflow notes what failed in a plan's span, once it is over. Its end reaches into the next plan's,
-    /// which harms nothing: what was told to run again is not failed any more.
+    /// Extends the plan's period by Airflow's recording delay, waits until it has ended, and returns it. The
+    /// extension overlaps the next plan's period. That is harmless, because a retried task is no longer in
+    /// the failed state.
     async fn noted(&self, after: UnixMillis, until: UnixMillis) -> Span {
         let until = until.plus(self.noted_within);
         let left = until.since(clock::wall_clock()).min(self.noted_within);
@@ -302,7 +312,7 @@ impl Airflow {
         Span { after, until }
     }
 
-    /// Tasks that failed in the span, oldest first: one page of them, and how many there are.
+    /// Returns the first page of tasks that failed in the period, oldest first, and their total count.
     async fn failed(&self, id: &str, span: Span) -> Result<TasksAnswer, ActuatorError> {
         let path = format!(
             "/api/v2/dags/{}/dagRuns/~/taskInstances?state=failed&end_date_gte={}&end_date_lte={}\
@@ -316,8 +326,9 @@ impl Airflow {
             .await
     }
 
-    /// Clears the tasks that failed in the span and what waits for them, at most so many together, or none. Only what
-    /// a dry run has named is cleared: a run may hold older failures, which are no business of this plan.
+    /// Clears the tasks that failed in the period and their downstream tasks. Clears nothing if there are
+    /// more than `most` in total. Only tasks returned by a dry run are cleared, because a run may contain
+    /// older failures that this plan does not cover.
     async fn retry(&self, id: &str, span: Span, most: u32) -> Result<(), ActuatorError> {
         let doing = format!("retry the failed tasks of DAG {id} of Airflow");
         let failed = self.failed(id, span).await?.complete(&doing, most)?;
@@ -331,7 +342,7 @@ impl Airflow {
             body["dry_run"] = true.into();
             body["include_downstream"] = true.into();
             let mut tasks = self.clear(id, run, &body).await?.complete(&doing, most)?;
-            // A mapped task may have failed at other indexes before, which wait for nobody.
+            // Skip other indexes of a mapped task that failed earlier. They are not downstream tasks.
             tasks.retain(|task| !task.has_failed() || failed.iter().any(|failed| failed.is_same(task)));
             found += tasks.len() as u64;
             planned.push((run, tasks));
@@ -343,7 +354,8 @@ impl Airflow {
             self.try_clearing(id, run, tasks, &doing, most).await?;
         }
         for (run, tasks) in planned {
-            // Somebody else may have cleared them since; without a task Airflow would refuse the request.
+            // The tasks may have been cleared externally in the meantime, and Airflow rejects a request
+            // without tasks.
             if tasks.is_empty() {
                 continue;
             }
@@ -354,7 +366,8 @@ impl Airflow {
         Ok(())
     }
 
-    /// Refuses a request that would clear more than it names, which only requests with an index do.
+    /// Uses a dry run to reject a request that would clear more tasks than it lists. That only happens if it
+    /// includes a map index.
     async fn try_clearing(
         &self,
         id: &str,
@@ -381,8 +394,9 @@ impl Airflow {
         }
     }
 
-    /// Why clearing the tasks of one run failed, with what became of the others. A request without an answer may have been
-    /// carried out, so the engine is asked; when it does not say, what it answered before counts.
+    /// Adds the number of tasks already retried to the error from clearing one run. A request that got no
+    /// response may still have been executed, so the count comes from Airflow. If that query fails too, only
+    /// the requests that succeeded earlier are counted.
     async fn halfway(
         &self,
         id: &str,
@@ -411,14 +425,14 @@ impl Airflow {
     }
 }
 
-/// A span of time: after the one and up to the other.
+/// The period in which tasks failed, from `after` (exclusive) to `until` (inclusive).
 #[derive(Clone, Copy, Debug)]
 struct Span {
     after: UnixMillis,
     until: UnixMillis,
 }
 
-/// The first moment after this one that Airflow can tell from it: it keeps microseconds.
+/// Formats the timestamp one microsecond after `moment`. Airflow stores times with microsecond precision.
 fn just_after(moment: UnixMillis) -> String {
     Utc(moment).rfc_3339().replace('Z', "001Z")
 }
@@ -427,14 +441,14 @@ fn markers(tasks: &[FailedTask]) -> Vec<Value> {
     tasks.iter().map(FailedTask::marker).collect()
 }
 
-/// The request that clears these tasks of a run, where they failed or wait for one that did.
+/// Builds the body of a request that clears these tasks of a run if they or an upstream task failed.
 fn clearing(run: &str, tasks: &[Value]) -> Value {
     json!({
         "dry_run": false, "only_failed": true, "dag_run_id": run, "reset_dag_runs": true, "task_ids": tasks
     })
 }
 
-/// What is used of a list of task instances.
+/// The fields that the actuator uses from a list of task instances.
 #[derive(Debug, Deserialize)]
 struct TasksAnswer {
     task_instances: Vec<FailedTask>,
@@ -442,7 +456,7 @@ struct TasksAnswer {
 }
 
 impl TasksAnswer {
-    /// All of them, when there are at most so many.
+    /// Returns all tasks. Fails if there are more than `most`, or if the response is incomplete.
     fn complete(self, doing: &str, most: u32) -> Result<Vec<FailedTask>, ActuatorError> {
         let Self { task_instances, total_entries: found } = self;
         let doing = || doing.to_owned();
@@ -466,7 +480,8 @@ struct FailedTask {
 }
 
 impl FailedTask {
-    /// Whether it failed itself. What waits for a failed task is `upstream_failed`.
+    /// Returns whether the task itself failed. A task downstream of a failure has the state `upstream_failed`
+    /// instead.
     fn has_failed(&self) -> bool {
         self.state.as_deref() == Some("failed")
     }
@@ -476,7 +491,8 @@ impl FailedTask {
             == (&other.dag_run_id, &other.task_id, other.map_index)
     }
 
-    /// How a request names it. A task that is not mapped has the index -1 and is named by its id alone.
+    /// Returns the task's entry for `task_ids` in a request. An unmapped task has index -1 and is identified
+    /// by its id alone.
     fn marker(&self) -> Value {
         if self.map_index < 0 { json!(self.task_id) } else { json!([self.task_id, self.map_index]) }
     }
@@ -487,14 +503,14 @@ struct VersionAnswer {
     version: String,
 }
 
-/// What is used of a pool.
+/// The fields that the actuator uses from an Airflow pool.
 #[derive(Debug, Deserialize)]
 struct PoolAnswer {
     slots: i64,
     include_deferred: bool,
 }
 
-/// What is used of a DAG.
+/// The fields that the actuator uses from an Airflow DAG.
 #[derive(Debug, Deserialize)]
 struct DagAnswer {
     is_paused: bool,
@@ -513,7 +529,7 @@ impl Actuator for Airflow {
             }
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 let failed = self.failed(id, self.noted(after, until).await).await?;
-                // What failed before the span is not this plan's business, so there are only two states to tell.
+                // This plan does not cover failures before its period, so only two states are possible.
                 Ok(if failed.total_entries == 0 { plan.desired } else { plan.preconditions.state })
             }
             (_, AirflowTarget::Pool(_) | AirflowTarget::Dag(_) | AirflowTarget::FailedTasks(_)) => {
@@ -549,7 +565,7 @@ impl Actuator for Airflow {
                     (Aim::Desired, Limits::Tasks { most, .. }) => {
                         self.retry(id, self.noted(after, until).await, *most).await
                     }
-                    // What runs again cannot be taken back.
+                    // A retry cannot be rolled back.
                     (Aim::Rollback | Aim::Revert, Limits::Tasks { .. }) => Ok(()),
                     (_, _) => Err(self.other_kind(document)),
                 }

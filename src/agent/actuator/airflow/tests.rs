@@ -1,4 +1,5 @@
-//! The actuator against answers that a real Airflow gave, and its traps.
+//! Tests the actuator against responses recorded from a real Airflow, including the known pitfalls of its
+//! API.
 
 use std::{os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
 
@@ -20,7 +21,7 @@ use quorate_execute::agent::{Aim, Attempt};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Millis, UnixMillis};
 
-/// The plan of the fixtures: from 3 slots to 6.
+/// Returns the fixture plan, which changes 3 slots to 6.
 fn slots_plan() -> Plan {
     plan()
 }
@@ -35,7 +36,7 @@ fn pause_plan() -> Plan {
     }
 }
 
-/// Every failure up to a time after the record was made, at most so many.
+/// Returns a plan that retries up to `most` tasks, with a period that covers all recorded failures.
 fn retry_plan(most: u32) -> Plan {
     let until = UnixMillis::new(4_000_000_000_000);
     let before = DesiredState::Retried { after: UnixMillis::ZERO, until: UnixMillis::new(1) };
@@ -73,12 +74,12 @@ fn dag(id: &str) -> AirflowTarget {
     AirflowTarget::Dag(id.to_owned())
 }
 
-/// An actuator for the target, its server, and the folder of its password.
+/// Returns an actuator for the target, its mock server, and the directory that holds its password.
 async fn started(target: AirflowTarget) -> (Airflow, RecordedAirflow, TempDir) {
     let (server, folder) = (RecordedAirflow::start().await, tempfile::tempdir().expect("a folder"));
     let password = secret(folder.path(), PASSWORD);
     let airflow = Airflow::new(settings(&server.url, target, password), HttpClient::new());
-    // The record notes at once.
+    // The mock server records failures immediately.
     let airflow = Airflow { noted_within: Millis::ZERO, ..airflow.expect("the settings are right") };
     (airflow, server, folder)
 }
@@ -143,7 +144,7 @@ async fn a_dag_is_paused_and_unpaused() {
     );
 }
 
-/// The requests to clear tasks since the last look: whether it is a dry run, the run, and the tasks.
+/// Extracts the requests that clear tasks, each as (is dry run, run id, task ids).
 fn clearings(asked: &[String]) -> Vec<(bool, String, String)> {
     let clearing = |asked: &String| {
         let body = asked.strip_prefix("POST /api/v2/dags/flaky_ingest/clearTaskInstances ")?;
@@ -265,7 +266,7 @@ async fn a_version_that_nobody_tried_retries_nothing_and_does_the_rest_with_a_wa
 #[tokio::test]
 async fn more_tasks_than_the_plan_allows_and_failures_of_another_time_are_left_alone() {
     let (airflow, server, _folder) = started(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
-    // Two have failed, in two runs; with what waits for them there are four.
+    // Two tasks in two runs have failed. With their downstream tasks there are four.
     for (most, told) in
         [(1, "2 is more than the 1"), (2, "4 is more than the 2"), (3, "4 is more than the 3")]
     {
@@ -300,11 +301,11 @@ async fn a_retry_that_fails_halfway_says_how_many_tasks_run_again() {
     assert!(matches!(error, ActuatorError::Halfway { done: 1, of: 2, .. }), "{error:?}");
     assert!(error.to_string().contains("1 of 2 failed tasks run again"), "{error}");
     assert_eq!((is_done, left), (false, 1));
-    // Runs are cleared in the order of their names, so here nothing was done before.
+    // Runs are cleared in name order, so this failure occurs before anything is cleared.
     let (error, is_done, left) = told(&|engine| engine.refuses_run = Some("manual__one")).await;
     assert!(matches!(error, ActuatorError::EngineRefused { .. }), "{error:?}");
     assert_eq!((is_done, left), (false, 2));
-    // What was carried out without an answer counts.
+    // A request that was executed counts even if its response was lost.
     let (error, is_done, left) = told(&|engine| engine.loses_answer_of = Some("manual__one")).await;
     assert!(matches!(error, ActuatorError::Halfway { done: 1, of: 2, .. }), "{error:?}");
     assert_eq!((is_done, left), (false, 1));

@@ -1,7 +1,7 @@
-//! The file that describes an engine to the `http` actuator: TOML in, checked requests out.
+//! Parses and validates the TOML file that defines the requests of the `http` actuator.
 //!
-//! It sends nothing. Invariant: a [`HttpFile`] has requests that can be sent for every plan of its kind, and
-//! every secret that they name could be read when the file was.
+//! This module sends no requests. Invariant: the requests of a [`HttpFile`] can be rendered for every plan of
+//! its kind, and every secret that they use was readable when the file was loaded.
 
 use std::{
     collections::BTreeMap,
@@ -25,44 +25,48 @@ use quorate_runtime::{
     text_file,
 };
 
-/// What every request may name.
+/// The placeholders that every request may use.
 const ALWAYS: [Word; 3] = [Word::Target, Word::Seq, Word::Plan];
-/// What the request that tells people may name.
+/// The placeholders that a notification request may use.
 const FOR_NOTICE: [Word; 7] =
     [Word::Target, Word::Seq, Word::Plan, Word::Key, Word::Policy, Word::Since, Word::Series];
-/// What a request that pauses or resumes may name besides.
+/// The placeholders that a pause or resume request may use.
 const FOR_SWITCH: [Word; 6] = [Word::Target, Word::Seq, Word::Plan, Word::Key, Word::Paused, Word::State];
 
-/// An engine on the same network answers within seconds; a plan's windows do not wait for longer.
+/// The default request timeout. An engine on the same network responds within seconds, and a plan's time
+/// windows do not allow for longer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The agent does nothing else meanwhile, so a stop could not reach it for longer.
+/// The maximum request timeout. The agent is blocked during a request, so a longer timeout would delay an
+/// operator's stop.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// One pool or job with its description.
+/// The default response size limit, enough for one pool or job with its description.
 const ANSWER_BYTES: usize = 64 * 1024;
-/// A list that needs more is the wrong request for one target's state.
+/// The largest configurable response size limit. A request that returns more is not suitable for reading one
+/// target's state.
 const MOST_ANSWER_BYTES: usize = 4 * 1024 * 1024;
-/// Larger files are none of ours.
+/// The maximum file size. A larger file is assumed to be the wrong file.
 const MOST_FILE_BYTES: u64 = 64 * 1024;
 
-/// A checked file.
+/// A validated request file for the `http` actuator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpFile {
     pub(super) timeout: Duration,
     pub(super) answer_bytes: usize,
-    /// Whether secrets may go over http:// to other machines.
+    /// Whether secrets may be sent to other machines over plain http://.
     pub(super) in_clear: bool,
     pub(super) secrets: BTreeMap<String, SecretSource>,
     pub(super) target: Described,
 }
 
-/// What the target is, where its state stands in the answer, and what sets it.
+/// The kind of target, the location of its state in a response, and the requests that read and set it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Described {
-    /// Slots, a number or a choice: which of them, as placeholders name it, and the JSON pointer to it.
+    /// A slot count, number or choice. `word` is its placeholder, and `pointer` is the JSON pointer to its
+    /// value.
     Value { word: Word, pointer: String, read: RequestTemplate, set: RequestTemplate },
-    /// A switch: the JSON pointer to whether it is paused.
+    /// A pause/resume switch. `paused` is the JSON pointer to its paused flag.
     Switch { paused: String, read: RequestTemplate, pause: RequestTemplate, resume: RequestTemplate },
-    /// People, of whom nothing can be read.
+    /// A notification, which has no state to read.
     Notice { tell: RequestTemplate },
 }
 
@@ -78,26 +82,27 @@ pub(super) struct RequestTemplate {
 }
 
 impl RequestTemplate {
-    /// Whether this status means that it has been done, now or before.
+    /// Returns whether this status means that the change was applied, by this request or an earlier one.
     pub(super) fn is_success(&self, status: StatusCode) -> bool {
         let expected =
             if self.expect.is_empty() { status.is_success() } else { self.expect.contains(&status) };
         expected || self.done.contains(&status)
     }
 
-    /// Whether this status means that it had been done before.
+    /// Returns whether this status means that an earlier request already applied the change.
     pub(super) fn was_done_before(&self, status: StatusCode) -> bool {
         self.done.contains(&status)
     }
 }
 
 impl HttpFile {
-    /// The names in its placeholders `{target.NAME}`.
+    /// Returns the names used in the file's `{target.NAME}` placeholders.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
         self.templates().flat_map(Template::labels)
     }
 
-    /// Whether it can serve several targets without such placeholders: it uses `{target}`, or only tells people.
+    /// Returns whether the file can serve several targets without `{target.NAME}` placeholders, because it
+    /// uses `{target}` or only sends notifications.
     #[must_use]
     pub fn suits_any_target(&self) -> bool {
         matches!(self.target, Described::Notice { .. })
@@ -116,10 +121,10 @@ impl HttpFile {
         })
     }
 
-    /// Reads and checks a file, and reads the secrets once to see that they are there.
+    /// Reads and validates a file, and checks that its secrets are readable.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong, and where.
+    /// Returns a [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         use std::io::Read as _;
         let name = path.display().to_string();
@@ -133,10 +138,11 @@ impl HttpFile {
         Self::parse(&name, &text.map_err(unreadable)?, path.parent().unwrap_or(Path::new("")))
     }
 
-    /// Checks a file's text; `file` is its name in errors, and secrets' paths are relative to `folder`.
+    /// Parses and validates a file's text. `file` is the name used in errors, and secret paths are relative
+    /// to `folder`.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong, and where.
+    /// Returns a [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str, folder: &Path) -> Result<Self, ConfigError> {
         let source = Source { file, text };
         let text = source.parse::<FileText>()?;
@@ -202,14 +208,14 @@ enum MethodText {
     Delete,
 }
 
-/// What the checks need to know besides the text itself.
+/// The context needed to validate a request file.
 #[derive(Clone, Copy, Debug)]
 struct Checking<'a> {
     source: Source<'a>,
     folder: &'a Path,
-    /// Whether secrets may go over http:// to other machines.
+    /// Whether secrets may be sent to other machines over plain http://.
     in_clear: bool,
-    /// The secrets themselves: one may be a whole address, which only then can be checked.
+    /// The values of the secrets. A secret can be an entire URL, so its value is needed to validate the URL.
     secrets: &'a BTreeMap<String, Secret>,
 }
 
@@ -266,7 +272,7 @@ impl FileText {
     }
 }
 
-/// What may set a target.
+/// The sections of the file that set a target's state.
 struct Requests {
     set: Option<Spanned<RequestText>>,
     pause: Option<Spanned<RequestText>>,
@@ -274,7 +280,7 @@ struct Requests {
 }
 
 impl Requests {
-    /// Refuses those that are there.
+    /// Returns an error with `message` if any of these sections is present.
     fn none(&self, checking: Checking<'_>, message: &str) -> Result<(), ConfigError> {
         match [&self.set, &self.pause, &self.resume].into_iter().flatten().next() {
             Some(other) => Err(checking.error(other.span(), message)),
@@ -282,7 +288,7 @@ impl Requests {
         }
     }
 
-    /// What has a state that can be read.
+    /// Builds the specification of a target that has a readable state.
     fn described(
         self,
         checking: Checking<'_>,
@@ -380,7 +386,7 @@ impl Checking<'_> {
         }
     }
 
-    /// A request that never says the state cannot set it.
+    /// Checks that the request uses one of these placeholders. Without one, it cannot set the state.
     fn says(
         &self,
         text: &Spanned<RequestText>,
@@ -485,7 +491,7 @@ impl Checking<'_> {
 
     fn template(&self, text: &Spanned<String>, known: Known<'_>) -> Result<Template, ConfigError> {
         Template::parse(text.get_ref(), known).map_err(|bad| {
-            // Braces are never escaped in TOML, so the placeholder stands in the file as it was read.
+            // TOML never escapes braces, so the placeholder appears verbatim in the file.
             let span = text.span();
             let written = self.source.text.get(span.clone()).unwrap_or_default();
             let start = span.start + written.find(&bad.placeholder).unwrap_or_default();
@@ -505,7 +511,7 @@ impl Checking<'_> {
     }
 }
 
-/// The secrets, and values of the kind that a plan gives, to try a template with.
+/// Returns the real secrets and sample placeholder values, for test-rendering a template.
 fn samples(known: Known<'_>, secrets: &BTreeMap<String, Secret>) -> Values {
     let word = |word: &Word| {
         let value = match word {

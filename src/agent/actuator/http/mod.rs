@@ -1,8 +1,8 @@
-//! The actuator that talks to an engine by requests which a file describes. docs/actuators.md states the file's
-//! format.
+//! The actuator that controls an engine with HTTP requests defined in a file. docs/actuators.md describes the
+//! file format.
 //!
-//! It knows no engine, and judges no answer beyond its status and the one value that the file points at.
-//! Invariant: a URL that it tells or logs has no secret in it.
+//! It has no engine-specific logic. It inspects only a response's status and the one value that the file's
+//! JSON pointer selects. Invariant: secrets are redacted from every URL in an error or log.
 
 mod file;
 mod template;
@@ -33,7 +33,7 @@ use quorate_types::{Digest, ShortName, Utc};
 
 const LOG_TARGET: &str = "quorate::agent::actuator::http";
 
-/// Reads and sets a target by the requests of a file.
+/// An actuator that reads and sets a target with the HTTP requests defined in a file.
 #[derive(Clone, Debug)]
 pub struct Http {
     client: Arc<HttpClient>,
@@ -42,13 +42,14 @@ pub struct Http {
 }
 
 impl Http {
-    /// The actuator that the file describes.
+    /// Creates an actuator from a validated file.
     #[must_use]
     pub fn new(file: HttpFile, client: HttpClient) -> Self {
         Self { client: Arc::new(client), file: Arc::new(file), labels: BTreeMap::new() }
     }
 
-    /// The same requests and connections for the target with these values of `{target.NAME}`.
+    /// Returns an actuator that shares these requests and connections, and uses `labels` as the values of
+    /// `{target.NAME}`.
     #[must_use]
     pub fn for_target(&self, labels: BTreeMap<String, String>) -> Self {
         Self { labels, ..self.clone() }
@@ -64,8 +65,8 @@ impl Http {
         ActuatorError::OtherKind { plan: kind(plan), actuator }
     }
 
-    /// Sends a request and returns its answer, whose status is one of those that the file calls success, with the secrets that
-    /// it may repeat.
+    /// Sends a request and fails unless the file defines its status as a success. Returns the response and
+    /// the secrets used, which the caller must redact if it quotes the response.
     async fn send(
         &self,
         verb: &'static str,
@@ -81,7 +82,7 @@ impl Http {
         let doing = || format!("{verb} the target at {shown}");
         let no_answer =
             |error: HttpError| ActuatorError::NoAnswer { doing: doing(), source: error.naming(&shown) };
-        // The secret in it may have changed since the file was checked.
+        // A secret in the URL may have changed since the file was validated.
         if request.url.names_secret() && !self.file.in_clear && !is_confidential(&url) {
             return Err(no_answer(HttpError::TokenInClear(url)));
         }
@@ -117,19 +118,19 @@ impl Http {
     }
 }
 
-/// Why an answer is not what the file says.
+/// Builds the error for a response that does not match the file's description.
 fn wrong(problem: String) -> ActuatorError {
     ActuatorError::WrongAnswer { doing: "read the target's state".to_owned(), problem }
 }
 
-/// By their names in the file.
+/// Secrets, keyed by their names in the file.
 type Secrets = BTreeMap<String, Secret>;
 
-/// The value of an answer that the file points at.
+/// The value in a response that the file's JSON pointer selects.
 struct Found<'a> {
     value: &'a Value,
     pointer: &'a str,
-    /// What nobody must be told, even if the engine says it.
+    /// The secrets to redact from error messages, in case the engine echoes them.
     secrets: &'a Secrets,
 }
 
@@ -146,7 +147,7 @@ impl Found<'_> {
 
     fn choice(&self) -> Result<ShortName, ActuatorError> {
         let text = self.value.as_str().ok_or_else(|| self.wrong("not text"))?;
-        // Its own words repeat the text, and with it what a secret may be.
+        // Discard the original error, because it quotes the text, which may contain a secret.
         ShortName::new(text)
             .map_err(|_| self.wrong("not a name, which is 1 to 64 characters of a-z A-Z 0-9 . _ - / :"))
     }
@@ -236,7 +237,7 @@ impl Actuator for Http {
     }
 }
 
-/// What every request may name.
+/// Returns the placeholder values that are available in every request.
 fn words(plan: &Plan, digest: Digest) -> BTreeMap<Word, String> {
     [
         (Word::Target, plan.target.to_string()),

@@ -1,7 +1,7 @@
-//! Templates: texts with placeholders such as `{slots}` or `{secret.token}`.
+//! Text templates with placeholders such as `{slots}` or `{secret.token}`.
 //!
-//! It reads no file and sends nothing. Invariant: a template names only what its request can know, so rendering
-//! cannot fail, and a rendered value cannot end the string, header or path that it stands in.
+//! This module does no I/O. Invariant: a template uses only placeholders that have a value in its request, so
+//! rendering cannot fail. A rendered value cannot break out of the string, header or path that contains it.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
@@ -9,24 +9,24 @@ use std::collections::BTreeMap;
 use super::super::secret::{HIDDEN, Secret};
 use quorate_runtime::config_file::nearest;
 
-/// What a placeholder stands for.
+/// A built-in placeholder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Word {
-    /// The number of slots that the target is to have.
+    /// The number of slots to set.
     Slots,
-    /// The number that the target is to be.
+    /// The numeric value to set.
     Number,
-    /// The name that is to be in force.
+    /// The named value to select.
     Choice,
-    /// The policy whose symptom people are told of.
+    /// The policy that triggered the notification.
     Policy,
-    /// Since when that symptom lasts, as 2026-01-31T12:00:00.000Z.
+    /// The time when the symptom started, formatted like 2026-01-31T12:00:00.000Z.
     Since,
-    /// The series that it is about.
+    /// The series that the notification is about.
     Series,
-    /// `true` or `false`: whether the target is to be paused.
+    /// Whether to pause the target: `true` or `false`.
     Paused,
-    /// `paused` or `running`.
+    /// The state to set: `paused` or `running`.
     State,
     /// The target's name.
     Target,
@@ -34,7 +34,7 @@ pub(super) enum Word {
     Seq,
     /// The plan's digest.
     Plan,
-    /// The same for every repetition of one change, and different for every other: an idempotency key.
+    /// An idempotency key, which is identical for all retries of one change and differs between changes.
     Key,
 }
 
@@ -72,27 +72,27 @@ enum Piece {
     Label(String),
 }
 
-/// A text with placeholders, all of them known.
+/// A parsed template in which every placeholder is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Template(Vec<Piece>);
 
-/// A placeholder that cannot stand where it does.
+/// A placeholder that is unknown, or is not allowed in this request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BadPlaceholder {
-    /// It, with its braces.
+    /// The placeholder, including its braces.
     pub(super) placeholder: String,
-    /// What is wrong with it.
+    /// The error message.
     pub(super) message: String,
 }
 
-/// What a template may name.
+/// The placeholders and secrets that a template may use.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Known<'a> {
     pub(super) words: &'a [Word],
     pub(super) secrets: &'a [&'a str],
 }
 
-/// What placeholders are replaced by. A word that no template of the request names may be empty.
+/// The values to substitute for placeholders. A placeholder that the request does not use needs no value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Values {
     pub(super) words: BTreeMap<Word, String>,
@@ -100,22 +100,22 @@ pub(super) struct Values {
     pub(super) labels: BTreeMap<String, String>,
 }
 
-/// How a value is written so that it stays within its place.
+/// The escaping applied to a value, so that it cannot break out of its context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    /// As it is.
+    /// No escaping.
     Plain,
-    /// In a URL: everything but unreserved characters is percent-encoded. Only secrets stand as they are, because a webhook's
-    /// secret is a part of its URL, or the whole of it.
+    /// For URLs: all but unreserved characters are percent-encoded. Secrets are inserted unescaped, because a
+    /// webhook's secret is part or all of its URL.
     Url,
-    /// In a form: everything but unreserved characters is percent-encoded.
+    /// For form bodies: all but unreserved characters are percent-encoded.
     Encoded,
-    /// Inside or outside of a JSON string.
+    /// JSON string escaping. The value may appear inside or outside a JSON string.
     Json,
 }
 
 impl Template {
-    /// Reads a text. `{` begins a placeholder only when a name and `}` follow, so JSON needs no escapes.
+    /// Parses a template. `{` starts a placeholder only if a name and `}` follow, so JSON needs no escaping.
     pub(super) fn parse(text: &str, known: Known<'_>) -> Result<Self, BadPlaceholder> {
         let mut pieces = Vec::new();
         let mut plain = String::new();
@@ -142,12 +142,12 @@ impl Template {
         Ok(Self(pieces))
     }
 
-    /// A text without placeholders.
+    /// Creates a template without placeholders.
     pub(super) fn plain(text: &str) -> Self {
         Self(vec![Piece::Text(text.to_owned())])
     }
 
-    /// The text with its placeholders replaced.
+    /// Returns the text with its placeholders replaced.
     pub(super) fn render(&self, values: &Values, form: Form) -> String {
         let mut text = String::new();
         for piece in &self.0 {
@@ -156,7 +156,7 @@ impl Template {
                 Piece::Word(word) => {
                     push_value(&mut text, values.words.get(word).map_or("", String::as_str), form);
                 }
-                // Labels have no values yet while a file is checked.
+                // Labels have no values yet while the file is being validated.
                 Piece::Label(name) => {
                     push_value(&mut text, values.labels.get(name).map_or("x", String::as_str), form);
                 }
@@ -169,12 +169,12 @@ impl Template {
         text
     }
 
-    /// Whether one of these words stands in it.
+    /// Returns whether the template uses any of these placeholders.
     pub(super) fn names_any(&self, words: &[Word]) -> bool {
         self.0.iter().any(|piece| matches!(piece, Piece::Word(word) if words.contains(word)))
     }
 
-    /// As [`Self::render`] in a URL, for people: each secret is `(secret)`.
+    /// Renders a URL like [`Self::render`], but replaces each secret with `(secret)` for display.
     pub(super) fn shown(&self, values: &Values) -> String {
         let hide = |name: &String| (name.clone(), Secret::received(HIDDEN.to_owned()));
         let secrets = values.secrets.keys().map(hide).collect();
@@ -187,7 +187,7 @@ impl Template {
             .filter_map(|piece| if let Piece::Label(name) = piece { Some(name.as_str()) } else { None })
     }
 
-    /// Whether a secret stands in it.
+    /// Returns whether the template uses a secret.
     pub(super) fn names_secret(&self) -> bool {
         self.0.iter().any(|piece| matches!(piece, Piece::Secret(_)))
     }
@@ -238,14 +238,14 @@ fn push_value(text: &mut String, value: &str, form: Form) {
         Form::Plain => text.push_str(value),
         Form::Url | Form::Encoded => text.push_str(&percent_encoded(value)),
         Form::Json => {
-            // A JSON string without its quotation marks; a number or `true` stays what it is.
+            // Escape as a JSON string and strip the quotes. A number or `true` is unchanged.
             let quoted = serde_json::Value::String(value.to_owned()).to_string();
             text.push_str(&quoted[1..quoted.len() - 1]);
         }
     }
 }
 
-/// The value for one segment of a path or one value of a query.
+/// Percent-encodes a value for use as one path segment or query value.
 pub fn percent_encoded(value: &str) -> String {
     /// Everything but the unreserved characters of RFC 3986.
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

@@ -1,4 +1,4 @@
-//! Files that are refused, and what requests do to a server with recorded answers.
+//! Tests the validation of request files, and runs their requests against a server with recorded responses.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use quorate_execute::agent::{Aim, Attempt};
 use quorate_runtime::{causes::with_causes, http::client::HttpClient};
 use quorate_types::{ShortName, UnixMillis};
 
-/// A pool of Airflow, as somebody would describe it who has no actuator for it.
+/// A request file that controls an Airflow pool without the built-in Airflow actuator.
 const POOL: &str = r#"
 [secret.token]
 file = "token"
@@ -42,7 +42,7 @@ body = '{"pool": "extract_pool", "slots": {slots}, "include_deferred": false}'
 expect = [200]
 "#;
 
-/// A DAG that changes the pool: the id of its run is the idempotency key.
+/// A request file that changes the pool by triggering a DAG. The run id is the idempotency key.
 const BY_RUN: &str = r#"
 [secret.token]
 file = "token"
@@ -63,7 +63,7 @@ body = '{"logical_date": null, "dag_run_id": "{key}", "conf": {"slots": {slots},
 done = [409]
 "#;
 
-/// A switch by two requests.
+/// A request file for a switch with separate pause and resume requests.
 const SWITCH: &str = r#"
 [secret.token]
 file = "token"
@@ -189,7 +189,7 @@ async fn a_switch_is_paused_and_resumed() {
     }
 }
 
-/// An engine with one text that is read and written as it stands, at the path `/it`.
+/// Starts a mock engine that stores one string, read and written verbatim at the path `/it`.
 async fn engine(begins: &str) -> (String, Arc<Mutex<String>>) {
     let text = Arc::new(Mutex::new(begins.to_owned()));
     let (read, written) = (Arc::clone(&text), Arc::clone(&text));
@@ -301,7 +301,7 @@ async fn a_refused_token_is_told_without_the_token_and_the_file_is_read_anew() {
     assert!(error.contains("cannot read the secret in"), "{error}");
 }
 
-/// As Slack's and Teams' webhooks are, whose URL lets anybody in who knows it.
+/// Models Slack and Teams webhooks, where the URL itself is the credential.
 #[tokio::test]
 async fn a_webhooks_secret_is_a_part_of_its_url_or_the_whole_and_never_shown() {
     let routes = Router::new().route(

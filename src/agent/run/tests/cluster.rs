@@ -1,4 +1,5 @@
-//! Replicas that serve signed documents, a target in memory, and a running agent between them.
+//! The test harness: replicas that serve signed documents, an in-memory target, and an agent that connects
+//! them.
 
 use super::*;
 use quorate_knowledge::log::command::SharedBody;
@@ -7,7 +8,7 @@ pub(super) fn slots(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
-/// The fixture's plan, issued a moment ago.
+/// Returns the fixture plan, issued one second ago.
 pub(super) fn plan_of_today() -> Plan {
     let now = wall_clock();
     Plan {
@@ -22,7 +23,7 @@ pub(super) fn head_of_today(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head { time: wall_clock(), ..head_of(number, mode, plan) }
 }
 
-/// A target that does what its script says: what it is after it was set for an aim.
+/// A mock target. A function determines its resulting state each time it is set.
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) state: Arc<Mutex<DesiredState>>,
@@ -90,7 +91,7 @@ impl Cluster {
                 if commands.send(command).await.is_err() {
                     break;
                 }
-                // Whoever has enough answers waits for no other.
+                // A client that already has enough responses may have stopped waiting.
                 let _ = answer.send(Ok(()));
             }
         });
@@ -131,7 +132,8 @@ impl Cluster {
         }
     }
 
-    /// The receipt with this counter; each receipt reaches several replicas.
+    /// Waits for the receipt with this counter. Others are skipped, because each receipt reaches several
+    /// replicas.
     pub(super) async fn newest_receipt(&mut self, counter: u64) -> Receipt {
         loop {
             let receipt = self.receipt().await;
@@ -141,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// The replica's server ends, with its connections.
+    /// Stops the replicas' servers and closes their connections.
     pub(super) fn kill(&mut self) {
         self.feed = None;
         for server in self.servers.drain(..) {
@@ -177,7 +179,7 @@ pub(super) fn start(settings: AgentSettings, target: &Target) -> Running {
     start_with(settings, |_| target.clone())
 }
 
-/// An agent with an actuator that may look at how many events wait to be read.
+/// Starts an agent whose actuator has access to the event channel, so that it can count unread events.
 pub(super) fn start_with<A: Actuator + 'static>(
     settings: AgentSettings,
     actuator: impl FnOnce(&mpsc::Sender<Event>) -> A,
@@ -191,7 +193,7 @@ pub(super) fn start_with<A: Actuator + 'static>(
 }
 
 impl Running {
-    /// The next event that the predicate picks.
+    /// Waits for the next event for which `pick` returns `Some`.
     pub(super) async fn wait_for<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> T {
         loop {
             let event = self.events.recv().await.expect("the agent runs");
@@ -208,7 +210,7 @@ impl Running {
     }
 }
 
-/// Waits until the agent ends over this contradiction.
+/// Waits until the agent exits because of this contradiction.
 pub(super) async fn stops_over(agent: Running, proof: &Equivocation) {
     let Running { mut events, stop: _stop, task } = agent;
     let told = loop {

@@ -1,4 +1,4 @@
-//! The agent of many targets, against replicas' real routes for heads and plans.
+//! Tests the fleet agent against the replicas' real routes for heads and plans.
 
 use std::{collections::BTreeMap, num::NonZeroU16};
 
@@ -24,14 +24,14 @@ fn id(number: u16) -> TargetId {
     TargetId::new(format!("pool/{number:02}")).expect("a valid name")
 }
 
-/// What an engine has seen.
+/// The state of the mock engine, and counters of the requests it received.
 #[derive(Default)]
 struct Seen {
     states: BTreeMap<TargetId, DesiredState>,
     sets: usize,
     reading: usize,
     most_reading: usize,
-    /// Readings of these do not end.
+    /// The targets whose reads block.
     hanging: Vec<TargetId>,
 }
 
@@ -80,14 +80,16 @@ impl Pools {
     }
 }
 
-/// Two replicas, of which the second ignores the header for many heads as released ones do. Each shard has two targets.
+/// A test cluster of two replicas, with two targets per shard. The second replica ignores the header that
+/// lists known head numbers, as released versions do.
 struct Site {
     folder: tempfile::TempDir,
     feed: watch::Sender<Arc<Feed>>,
     addresses: Vec<String>,
     plan: Plan,
     pools: Pools,
-    /// What the replicas serve for every shard. Without it they are of a release that has no rosters.
+    /// The roster that the replicas serve for every shard. If `None`, they act like a release without roster
+    /// support.
     roster: watch::Sender<Option<Roster>>,
     asked_for_rosters: watch::Sender<usize>,
 }
@@ -206,7 +208,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Waits until so many events since the start begin with these words.
+    /// Waits until `count` events that start with `words` have been received in total.
     async fn tells(&mut self, count: usize, words: &str) {
         while self.told.iter().filter(|event| event.to_string().starts_with(words)).count() < count {
             let next = tokio::time::timeout(Duration::from_secs(120), self.events.recv()).await;
@@ -228,7 +230,7 @@ async fn all_shards_are_found_and_a_target_that_hangs_delays_no_other() {
     site.publish(0..2, 50, Mode::Act);
     let mut agent = site.agent("state", CALM);
     agent.tells(3, "receipt sent").await;
-    // More shards than one question covers at first, with lower numbers than the known ones.
+    // Publish more shards than the first request covers, with lower head numbers than the known shards.
     site.publish(2..34, 8, Mode::Act);
     agent.tells(67, "receipt sent").await;
     assert_eq!(site.pools.0.borrow().states, (1..68).map(|number| (id(number), slots(6))).collect());
