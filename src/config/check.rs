@@ -1,12 +1,12 @@
-//! Checks a file of either kind. Which kind it is follows from its keys; nothing that the file names is opened.
-//! Invariant: a file is only correct as the kind that it is used as.
+//! Validates a policy file or a replica file. The kind of file is inferred from its keys, and the files that
+//! it refers to are not opened. Invariant: a file is validated only as the kind that it would be used as.
 
 use std::path::Path;
 
 use crate::{policy_file::PolicyFile, replica::ReplicaConfig};
 use quorate_runtime::config_file::ConfigError;
 
-/// A file that is correct.
+/// A configuration file that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Checked {
     /// A policy file.
@@ -15,10 +15,10 @@ pub enum Checked {
     Replica,
 }
 
-/// Checks a policy file or a replica file.
+/// Validates a policy file or a replica file.
 ///
 /// # Errors
-/// [`ConfigError`] says what is wrong, and where.
+/// Returns [`ConfigError`] with the problem and its location.
 pub fn check_file(path: &Path) -> Result<Checked, ConfigError> {
     let file = path.display().to_string();
     let text = quorate_runtime::text_file::read(path)
@@ -27,7 +27,7 @@ pub fn check_file(path: &Path) -> Result<Checked, ConfigError> {
 }
 
 fn check_text(file: &str, text: &str) -> Result<Checked, ConfigError> {
-    // What is not TOML at all is either kind's to refuse.
+    // If the text is not valid TOML, the parser that is called below reports the error.
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let is_policy = ["cycle", "target", "source", "policy"].iter().any(|key| table.contains_key(*key));
     let looks_like_a_replica = ReplicaConfig::KEYS.iter().any(|key| table.contains_key(*key));

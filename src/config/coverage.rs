@@ -1,6 +1,8 @@
-//! What templates cover, and what operators should know of that before they sign: names and counts.
+//! Reports which targets each policy template covers, with names, counts and warnings for operators to review
+//! before they sign.
 //!
-//! Invariant: it refuses nothing. What cannot run is refused by the genesis' own check.
+//! Invariant: this module never rejects a genesis. The validation of the genesis rejects configurations that
+//! cannot run.
 
 use serde::Serialize;
 use std::{
@@ -14,32 +16,34 @@ use quorate_documents::{
 };
 use quorate_types::TargetId;
 
-/// A template covers far more than before when it at least doubles and gains this many targets: fewer are read one by one.
+/// The minimum number of new targets that triggers a warning if a template's coverage also at least doubles.
+/// Operators can review fewer targets one by one.
 const MANY_MORE: usize = 10;
 
-/// What the templates of a genesis cover.
+/// A report of the targets that the policy templates of a genesis cover.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Coverage {
-    /// What each template covers.
+    /// The coverage of each template.
     pub templates: Vec<Covered>,
-    /// Probable mistakes, in words.
+    /// Human-readable warnings about likely mistakes.
     pub warnings: Vec<String>,
 }
 
-/// What one template covers.
+/// The coverage of one policy template.
 #[derive(Clone, Debug, Serialize)]
 pub struct Covered {
     policy: String,
     instances: usize,
-    /// How many of them only advise.
+    /// The number of instances that are in shadow mode.
     in_shadow: usize,
-    /// The targets that it did not cover before, where that is known.
+    /// The targets that the template did not cover in the previous genesis. Empty if no previous genesis was
+    /// given.
     gained: Vec<TargetId>,
     lost: Vec<TargetId>,
 }
 
 impl Coverage {
-    /// Of this genesis, compared with the one before it if that is known.
+    /// Computes the coverage of `genesis` and compares it with the previous genesis, if one is given.
     pub fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
         let mut coverage = Self::default();
         for template in genesis.templates() {
@@ -86,7 +90,7 @@ impl Coverage {
     }
 }
 
-/// The targets of the declared policy with this name.
+/// Returns the targets of the declared policy with this name.
 fn covered<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetId> {
     match genesis.templates().iter().find(|template| template.policy.name == name) {
         Some(template) => template.targets.iter().map(|place| &genesis.targets[*place].id).collect(),
@@ -96,7 +100,7 @@ fn covered<'a>(genesis: &'a Genesis, name: &str) -> BTreeSet<&'a TargetId> {
     }
 }
 
-/// What is probably a slip in a template.
+/// Returns warnings about likely mistakes in a template.
 fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
     let (name, count, mut doubts) = (&template.policy.name, template.targets.len(), Vec::new());
     let Some(each) = &template.policy.for_each else { return doubts };
@@ -133,7 +137,8 @@ fn doubts(template: &Template, genesis: &Genesis) -> Vec<String> {
     doubts
 }
 
-/// Policies that change the same targets, where one of them is a template.
+/// Returns a warning for each group of policies that change the same targets, if at least one of them is a
+/// template.
 fn overlaps(genesis: &Genesis) -> Vec<String> {
     let declared: Vec<_> = genesis.declarations().collect();
     let mut by_target: BTreeMap<&TargetId, BTreeSet<usize>> = BTreeMap::new();

@@ -1,7 +1,9 @@
-//! The draft of a cluster: a readable file that several parties pass round and complete before any root is signed.
+//! A cluster draft: a human-readable file that several parties pass around and complete before a root is
+//! signed.
 //!
-//! It holds no secret, and nothing is decided by it: the root is what owners sign. Invariant: whoever put a key into it has shown
-//! that the key is theirs, and equal drafts give the same root, byte for byte.
+//! A draft contains no secrets and has no authority, because the owners sign the root and not the draft.
+//! Invariant: every key that was added to a draft has a proof of possession, and equal drafts produce
+//! byte-identical roots.
 
 mod closings;
 mod error;
@@ -39,39 +41,40 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, Millis, Protocol, SecretKey, UnixMillis};
 
-/// As long as an operator's name may be.
+/// The maximum length of a name. It equals the limit for operator names.
 const MAX_NAME_BYTES: usize = 64;
 
-/// What a cluster will be founded with.
+/// The members and settings from which the first or the next root of a cluster is derived.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Draft {
-    /// The day from which the root is not trusted any more, in UTC.
+    /// The date (UTC) from which the root is no longer trusted.
     expires: String,
-    /// How many owners must sign a root; a quorum of them when absent.
+    /// The number of owners that must sign a root. Defaults to a quorum of the owners.
     owners_needed: Option<u32>,
-    /// The rules of the next epoch; [`Self::default_rules`] when absent.
+    /// The rules of the next epoch. Defaults to [`Self::default_rules`].
     rules: Option<u32>,
-    /// By which protocol its committee agrees; as before when absent, like the next three.
+    /// The consensus protocol of the next epoch. Omit it to keep the current protocol.
     protocol: Option<Protocol>,
-    /// Whether the root waits for a threat level that recommends its protocol.
+    /// Whether the root is a standby root, which takes effect only when the threat level recommends its
+    /// protocol.
     #[serde(default)]
     standby: bool,
-    /// How long its windows are.
+    /// The window length of the next epoch. Omit it to keep the current value.
     window: Option<SpanText>,
-    /// The most series that one report may carry.
+    /// The maximum number of series in one report. Omit it to keep the current value.
     series_limit: Option<u32>,
-    /// After how many heights the replicas certify their state.
+    /// The number of blocks between two checkpoints. Omit it to keep the current value.
     checkpoint_interval: Option<u64>,
     #[serde(default, rename = "party")]
     parties: Vec<Party>,
-    /// Who has closed the epoch before, because that lost its quorum.
+    /// The replicas that have closed the previous epoch because it lost its quorum.
     #[serde(default)]
     closed: Vec<ClosedText>,
     genesis: Option<GenesisText>,
 }
 
-/// One owner, with what it brings.
+/// One owner with its replicas and operators.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Party {
@@ -83,15 +86,15 @@ struct Party {
     operators: Vec<Key>,
 }
 
-/// A public key with the proof that its holder has put it here.
+/// A public key with its proof of possession.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Key {
-    /// A replica's address, an operator's name; an owner is called as its party.
+    /// The address of a replica or the name of an operator. An owner uses the name of its party instead.
     #[serde(default)]
     name: String,
     key: Digest,
-    /// What the root in force names needs none.
+    /// The signature that proves possession. Keys that are already in the current root need none.
     #[serde(default)]
     proof: String,
 }
@@ -102,14 +105,14 @@ struct GenesisText {
     policies: String,
 }
 
-/// What a key will be used for.
+/// The role of a key in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Signs roots.
+    /// An owner key, which signs roots.
     Owner,
-    /// Takes part in the consensus.
+    /// A replica key, which takes part in consensus.
     Replica,
-    /// Signs stops, approvals and policies.
+    /// An operator key, which signs stops, approvals and policies.
     Operator,
 }
 
@@ -124,7 +127,7 @@ impl fmt::Display for Role {
 }
 
 impl Draft {
-    /// A draft without parties, of a root that is trusted until the end of this time's day.
+    /// Creates a draft without parties. Its root expires at the end of the UTC day that contains `until`.
     #[must_use]
     pub fn new(until: UnixMillis) -> Self {
         let until = until.plus(Millis::from_secs(24 * 3600));
@@ -146,8 +149,8 @@ impl Draft {
         }
     }
 
-    /// The draft of a root that changes nothing of the one in force but how long it is trusted. Its replicas are reached at these
-    /// addresses.
+    /// Creates a draft that equals the current root except for its expiry. `addresses` lists the replicas'
+    /// addresses in the root's order.
     #[must_use]
     pub fn of(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
         let key = |name: &str, key| Key { name: name.to_owned(), key, proof: String::new() };
@@ -164,7 +167,7 @@ impl Draft {
         let parties = in_force.owners.iter().map(party).collect();
         let rules = Some(Self::default_rules(in_force.rules));
         let protocol = Some(in_force.protocol);
-        // The usual threshold is left out, so that it follows the number of owners.
+        // Omit the default threshold, so that it adapts when the number of owners changes.
         let owners_needed =
             Some(in_force.owner_threshold).filter(|it| *it != Self::default_threshold(in_force.owners.len()));
         Self { parties, rules, protocol, owners_needed, ..Self::new(until) }
@@ -193,24 +196,25 @@ impl Draft {
         self.rules = Some(number);
     }
 
-    /// Has the next committee agree by another protocol.
+    /// Sets the consensus protocol of the next epoch, and whether its root is a standby root.
     pub const fn agree_by(&mut self, protocol: Protocol, standby: bool) {
         (self.protocol, self.standby) = (Some(protocol), standby);
     }
 
-    /// Gives a replica's place to a new key, as when its machine is lost.
+    /// Replaces a replica with a new key and address, for example after its machine was lost.
     ///
     /// # Errors
-    /// [`DraftError::Missing`] when the draft does not have that replica, and those of [`Self::add`].
+    /// Returns [`DraftError::Missing`] if the draft does not contain the replica, or an error of
+    /// [`Self::add`].
     pub fn replace(&mut self, replica: Digest, address: &str, key: &SecretKey) -> Result<(), DraftError> {
         let party = self.remove(replica)?;
         self.add(&party, Role::Replica, address, key)
     }
 
-    /// Takes a replica out; gives its party's name.
+    /// Removes a replica and returns the name of its party.
     ///
     /// # Errors
-    /// [`DraftError::Missing`] when the draft does not have it.
+    /// Returns [`DraftError::Missing`] if the draft does not contain the replica.
     pub fn remove(&mut self, replica: Digest) -> Result<String, DraftError> {
         let has = |party: &&mut Party| party.replicas.iter().any(|known| known.key == replica);
         let party = self.parties.iter_mut().find(has);
@@ -219,10 +223,10 @@ impl Draft {
         Ok(party.name.clone())
     }
 
-    /// The draft in a file; `None` when there is no such file.
+    /// Reads a draft from a file. Returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong and where.
+    /// Returns [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Option<Self>, ConfigError> {
         let name = path.display().to_string();
         match text_file::read(path) {
@@ -232,19 +236,19 @@ impl Draft {
         }
     }
 
-    /// Writes it, whole or not at all.
+    /// Writes the draft to a file atomically.
     ///
     /// # Errors
-    /// [`DraftError::Io`].
+    /// Returns [`DraftError::Io`] if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), DraftError> {
         replace_file(path, self.to_string().as_bytes())
             .map_err(|error| DraftError::Io { path: path.display().to_string(), error })
     }
 
-    /// Takes a key in, with the proof that it is there with its holder's will; another one of that role and name leaves.
+    /// Adds a key with a proof of possession. It replaces an existing key with the same role and name.
     ///
     /// # Errors
-    /// [`DraftError::Name`] and [`DraftError::Address`].
+    /// Returns [`DraftError::Name`] for an invalid name and [`DraftError::Address`] for an invalid address.
     pub fn add(&mut self, party: &str, role: Role, name: &str, key: &SecretKey) -> Result<(), DraftError> {
         check_name(party)?;
         match role {
@@ -276,16 +280,17 @@ impl Draft {
         Ok(())
     }
 
-    /// Takes in that a replica has closed the epoch of this root. What was closed in others leaves.
+    /// Records that a replica has closed the epoch of this root, and removes the closing statements of other
+    /// epochs.
     pub fn close(&mut self, closing: &Closing, epoch: &VerifiedRoot) {
         self.closed.retain(|known| known.stands_beside(closing, epoch));
         self.closed.push(ClosedText::of(closing));
     }
 
-    /// Takes in times, targets and first policies.
+    /// Sets the timing parameters, targets and initial policies.
     ///
     /// # Errors
-    /// [`DraftError`] when a target has no owner or no agent.
+    /// Returns [`DraftError`] if a target has no owner or no agent.
     pub fn set_policies(&mut self, file: &PolicyFile, completion: &Completion) -> Result<(), DraftError> {
         let policies = policy_text(&file.genesis(completion)?);
         if policies.contains("'''") {
@@ -295,17 +300,18 @@ impl Draft {
         Ok(())
     }
 
-    /// What the cluster will start from.
+    /// Returns the genesis that the cluster will start from.
     ///
     /// # Errors
-    /// [`DraftError`] when nobody has given it yet, or it is wrong.
+    /// Returns [`DraftError`] if no policy file has been added yet, or if it is invalid.
     pub fn genesis(&self) -> Result<Genesis, DraftError> {
         let text =
             self.genesis.as_ref().ok_or_else(|| missing("nobody has given a policy file (--policy)"))?;
         Ok(PolicyFile::parse("the draft's policies", &text.policies)?.genesis(&Completion::default())?)
     }
 
-    /// Whether it is the draft of a root that follows another: what is in force stands in it without proofs.
+    /// Returns whether the draft is for a successor root. Such a draft lists the current members without
+    /// proofs.
     #[must_use]
     pub fn is_next(&self) -> bool {
         let keys = |party: &'_ Party| {
@@ -315,7 +321,7 @@ impl Draft {
         self.parties.iter().flat_map(keys).any(|is_in_force| is_in_force)
     }
 
-    /// The replicas' addresses, in the root's order.
+    /// Returns the replicas' addresses in the root's order.
     pub fn addresses(&self) -> impl Iterator<Item = &str> {
         self.parties.iter().flat_map(|party| &party.replicas).map(|replica| replica.name.as_str())
     }

@@ -1,8 +1,9 @@
-//! The examples that `quorate config example` prints: every key, its default and the reason for it. Invariant
-//! (tested): each example is a valid file, and what it states as defaults are the defaults.
+//! The example files that `quorate config example` prints. They list every key with its default and the
+//! reason for it. Invariant (tested): each example is a valid file, and the defaults that it documents are
+//! the real defaults.
 
-/// A policy file.
+/// The annotated example of a policy file.
 pub const POLICY_EXAMPLE: &str = include_str!("policy.example.toml");
 
-/// A replica file.
+/// The annotated example of a replica file.
 pub const REPLICA_EXAMPLE: &str = include_str!("replica.example.toml");

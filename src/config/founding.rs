@@ -1,8 +1,9 @@
-//! Founding a cluster: keys, the genesis, the signed first root, and a folder for each party.
+//! Creates a cluster: the keys, the genesis, the signed first root, and a directory for each party.
 //!
-//! It writes files and starts nothing. In production every owner makes its own keys; this is for one party
-//! that plays all of them, or that prepares folders to hand out. Invariant: no key and no root is ever overwritten,
-//! every secret is readable by its user alone, and a founding that was cut off anywhere can be done again.
+//! This module writes files and starts nothing. In production, each owner generates its own keys. This module
+//! is for a single party that acts as all owners, or that prepares directories to hand out. Invariant: keys
+//! and roots are never overwritten, each secret is readable only by the user who owns the file, and an
+//! interrupted bootstrap can always be run again.
 
 use serde::Serialize;
 use std::{
@@ -28,173 +29,174 @@ use quorate_documents::{
 use quorate_runtime::{config_file::ConfigError, durable::replace_file, text_file};
 use quorate_types::{CommitteeSize, Digest, Epoch, Millis, Protocol, SecretKey, TargetId, UnixMillis};
 
-/// How long the first root is trusted.
+/// The validity period of the first root.
 const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
 
-/// What a cluster is founded with.
+/// The settings for creating a cluster.
 #[derive(Clone, Debug)]
 pub struct Founding {
-    /// The folder to write.
+    /// The directory in which the cluster's files are written.
     pub folder: PathBuf,
-    /// Times, targets and policies.
+    /// The timing parameters, targets and policies.
     pub policies: PolicyFile,
-    /// How many times faster than real time the cluster's telemetry comes.
+    /// The speed of the cluster's telemetry, as a multiple of real time.
     pub speed: Speed,
-    /// One entry a replica.
+    /// The addresses and database of each replica.
     pub replicas: Vec<ReplicaPlace>,
-    /// The present time.
+    /// The current time.
     pub now: UnixMillis,
 }
 
-/// Which keys are made for the targets whose agents the policy file does not name.
+/// How agent keys are generated for targets that have no agent in the policy file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AgentKeys {
-    /// One for each.
+    /// Each target gets a separate key.
     Separate,
-    /// One for all.
+    /// All targets share one key.
     Shared,
 }
 
-/// Where one replica will run.
+/// The addresses and database of one replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaPlace {
-    /// Where other replicas reach it.
+    /// The address at which other replicas connect to this replica.
     pub peer: SocketAddr,
-    /// Where its API and door listen.
+    /// The listen address of the replica's API and ingest endpoint.
     pub http: SocketAddr,
-    /// The file that holds its database's URL, below the replica's own folder; `None` without a database.
+    /// The file that contains the database URL, relative to the replica's directory. `None` if the replica
+    /// has no database.
     pub database_url_file: Option<PathBuf>,
 }
 
-/// Where everything of a founded cluster lies.
+/// The paths of the files in a cluster directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     folder: PathBuf,
 }
 
 impl Layout {
-    /// The layout below a folder.
+    /// Creates the layout for a cluster directory.
     #[must_use]
     pub const fn of(folder: PathBuf) -> Self {
         Self { folder }
     }
 
-    /// The first root.
+    /// Returns the path of the first root.
     #[must_use]
     pub fn root(&self) -> PathBuf {
         self.folder.join("root.json")
     }
 
-    /// The genesis, as a policy file.
+    /// Returns the path of the genesis, which is stored as a policy file.
     #[must_use]
     pub fn genesis(&self) -> PathBuf {
         self.folder.join("genesis.toml")
     }
 
-    /// A replica's folder.
+    /// Returns the directory of the replica with this index.
     #[must_use]
     pub fn replica(&self, place: usize) -> PathBuf {
         self.folder.join("replicas").join(format!("r{place}"))
     }
 
-    /// A replica's configuration.
+    /// Returns the path of a replica's configuration file.
     #[must_use]
     pub fn replica_config(&self, place: usize) -> PathBuf {
         self.replica(place).join("replica.toml")
     }
 
-    /// The folder of a target's agent.
+    /// Returns the directory of a target's agent.
     #[must_use]
     pub fn agent(&self, target: &TargetId) -> PathBuf {
         self.folder.join("agents").join(target.as_str().replace(['/', ':'], "_"))
     }
 
-    /// The key of a target's agent.
+    /// Returns the path of the key of a target's agent.
     #[must_use]
     pub fn agent_key(&self, target: &TargetId) -> PathBuf {
         self.agent(target).join("agent.key")
     }
 
-    /// The folder of the one agent for all targets.
+    /// Returns the directory of the shared agent, which serves all targets.
     #[must_use]
     pub fn shared_agent(&self) -> PathBuf {
         self.folder.join("agent")
     }
 
-    /// Its key.
+    /// Returns the path of the shared agent's key.
     #[must_use]
     pub fn shared_agent_key(&self) -> PathBuf {
         self.shared_agent().join("agent.key")
     }
 
-    /// The key of the operator who acts for the owner of the same number.
+    /// Returns the path of the key of the operator who acts for the owner with this index.
     #[must_use]
     pub fn operator_key(&self, place: usize) -> PathBuf {
         self.folder.join("operators").join(format!("operator-{place}.key"))
     }
 
-    /// An owner's key, which belongs offline.
+    /// Returns the path of an owner's key. The key should be moved to offline storage.
     #[must_use]
     pub fn owner_key(&self, place: usize) -> PathBuf {
         self.folder.join("owners").join(format!("owner-{place}.key"))
     }
 }
 
-/// Why a cluster is not founded.
+/// The reason why a cluster cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
-    /// There is one already.
+    /// The directory already contains a cluster.
     #[error("{} exists: a cluster was founded there already; choose another folder", path.display())]
     Exists {
-        /// Its root.
+        /// The path of the existing root.
         path: PathBuf,
     },
-    /// A folder or file cannot be written.
+    /// A directory or file cannot be written.
     #[error("{}: {error}", path.display())]
     Io {
-        /// Which.
+        /// The path of the directory or file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
     /// A key cannot be written or read.
     #[error(transparent)]
     Key(#[from] KeyFileError),
-    /// The policy file.
+    /// The policy file is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// A target has no agent.
     #[error(transparent)]
     Incomplete(#[from] IncompleteTarget),
-    /// A target belongs to nobody who founds the cluster.
+    /// A target's owner is not one of the new cluster's owners.
     #[error("the policy file: {0}")]
     NoSuchOwner(#[from] GenesisMismatch),
-    /// Its checkpoints would be too close to each other.
+    /// The checkpoint interval is too small.
     #[error(
         "the policy file: checkpoint_interval is {0}, and must be at least {LEAST_CHECKPOINT_INTERVAL}: with less, a busy cluster \
          certifies no state, and its journals only grow; leave it out for the default"
     )]
     Interval(u64),
-    /// The number of replicas.
+    /// The number of replicas is not supported.
     #[error(transparent)]
     Size(#[from] quorate_types::CommitteeSizeError),
-    /// The root that was made is not valid.
+    /// The generated root is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
 }
 
-/// Refuses parameters with which replicas run, but nobody should found a cluster. [`found`] does not ask: tests and experiments
-/// want checkpoints after a few blocks.
+/// Rejects parameters that replicas can run with but that are unsuitable for a new cluster. [`found`] does
+/// not call this function, because tests and experiments need checkpoints after a few blocks.
 ///
 /// # Errors
-/// [`FoundingError::Interval`].
+/// Returns [`FoundingError::Interval`] if the checkpoint interval is too small.
 pub const fn check_parameters(parameters: &Parameters) -> Result<(), FoundingError> {
     let interval = parameters.checkpoint_interval;
     if interval < LEAST_CHECKPOINT_INTERVAL { Err(FoundingError::Interval(interval)) } else { Ok(()) }
 }
 
-/// Returns an address that two replicas have, in any spelling. It resolves no names.
+/// Returns an address that occurs twice, even if it is spelled differently. Host names are not resolved.
 pub fn shared_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let mut seen = BTreeSet::new();
     addresses.find(|address| {
@@ -205,18 +207,19 @@ pub fn shared_address<'a>(mut addresses: impl Iterator<Item = &'a str>) -> Optio
     })
 }
 
-/// Founds a cluster and writes its folders.
+/// Creates a cluster and writes its directories.
 ///
 /// # Errors
-/// [`FoundingError`]; then what was written so far stays, without a root.
+/// Returns [`FoundingError`] on failure. The files written so far remain, but the cluster directory has no
+/// root.
 pub fn found(founding: &Founding) -> Result<(Layout, VerifiedRoot, Genesis), FoundingError> {
     found_with(founding, AgentKeys::Separate)
 }
 
-/// As [`found`], with a choice of agents' keys.
+/// Creates a cluster like [`found`], with either separate agent keys or a shared one.
 ///
 /// # Errors
-/// As [`found`].
+/// Returns the same errors as [`found`].
 pub fn found_with(
     founding: &Founding,
     agent_keys: AgentKeys,
@@ -224,10 +227,11 @@ pub fn found_with(
     found_at(founding, agent_keys, &listening_addresses(&founding.replicas))
 }
 
-/// As [`found_with`], for replicas that reach each other at `peers`, such as DNS names, and not where they listen.
+/// Creates a cluster like [`found_with`]. The replicas connect to each other at `peers`, such as DNS names,
+/// instead of at their listen addresses.
 ///
 /// # Errors
-/// As [`found`].
+/// Returns the same errors as [`found`].
 pub fn found_at(
     founding: &Founding,
     agent_keys: AgentKeys,
@@ -271,15 +275,15 @@ pub fn found_at(
     root.check_genesis(&genesis)?;
     let envelope = String::from_utf8_lossy(&envelope);
     write_directories(&layout, &founding.replicas, peers, &envelope)?;
-    // Last: a folder with a root is founded, one without can be founded again.
+    // Write the root last. It marks the cluster as created, and without it the bootstrap can be run again.
     write(&layout.root(), &envelope)?;
     Ok((layout, root, genesis))
 }
 
-/// Writes each replica's configuration file, also over an earlier one: where replicas are may change.
+/// Writes each replica's configuration file. Existing files are overwritten, because addresses may change.
 ///
 /// # Errors
-/// [`FoundingError::Io`] names the file.
+/// Returns [`FoundingError::Io`] with the path of the file that failed.
 pub fn write_replica_files(layout: &Layout, replicas: &[ReplicaPlace]) -> Result<(), FoundingError> {
     write_directories(layout, replicas, &listening_addresses(replicas), &read(layout.root())?)
 }
@@ -288,7 +292,8 @@ fn listening_addresses(replicas: &[ReplicaPlace]) -> Vec<String> {
     replicas.iter().map(|replica| replica.peer.to_string()).collect()
 }
 
-/// Each directory gets its own root and genesis, so that it can be moved to another machine.
+/// Writes the replicas' directories. Each gets a copy of the root and the genesis, so that it can be moved to
+/// another machine.
 fn write_directories(
     layout: &Layout,
     replicas: &[ReplicaPlace],
@@ -367,28 +372,29 @@ fn first_root(keys: FoundingKeys<'_>, genesis: &Genesis, size: CommitteeSize, no
     }
 }
 
-/// What a replica's configuration file says at first; its folder holds `replica.key`.
+/// The initial contents of a replica's configuration file. The key is expected at `replica.key` in the same
+/// directory.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaFile<'a> {
-    /// The folder with `root.json` and `genesis.toml`, as seen from the replica's own.
+    /// The directory that contains `root.json` and `genesis.toml`, relative to the replica's directory.
     pub cluster: &'a str,
-    /// Whether `next-root.json` beside it appoints the replica.
+    /// Whether the replica joins through a later root, which is stored as `next-root.json` in its directory.
     pub next_root: bool,
-    /// Where other replicas connect.
+    /// The listen address for connections from other replicas.
     pub listen: SocketAddr,
-    /// Where all replicas can be reached, in the root's order.
+    /// The addresses of all replicas, in the root's order.
     pub peers: &'a [String],
-    /// Where clients come.
+    /// The listen address for HTTP clients.
     pub http: SocketAddr,
-    /// The file that holds its database's URL.
+    /// The file that contains the database URL.
     pub database_url_file: Option<&'a Path>,
 }
 
 impl ReplicaFile<'_> {
-    /// Writes it into the replica's folder.
+    /// Writes `replica.toml` to the replica's directory.
     ///
     /// # Errors
-    /// [`FoundingError::Io`] names the file.
+    /// Returns [`FoundingError::Io`] with the path of the file that failed.
     pub fn write(&self, folder: &Path) -> Result<(), FoundingError> {
         let Self { cluster, next_root, listen, peers, http, database_url_file } = *self;
         let keys = ReplicaKeys {
@@ -424,7 +430,7 @@ struct ReplicaKeys<'a> {
 
 fn make_key(path: &Path) -> Result<SecretKey, FoundingError> {
     if path.exists() {
-        // An earlier attempt that did not come to its end.
+        // Reuse the key from an earlier, interrupted attempt.
         return Ok(read_secret_key(path)?);
     }
     make_folder_of(path)?;

@@ -1,7 +1,8 @@
-//! Keys in files: one line with the secret key's 32-byte seed, or the raw public key, as 64 lower-case
-//! hexadecimal characters.
+//! Key files. A key file has one line of 64 lower-case hexadecimal characters: the 32-byte seed of a secret
+//! key, or a raw public key.
 //!
-//! Invariant: a secret key is read as [`secret_file`](quorate_runtime::secret_file) demands, and a key is never overwritten.
+//! Invariant: secret keys are read with the permission checks of
+//! [`secret_file`](quorate_runtime::secret_file), and a key is never overwritten.
 
 use std::{
     fs::File,
@@ -16,41 +17,41 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, KeyError, PublicKey, SecretKey};
 
-/// Why a key file cannot be used.
+/// The reason why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
     /// The file cannot be read or written.
     #[error("cannot use the key file {}", path.display())]
     Io {
-        /// Which.
+        /// The path of the key file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// It does not hold a key.
+    /// The file does not contain a key.
     #[error("{} holds no key: 64 lower-case hexadecimal characters are expected", .0.display())]
     Malformed(PathBuf),
-    /// It is not there, or others can read it.
+    /// The secret key file is missing, or other users can read it.
     #[error(transparent)]
     Secret(#[from] SecretFileError),
-    /// It holds 32 bytes that are not an admissible public key.
+    /// The file contains 32 bytes that are not an acceptable public key.
     #[error("{}: {error}", path.display())]
     NotAdmissible {
-        /// Which.
+        /// The path of the key file.
         path: PathBuf,
-        /// Why not.
+        /// The reason why the key was rejected.
         error: KeyError,
     },
-    /// The system gives no random numbers.
+    /// The operating system's random number generator failed.
     #[error("the system gives no random numbers: {0}")]
     Random(String),
 }
 
-/// Makes a secret key from the system's randomness and writes it to a new file, as [`write_secret_key`] does.
+/// Generates a random secret key and writes it to a new file with [`write_secret_key`].
 ///
 /// # Errors
-/// [`KeyFileError`] when there is no randomness, or the file exists or cannot be written.
+/// Returns [`KeyFileError`] if the random number generator fails, or if the file exists or cannot be written.
 pub fn generate_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| KeyFileError::Random(error.to_string()))?;
@@ -62,7 +63,7 @@ pub fn generate_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
 /// Reads a secret key.
 ///
 /// # Errors
-/// [`KeyFileError`] when the file is missing, malformed or readable by others.
+/// Returns [`KeyFileError`] if the file is missing, malformed or readable by other users.
 pub fn read_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
     Ok(SecretKey::from_seed(line_of(open_secret(path)?, path)?.as_bytes()))
 }
@@ -70,7 +71,7 @@ pub fn read_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
 /// Reads a public key.
 ///
 /// # Errors
-/// [`KeyFileError`] when the file is missing or malformed, or the key is not admissible.
+/// Returns [`KeyFileError`] if the file is missing or malformed, or the key is not an acceptable public key.
 pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
     let file = File::open(path).map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
     PublicKey::from_bytes(line_of(file, path)?.as_bytes())
@@ -78,24 +79,24 @@ pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
 }
 
 fn line_of(file: File, path: &Path) -> Result<Digest, KeyFileError> {
-    // Even in UTF-16 a key has fewer bytes, so a longer file need not be read.
+    // A key takes fewer than 256 bytes even in UTF-16, so the rest of a longer file is not read.
     let text = text_file::read_from(file.take(256));
     let text = text.map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
     text.trim().parse().map_err(|_| KeyFileError::Malformed(path.to_owned()))
 }
 
-/// Writes a secret key to a new file that only its owner can read, whole or not at all.
+/// Atomically writes a secret key to a new file that only its owner can read.
 ///
 /// # Errors
-/// [`KeyFileError::Io`] when the file exists already or cannot be written.
+/// Returns [`KeyFileError::Io`] if the file already exists or cannot be written.
 pub fn write_secret_key(path: &Path, key: &SecretKey) -> Result<(), KeyFileError> {
     write_line(path, Readers::Owner, Digest::from_bytes(key.to_seed()))
 }
 
-/// Writes a public key to a new file that everybody can read, whole or not at all.
+/// Atomically writes a public key to a new, world-readable file.
 ///
 /// # Errors
-/// [`KeyFileError::Io`] when the file exists already or cannot be written.
+/// Returns [`KeyFileError::Io`] if the file already exists or cannot be written.
 pub fn write_public_key(path: &Path, key: &PublicKey) -> Result<(), KeyFileError> {
     write_line(path, Readers::All, Digest::from_bytes(key.to_bytes()))
 }

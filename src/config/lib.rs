@@ -1,9 +1,11 @@
-//! Configuration: TOML in, checked types out.
+//! Parses TOML configuration files into validated types.
 //!
-//! Two kinds of files are read. The *policy file* says what all replicas must hold equally: times, targets,
-//! policies; it becomes the genesis. The *replica file* says what is one replica's own: keys and
-//! addresses. Nothing is started here, and nothing but these files and the secrets they name is read. Invariant:
-//! a value of one of these types has passed every check that can be made without starting anything.
+//! There are two kinds of file. The *policy file* holds the settings that must be identical on all replicas:
+//! timing parameters, targets and policies. It becomes the genesis. The *replica file* holds the settings of
+//! a single replica: keys and addresses.
+//!
+//! This crate starts nothing, and reads only these files and the secrets that they refer to. Invariant: a
+//! value of one of these types has passed every check that is possible without starting a service.
 
 mod check;
 pub mod coverage;

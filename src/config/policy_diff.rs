@@ -1,7 +1,7 @@
-//! What differs between two genesis, as people write them: entry by entry of the policy file, key by key.
+//! Compares two genesis documents in their policy file form, entry by entry and key by key.
 //!
-//! It compares texts, so it knows no key by name and every one is compared. Invariant: equal genesis differ in nothing, and
-//! others in something.
+//! The comparison works on the serialized text, so it covers every key without listing them. Invariant: the
+//! diff is empty if and only if the two documents are equal.
 
 use serde::Serialize;
 use std::{
@@ -12,50 +12,50 @@ use std::{
 use crate::policy_text::flat_policy_text;
 use quorate_documents::genesis::Genesis;
 
-/// The tables of a policy file that hold policies.
+/// The tables of a policy file that contain policies.
 const POLICIES: [&str; 2] = ["policy", "conservation"];
 
-/// The keys that the parts of a replica are built from.
+/// The keys that can change only with a new epoch, because a replica's components are constructed from them.
 const FIXED: [&str; 4] = ["rules", "window", "series_limit", "checkpoint_interval"];
 
-/// What differs between two genesis.
+/// The differences between two genesis documents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PolicyDiff {
-    /// What changes only with a new epoch.
+    /// The differences that can take effect only with a new epoch.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fixed: Vec<Difference>,
-    /// In times, targets, and the owners of sources.
+    /// The differences in timing parameters, targets and source owners.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub beside: Vec<Difference>,
-    /// In policies.
+    /// The differences in policies.
     pub policies: Vec<Difference>,
-    /// The names in their new order, when policies that both have are tried in another one.
+    /// The policy names in their new order, if the policies that both documents contain were reordered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<Vec<String>>,
 }
 
-/// One entry that differs.
+/// One entry of a policy file that was added, removed or changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Difference {
-    /// Its table in the file, such as `policy`.
+    /// The entry's table in the file, such as `policy`.
     pub table: String,
-    /// Its name; empty when there is only one such table.
+    /// The entry's name. Empty for a table that occurs only once.
     pub name: String,
-    /// Whether it is new, gone or changed.
+    /// Whether the entry was added, removed or changed.
     pub kind: DifferenceKind,
-    /// Each key that differs, with its values; one that is left out has none.
+    /// The old and new value of each key that differs. An omitted key has the value `None`.
     pub keys: BTreeMap<String, (Option<String>, Option<String>)>,
 }
 
-/// What happens to an entry.
+/// The way in which an entry differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DifferenceKind {
-    /// Only the second genesis has it.
+    /// The entry exists only in the second genesis.
     Added,
-    /// Only the first one has it.
+    /// The entry exists only in the first genesis.
     Removed,
-    /// Both have it, with other values.
+    /// The entry exists in both, with different values.
     Changed,
 }
 
@@ -72,7 +72,7 @@ impl DifferenceKind {
 type Entries = BTreeMap<(String, String), BTreeMap<String, String>>;
 
 impl PolicyDiff {
-    /// What the second one has otherwise than the first.
+    /// Computes the changes from `before` to `after`.
     #[must_use]
     pub fn between(before: &Genesis, after: &Genesis) -> Self {
         let (old, new) = (entries(before), entries(after));
@@ -86,7 +86,7 @@ impl PolicyDiff {
         Self { fixed, beside, policies, order: order(before, after) }
     }
 
-    /// Whether both are the same.
+    /// Returns whether there are no differences.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.fixed.is_empty() && self.beside.is_empty() && self.policies.is_empty() && self.order.is_none()
@@ -94,7 +94,8 @@ impl PolicyDiff {
 }
 
 impl Difference {
-    /// What it may have in common with other targets, and a line with the rest: a fleet is read one line a target.
+    /// Splits the difference into a part that other targets may share and a line with the rest. This lets a
+    /// fleet be shown with one line per target.
     fn split(&self) -> (Self, String) {
         let mut common = self.clone();
         let mut line = format!("  {} {}", self.kind.sign(), self.name);
@@ -112,7 +113,7 @@ impl Difference {
         (common, line)
     }
 
-    /// Whether operators can change all of it.
+    /// Returns whether operators can make this whole change without a new epoch.
     fn can_change(&self) -> bool {
         self.table != "cycle" || !self.keys.keys().any(|key| FIXED.contains(&key.as_str()))
     }
@@ -136,7 +137,7 @@ fn difference(
     Some(Difference { table: table.clone(), name: name.clone(), kind, keys })
 }
 
-/// The names of the policies, when those that both have stand in another order.
+/// Returns the policy names in their new order, if the policies that both documents contain were reordered.
 fn order(before: &Genesis, after: &Genesis) -> Option<Vec<String>> {
     let names = |genesis: &Genesis| -> Vec<String> {
         genesis.declarations().map(|(policy, _)| policy.name.clone()).collect()
@@ -164,7 +165,7 @@ fn entries(genesis: &Genesis) -> Entries {
     entries
 }
 
-/// Each value under its dotted key.
+/// Inserts each leaf value into `keys` under its dotted path.
 fn flatten(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) {
     let Some(table) = value.as_table() else {
         let value = serde_json::to_string(value).expect("a policy file has values that JSON has, too");

@@ -1,6 +1,9 @@
-//! The policy file: times, targets and policies, as operators write them. It holds no addresses and no secrets.
-//! Targets' owners and agents' public keys may stand in it or be given when a cluster is founded. Invariant: a
-//! [`PolicyFile`] is one that planning can work with; only owners and agents' keys may be missing.
+//! The policy file, in which operators define timing parameters, targets and policies. It contains no
+//! addresses and no secrets.
+//!
+//! Target owners and agents' public keys can be set in the file or supplied when the cluster is created.
+//! Invariant: a [`PolicyFile`] is valid input for the planner, except that owners and agent keys may be
+//! missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,50 +32,51 @@ use quorate_plan::{Unwitnessed, witnessed};
 use quorate_runtime::config_file::{ConfigError, Source, SpanText};
 use quorate_types::{Millis, PublicKey, SecretKey, ShortName, TargetId};
 
-/// The longest name of a metric: OpenTelemetry's own bound for instruments.
+/// The maximum length of a metric name. It equals OpenTelemetry's limit for instrument names.
 const MAX_METRIC_NAME_BYTES: usize = 255;
 
-/// A checked policy file.
+/// A validated policy file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyFile {
-    /// Those that it names.
+    /// The rules that the file specifies, if any.
     rules: Option<Rules>,
-    /// What it gives under the newest rules, with stand-ins for missing owners and keys.
+    /// The genesis of the file, with placeholders for missing owners and keys. It uses the newest rules if
+    /// the file specifies none.
     outline: Box<Genesis>,
-    /// Whether it says anything of times.
+    /// Whether the file has a `[cycle]` table.
     has_times: bool,
-    /// The times under rules 1, where what the file leaves out has other defaults.
+    /// The timing parameters under rules 1, which have different defaults for omitted keys.
     first_parameters: Box<Parameters>,
     targets: Vec<FileTarget>,
 }
 
-/// What a target lacks to stand in a genesis.
+/// The reason why a target cannot be included in a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IncompleteTarget {
-    /// An agent's key.
+    /// The target has no agent key.
     #[error("target {0} has no agent: no key for it stands in the policy file, and none was given")]
     Agent(TargetId),
-    /// An owner.
+    /// The target has no owner.
     #[error("target {0} has no owner: `owner` is missing, the name of one of the root's owners")]
     Owner(TargetId),
 }
 
-/// What completes the targets of a policy file. What stands in the file is never replaced.
+/// Default values for the settings that a policy file omits. They never override the file.
 #[derive(Clone, Debug, Default)]
 pub struct Completion {
-    /// Agents' keys.
+    /// The agent key for each target that has none in the file.
     pub agents: BTreeMap<TargetId, PublicKey>,
-    /// The owner of targets that name none.
+    /// The owner of the targets that specify none.
     pub owner: Option<String>,
-    /// The rules of a file that names none: those of a founded cluster are then the first ones.
+    /// The rules to use if the file specifies none. For the genesis of an existing cluster, these are rules 1.
     pub rules: Rules,
 }
 
 impl PolicyFile {
-    /// Reads and checks a file.
+    /// Reads and validates a policy file.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong, and where.
+    /// Returns [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let file = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)
@@ -80,50 +84,50 @@ impl PolicyFile {
         Self::parse(&file, &text)
     }
 
-    /// Checks a file's text; `file` is its name in errors.
+    /// Parses and validates the text of a policy file. `file` is the name to show in errors.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong, and where.
+    /// Returns [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         let source = Source { file, text };
         source.parse::<FileText>()?.check(source)
     }
 
-    /// Times and bounds of the control cycle.
+    /// Returns the timing parameters and limits of the control cycle.
     #[must_use]
     pub const fn parameters(&self) -> &Parameters {
         &self.outline.parameters
     }
 
-    /// The policies and instances, in the order in which they are tried.
+    /// Returns the policies and template instances in the order in which they are tried.
     #[must_use]
     pub fn policies(&self) -> &[Policy] {
         &self.outline.policies
     }
 
-    /// Its genesis, to look at: owners and agents' keys in it are stand-ins.
+    /// Returns the file's genesis, for inspection only. Its owners and agent keys are placeholders.
     #[doc(hidden)]
     pub const fn outline(&self) -> &Genesis {
         &self.outline
     }
 
-    /// The targets, in order.
+    /// Returns the target IDs in sorted order.
     pub fn targets(&self) -> impl Iterator<Item = &TargetId> {
         self.targets.iter().map(|target| &target.id)
     }
 
-    /// The series by which targets are seen, of each target that has some.
+    /// Returns each target that has `seen` series, with those series. They report the target's actual state.
     pub fn seen(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
         let targets = self.targets.iter().filter(|target| !target.seen.is_empty());
         targets.map(|target| (&target.id, target.seen.as_slice()))
     }
 
-    /// The targets whose agents' keys do not stand in the file.
+    /// Returns the targets that have no agent key in the file.
     pub fn targets_without_agent(&self) -> impl Iterator<Item = &TargetId> {
         self.targets.iter().filter(|target| target.agent.is_none()).map(|target| &target.id)
     }
 
-    /// What an operator should know about the file, though nothing is wrong with it.
+    /// Returns advisory notes about the file for the operator. They are not errors.
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
         let mut tables: BTreeMap<usize, Vec<&TargetId>> = BTreeMap::new();
@@ -140,7 +144,8 @@ impl PolicyFile {
         agents.chain(self.policy_notes()).collect()
     }
 
-    /// What is worth knowing of the policies: which only raise findings, and which are in shadow and why.
+    /// Returns advisory notes about the policies, such as which only raise findings, and which are in shadow
+    /// mode and why.
     pub fn policy_notes(&self) -> impl Iterator<Item = String> {
         let declared = self.outline.declared();
         self.outline.declarations().filter_map(move |(policy, places)| match &policy.action {
@@ -155,7 +160,8 @@ impl PolicyFile {
         })
     }
 
-    /// Whether the policies at these places have the witnesses that their risk asks for. Instances are alike in that.
+    /// Checks that the policies at these indexes have the witnesses that their risk level requires. All
+    /// instances of a template have the same result, so only the first is checked.
     fn witnessed(&self, places: Range<usize>) -> Result<(), Unwitnessed> {
         let Some(policy @ Policy { action: Some(action), .. }) = self.policies()[places].first() else {
             return Ok(());
@@ -163,10 +169,10 @@ impl PolicyFile {
         witnessed(policy, action, &self.outline)
     }
 
-    /// The genesis, with owners and agents' keys for the targets that have none in the file.
+    /// Builds the genesis. `completion` supplies the owners and agent keys that the file omits.
     ///
     /// # Errors
-    /// [`IncompleteTarget`] names the first target without an owner or a key.
+    /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key.
     pub fn genesis(&self, completion: &Completion) -> Result<Genesis, IncompleteTarget> {
         let complete = |target: &FileTarget| {
             let agent = target.agent.or_else(|| completion.agents.get(&target.id).copied());
@@ -187,11 +193,13 @@ impl PolicyFile {
         })
     }
 
-    /// The genesis, where times, owners and agents' keys that do not stand in the file are those of another one. A new row of
-    /// a table with `each` has the owner and the key of the table's known rows, where they all have the same.
+    /// Builds the genesis, taking omitted timing parameters, owners and agent keys from `known`. A new row in
+    /// a table with `each` inherits the owner and the key of the table's existing rows, if they all have the
+    /// same one.
     ///
     /// # Errors
-    /// [`IncompleteTarget`] names the first target without an owner or a key in either.
+    /// Returns [`IncompleteTarget`] for the first target that has no owner or no agent key in either the file
+    /// or `known`.
     pub fn genesis_beside(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
         let mut own = self.clone();
         let mut shared = BTreeMap::new();
@@ -254,7 +262,7 @@ impl FileText {
             trust::check_witnesses(&policies[policy], &written, &policies, source)?;
         }
         let has_times = self.cycle.is_some();
-        // No limit depends on a key or an owner, so one for all will do here.
+        // No limit depends on keys or owners, so one placeholder is enough for all targets.
         let any_key = SecretKey::from_seed(&[0; 32]).public();
         let completed = targets.iter().map(|target| target.completed("owner".to_owned(), any_key)).collect();
         let outline = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources)
@@ -314,10 +322,11 @@ fn check_cycle(
     }
 }
 
-/// A window of ten seconds holds several exports of a fast engine and is a sixth of the SDKs' default.
+/// The default window length. Ten seconds cover several exports of a fast engine, and are a sixth of the
+/// OpenTelemetry SDKs' default export interval.
 const DEFAULT_WINDOW: Millis = Millis::from_secs(10);
 
-/// What a key means that may only say `true`, and where it stands.
+/// Parses a flag that must be `true` or omitted. If it is set, returns `meaning` with the flag's location.
 fn stated<T>(
     flag: Option<&Spanned<bool>>,
     meaning: T,
@@ -331,7 +340,8 @@ fn stated<T>(
 }
 
 impl PolicyText {
-    /// The policy, and where the steps of its expression stand in the file. The policy's own table is `whole`.
+    /// Validates the policy and returns it with the file offset of each step of its expression. `whole` is
+    /// the location of the policy's table.
     fn check(
         mut self,
         whole: Range<usize>,
@@ -356,7 +366,8 @@ impl PolicyText {
         Ok((policy, places))
     }
 
-    /// What it reads and when it acts: one series and a condition on it, or an expression over its inputs.
+    /// Validates the policy's input and condition: either one series with a condition on it, or an expression
+    /// over named inputs.
     fn check_condition(self, whole: Range<usize>, source: Source<'_>) -> Result<Written, ConfigError> {
         let when = self.when.get_ref();
         let Some(expression) = &when.expr else {
@@ -409,7 +420,7 @@ fn check_series(series: SeriesText, source: Source<'_>) -> Result<Selector, Conf
     Ok(Selector { source: series.source, name: series.name.into_inner(), attributes })
 }
 
-/// A share of something, in thousandths.
+/// Validates a fraction from 0.001 to 1 and returns it in thousandths.
 fn check_share(key: &str, share: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
     thousandths(share.get_ref()).filter(|milli| (1..=1000).contains(milli)).ok_or_else(|| {
         let message = format!("`{key}` is a share from 0.001 to 1, with at most three decimal places");
@@ -510,7 +521,7 @@ fn check_when(when: Spanned<WhenText>, source: Source<'_>) -> Result<Condition, 
     Ok(Condition::Threshold { side, enter, leave, hold })
 }
 
-/// Reads a number of learned intervals, in thousandths.
+/// Validates a multiple of a series' learned sample interval and returns it in thousandths.
 fn check_intervals(key: &str, intervals: &Spanned<Decimal>, source: Source<'_>) -> Result<u32, ConfigError> {
     thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
         let message =

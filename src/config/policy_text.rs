@@ -1,5 +1,5 @@
-//! A genesis as the text of a policy file: what a founded cluster keeps beside its root, for people to read and
-//! for replicas to load. Invariant: reading the text gives the genesis back, bit for bit.
+//! Serializes a genesis as a policy file. A cluster stores this file next to its root, for people to read and
+//! for replicas to load. Invariant: parsing the text produces a bit-identical genesis.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _};
@@ -16,7 +16,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Millis, Quantity, span_text};
 
-/// The text of a policy file that gives this genesis.
+/// Returns the text of a policy file that produces this genesis.
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
     let (mut tables, mut places) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
@@ -32,7 +32,7 @@ pub fn policy_text(genesis: &Genesis) -> String {
     text_with(genesis, |lines| tables.iter().for_each(|targets| put_targets(lines, targets)))
 }
 
-/// The same with a table of its own for each target.
+/// Returns the same policy file as [`policy_text`], but with a separate table for each target.
 pub(crate) fn flat_policy_text(genesis: &Genesis) -> String {
     text_with(genesis, |lines| genesis.present_targets().for_each(|(_, target)| put_target(lines, target)))
 }
@@ -41,7 +41,7 @@ fn text_with(genesis: &Genesis, put_tables: impl Fn(&mut Lines)) -> String {
     let mut lines = Lines::default();
     let parameters = &genesis.parameters;
     lines.put("[cycle]");
-    // The programs of rules 1 know no such key.
+    // Versions that support only rules 1 do not accept this key.
     lines.key("rules", genesis.rules.is_numbered().then(|| genesis.rules.number()));
     lines.key("window", span_text(parameters.window));
     lines.key("grace", span_text(parameters.grace));
@@ -76,7 +76,7 @@ impl Lines {
         writeln!(self.0, "{line}").expect("writing to memory does not fail");
     }
 
-    /// A key with its value, unless that is `None`.
+    /// Writes a key and its value, unless the value is `None`.
     fn key(&mut self, name: &str, value: impl Serialize) {
         let value = text(value);
         if value != "null" {
@@ -92,7 +92,7 @@ fn put_target(lines: &mut Lines, target: &Target) {
     own_keys(&target.labels, target.mode).for_each(|key| lines.put(key));
 }
 
-/// One table for targets that differ only in their labels and their mode.
+/// Writes one table for targets that differ only in their labels and their mode.
 fn put_targets(lines: &mut Lines, targets: &[&Target]) {
     match targets {
         [] => {}
@@ -110,7 +110,8 @@ fn put_targets(lines: &mut Lines, targets: &[&Target]) {
     }
 }
 
-/// A target's name with labels in braces for its parts, and the keys of the row that fills it in.
+/// Returns the target's ID with label values replaced by `{label}` placeholders, and the keys of the row that
+/// fills them in.
 fn row(target: &Target) -> (String, Vec<String>) {
     let (mut labels, mut keys) = (target.labels.clone(), Vec::new());
     let mut parts: Vec<String> = target.id.as_str().split('/').map(str::to_owned).collect();
@@ -294,7 +295,7 @@ fn put_capacity(lines: &mut Lines, capacity: &Capacity) {
     lines.key("keep", span_text(capacity.keep));
 }
 
-/// Thousandths as a decimal.
+/// Formats a number of thousandths as a decimal.
 fn share(milli: u32) -> String {
     Quantity::from_nanos(i128::from(milli) * 1_000_000).to_string()
 }
@@ -361,7 +362,7 @@ fn put_controls(lines: &mut Lines, controls: &Controls, kind: Option<&TargetKind
     }
 }
 
-/// An attribute's value as a policy file has it.
+/// Formats an attribute value in policy file syntax.
 pub fn attribute_text(value: &AttributeValue) -> String {
     match value {
         AttributeValue::Text(words) | AttributeValue::Other(words) => text(words),
@@ -370,7 +371,8 @@ pub fn attribute_text(value: &AttributeValue) -> String {
     }
 }
 
-/// A word, a number or a truth value. TOML writes them as JSON does, but escapes the control character 0x7F as well.
+/// Formats a string, number or boolean as TOML. The syntax is the same as in JSON, except that TOML also
+/// escapes the control character 0x7F.
 ///
 /// `toml_writer` would change the text of a genesis: it writes `\u001B` where this writes `\u001b`.
 pub(crate) fn text(value: impl Serialize) -> String {

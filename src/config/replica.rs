@@ -1,7 +1,10 @@
-//! One replica's own configuration: flag before environment before file before default. It says nothing that
-//! replicas must hold equally; that is why the door's limits are not part of it: replicas that refuse different
-//! samples would report different windows. Invariant: a [`ReplicaConfig`] is complete; paths in a file are relative to the
-//! file's folder, those in flags and environment to the working folder.
+//! The configuration of one replica. Flags take precedence over environment variables, then the file, then
+//! the defaults.
+//!
+//! It has no settings that must be identical on all replicas. The limits of the ingest endpoint are excluded
+//! for that reason: replicas that reject different samples would report different windows. Invariant: a
+//! [`ReplicaConfig`] is complete. Paths in a file are relative to the file's directory, and paths in flags
+//! and environment variables are relative to the working directory.
 
 use serde::Deserialize;
 use std::{
@@ -20,55 +23,57 @@ use quorate_runtime::{
     telemetry::LogFormat,
 };
 
-/// How many days of windows a database keeps.
+/// The default number of days for which the database retains windows.
 const KEEP_DAYS: NonZeroU32 = NonZeroU32::new(14).expect("it is not zero");
 
-/// How many committed blocks a database may lack before the replica signs no plans.
+/// The default number of committed blocks by which the database may lag before the replica stops signing
+/// plans.
 const LAG_MAX_BLOCKS: NonZeroU64 = NonZeroU64::new(10_000).expect("it is not zero");
 
 /// Everything that one replica needs to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaConfig {
-    /// Where the journal lies.
+    /// The directory that contains the journal.
     pub data_dir: PathBuf,
-    /// The replica's secret key.
+    /// The file with the replica's secret key.
     pub key_file: PathBuf,
-    /// The cluster's first root.
+    /// The file with the cluster's first root.
     pub root_file: PathBuf,
-    /// The root that appoints this replica, when that is a later one.
+    /// The file with the root that adds this replica, if the replica is not in the first root.
     pub next_root_file: Option<PathBuf>,
-    /// The genesis, as the text of a policy file.
+    /// The file with the genesis, in policy file format.
     pub genesis_file: PathBuf,
-    /// Where other replicas connect.
+    /// The listen address for connections from other replicas.
     pub listen: SocketAddr,
-    /// Where each replica of the root can be reached, in the root's order; its own entry is not used.
+    /// The address of each replica, in the root's order. The replica ignores its own entry.
     pub peers: Vec<String>,
-    /// Where the API and the door for telemetry listen.
+    /// The listen address of the API and the telemetry ingest endpoint.
     pub http: SocketAddr,
-    /// Who may come there, and how.
+    /// The TLS and authentication settings of the HTTP listener.
     pub entrance: EntranceConfig,
-    /// The replica's own database; without one, nothing is kept for queries.
+    /// The URL of the replica's database. Without a database, nothing is stored for queries.
     pub database: Option<DatabaseUrl>,
-    /// The file that held its URL, if one did.
+    /// The file from which the database URL was read, if any.
     pub database_url_file: Option<PathBuf>,
-    /// How many days of windows the database keeps.
+    /// The number of days for which the database retains windows.
     pub database_keep_days: NonZeroU32,
-    /// How large it may grow before days go earlier; as the cluster's rules say when absent.
+    /// The database size in GB above which the oldest days are dropped early. The default depends on the
+    /// cluster's rules.
     pub database_max_gb: Option<NonZeroU32>,
-    /// How many committed blocks the database may lack before this replica signs no plans.
+    /// The number of committed blocks by which the database may lag before this replica stops signing plans.
     pub database_lag_max_blocks: NonZeroU64,
-    /// Where the replica posts its own traces.
+    /// The OTLP URL to which the replica exports its own traces.
     pub otlp_traces: Option<String>,
-    /// How it writes its log.
+    /// The log format.
     pub log: LogFormat,
 }
 
-/// Where a database is. It may hold a password, so it does not print itself.
+/// A database URL. It may contain a password, so its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseUrl(String);
 
 impl DatabaseUrl {
-    /// The address, with its password.
+    /// Returns the URL, including any password.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -91,55 +96,55 @@ impl fmt::Debug for DatabaseUrl {
 /// The flags of `quorate run`, each with its environment variable.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ReplicaFlags {
-    /// The replica file; flags and environment variables go before what it says
+    /// Replica configuration file; flags and environment variables override its settings
     #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Where the journal lies
+    /// Directory in which the replica stores its journal
     #[arg(long, env = "QUORATE_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The replica's secret key
+    /// File with the replica's secret key
     #[arg(long, env = "QUORATE_KEY_FILE", value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// The cluster's first root
+    /// File with the cluster's first root
     #[arg(long, env = "QUORATE_ROOT_FILE", value_name = "FILE")]
     pub root_file: Option<PathBuf>,
-    /// The root that appoints this replica, when that is a later one
+    /// File with the root that adds this replica, if the replica is not in the first root
     #[arg(long, env = "QUORATE_NEXT_ROOT_FILE", value_name = "FILE")]
     pub next_root_file: Option<PathBuf>,
-    /// The genesis, as the text of a policy file
+    /// File with the genesis, in policy file format
     #[arg(long, env = "QUORATE_GENESIS_FILE", value_name = "FILE")]
     pub genesis_file: Option<PathBuf>,
-    /// Where other replicas connect
+    /// Address to listen on for connections from other replicas
     #[arg(long, env = "QUORATE_LISTEN", value_name = "ADDRESS")]
     pub listen: Option<SocketAddr>,
-    /// Where each replica of the root can be reached, in the root's order
+    /// Address of each replica, in the order in which the root lists them
     #[arg(long, env = "QUORATE_PEERS", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub peers: Vec<String>,
-    /// Where the API and the door for telemetry listen
+    /// Address to listen on for API requests and telemetry
     #[arg(long, env = "QUORATE_HTTP", value_name = "ADDRESS")]
     pub http: Option<SocketAddr>,
-    /// Who may come there, and how
+    /// TLS and authentication settings of the HTTP listener
     #[command(flatten)]
     pub entrance: EntranceFlags,
-    /// The replica's own Postgres database; a password is better kept in a file
+    /// URL of this replica's Postgres database; use --database-url-file if it contains a password
     #[arg(long, env = "QUORATE_DATABASE_URL", value_name = "URL", hide_env_values = true)]
     pub database_url: Option<String>,
-    /// A file that holds the database's URL
+    /// File that contains the database URL
     #[arg(long, env = "QUORATE_DATABASE_URL_FILE", value_name = "FILE", conflicts_with = "database_url")]
     pub database_url_file: Option<PathBuf>,
-    /// How many days of windows the database keeps; at least 1
+    /// Number of days for which the database retains windows; at least 1
     #[arg(long, env = "QUORATE_DATABASE_KEEP_DAYS", value_name = "DAYS")]
     pub database_keep_days: Option<NonZeroU32>,
-    /// Drop the oldest days earlier to keep the database below this size [default: 15; no limit under rules 1]
+    /// Drop the oldest days early to keep the database below this size [default: 15; no limit under rules 1]
     #[arg(long, env = "QUORATE_DATABASE_MAX_GB", value_name = "GB")]
     pub database_max_gb: Option<NonZeroU32>,
-    /// How many committed blocks the database may lack before this replica signs no plans
+    /// Stop signing plans when the database lags by more than this number of committed blocks
     #[arg(long, env = "QUORATE_DATABASE_LAG_MAX_BLOCKS", value_name = "BLOCKS")]
     pub database_lag_max_blocks: Option<NonZeroU64>,
-    /// Where the replica posts its own traces (OTLP over HTTP)
+    /// URL to which the replica exports its own traces (OTLP over HTTP)
     #[arg(long, env = "QUORATE_OTLP_TRACES", value_name = "URL")]
     pub otlp_traces: Option<String>,
-    /// How log lines are written
+    /// Log format
     #[arg(long, env = "QUORATE_LOG", value_enum, value_name = "FORMAT")]
     pub log: Option<LogFormat>,
 }
@@ -174,7 +179,7 @@ struct TlsText {
 }
 
 impl ReplicaConfig {
-    /// The keys of which a replica file has at least one.
+    /// The top-level keys of a replica file. A replica file has at least one of them.
     pub(crate) const KEYS: [&str; 17] = [
         "data_dir",
         "key_file",
@@ -195,11 +200,11 @@ impl ReplicaConfig {
         "log",
     ];
 
-    /// The configuration that flags, environment and file give together. Reads the file and the database's
-    /// secret, nothing else.
+    /// Merges flags, environment variables and the file into a configuration. It reads only the replica file
+    /// and the database URL file.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is missing or wrong, and where.
+    /// Returns [`ConfigError`] with the missing or invalid setting and its location.
     pub fn resolve(flags: ReplicaFlags) -> Result<Self, ConfigError> {
         let Some(path) = flags.config.clone() else {
             let source = Source { file: "command line", text: "" };
@@ -212,24 +217,25 @@ impl ReplicaConfig {
         Self::merge(flags, file, path.parent().unwrap_or(Path::new("")), source)
     }
 
-    /// Returns the root file and the peers that a founding replica's file names. The other settings may still be incomplete.
+    /// Returns the root file and the peers from the file of a replica that is in the first root. The other
+    /// settings may still be incomplete.
     #[must_use]
     pub fn founding_peers(path: &Path) -> Option<(PathBuf, Vec<String>)> {
         let (_, file) = read_file(path, "").ok().filter(|(_, file)| file.next_root_file.is_none())?;
         Some((path.parent()?.join(file.root_file?), file.peers?.into_inner()))
     }
 
-    /// What is accepted and should be otherwise.
+    /// Returns warnings about settings that are accepted but should be fixed.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        // Released programs accepted it, so a replica that has such a file goes on.
+        // Earlier releases accepted a URL file that other users can read, so this is only a warning.
         let opened = self.database_url_file.as_deref().map(open_secret);
         let exposed =
             opened.and_then(Result::err).filter(|error| matches!(error, SecretFileError::Exposed(_)));
         exposed.iter().map(ToString::to_string).collect()
     }
 
-    /// The keys of a replica file in which another configuration differs.
+    /// Returns the replica file keys whose values differ in `other`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<&'static str> {
         let differs = [
@@ -253,10 +259,10 @@ impl ReplicaConfig {
         differs.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect()
     }
 
-    /// Checks a replica file by itself: what it says must be right, and flags may still add what is missing.
+    /// Validates a replica file in isolation. Missing settings are allowed, because flags may supply them.
     ///
     /// # Errors
-    /// [`ConfigError`] says what is wrong, and where.
+    /// Returns [`ConfigError`] with the problem and its location.
     pub fn check_text(file: &str, text: &str) -> Result<(), ConfigError> {
         let source = Source { file, text };
         check_file(&source.parse()?, source)
@@ -323,7 +329,8 @@ impl ReplicaConfig {
     }
 }
 
-/// The address where clients come, if it may be served so; an address of the file is refused in its place.
+/// Returns the HTTP listen address, if the TLS and token settings allow serving on it. An error about an
+/// address from the file includes its location.
 fn http_address(
     flag: Option<SocketAddr>,
     file: Option<Spanned<SocketAddr>>,
@@ -388,7 +395,7 @@ fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<Data
     if url.starts_with("postgres://") || url.starts_with("postgresql://") {
         Ok(Some(DatabaseUrl(url)))
     } else {
-        // The value may hold a password: it is not repeated.
+        // The URL may contain a password, so the error does not include it.
         Err(ConfigError::of_file("database_url", "must begin with postgres:// or postgresql://"))
     }
 }

@@ -1,6 +1,5 @@
-//! A time scale: the same genesis for a recording that is replayed faster than it happened. It changes spans
-//! of time and nothing else; what a policy asks for and what a target allows stay as they are. Invariant: a
-//! genesis that was allowed is allowed when scaled.
+//! Scales the durations of a genesis, for replaying a recording faster than real time. Only durations change.
+//! Policy actions and target limits stay the same. Invariant: a valid genesis is still valid after scaling.
 
 use quorate_documents::{
     genesis::{Genesis, Parameters},
@@ -8,42 +7,43 @@ use quorate_documents::{
 };
 use quorate_types::Millis;
 
-/// Real exporters, relays and disks do not run faster with the replay: no scaled grace is shorter than this,
-/// or than a whole window if that is shorter.
+/// The minimum scaled grace period, unless the window is shorter. Real exporters, relays and disks do not
+/// speed up with the replay.
 const LEAST_GRACE: Millis = Millis::new(500);
-/// Nor do reports of a busy machine come sooner: no scaled settle time is shorter.
+/// The minimum scaled settle time. Reports from a busy machine do not arrive sooner in a replay.
 const LEAST_SETTLE: Millis = Millis::new(300);
-/// Nor does consensus order them sooner: no scaled deadline is shorter. It costs nothing while a quorum reports.
+/// The minimum scaled deadline. Consensus does not order reports faster in a replay. The deadline adds no
+/// delay while a quorum reports.
 const LEAST_DEADLINE: Millis = Millis::new(3000);
-/// Nor does a certificate form sooner: no scaled activation limit is shorter.
+/// The minimum scaled activation limit. Certificates do not form faster in a replay.
 const LEAST_ACTIVATION_LIMIT: Millis = Millis::new(5000);
-/// Agents ask over real networks: no scaled staleness is shorter.
+/// The minimum scaled `stale_after`. Agents still poll over real networks.
 const LEAST_STALE_AFTER: Millis = Millis::new(5000);
-/// No span that was not zero becomes zero.
+/// The minimum of any scaled duration that was not zero.
 const LEAST_SPAN: Millis = Millis::new(1);
 
-/// How many times faster than it happened a recording is replayed: 1 or more, in thousandths.
+/// The speed of a replay as a multiple of real time. It is at least 1 and is stored in thousandths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Speed(u32);
 
-/// A speed that no recording can be replayed at.
+/// The error for an invalid replay speed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a speed: a number from 1 to {max} with at most three decimal places", max = Speed::MAX)]
 pub struct SpeedError(String);
 
 impl Speed {
-    /// As it happened.
+    /// Real-time speed, a factor of 1.
     pub const REAL_TIME: Self = Self(1000);
-    /// The highest: a window of ten seconds then takes ten milliseconds.
+    /// The maximum speed, at which a 10 s window takes 10 ms.
     pub const MAX: u32 = 1000;
 
-    /// The span at this speed: rounded down, and at least a millisecond unless it was zero.
+    /// Divides a duration by this speed, rounding down. A non-zero duration becomes at least 1 ms.
     #[must_use]
     pub fn shorten(self, span: Millis) -> Millis {
         if span == Millis::ZERO {
             return span;
         }
-        // The quotient is at most the span, because a speed is at least 1.
+        // The quotient is at most the original duration, because a speed is at least 1.
         let shortened = u128::from(span.as_millis()) * 1000 / u128::from(self.0);
         Millis::new(u64::try_from(shortened).unwrap_or(u64::MAX)).max(LEAST_SPAN)
     }
@@ -66,13 +66,14 @@ impl std::str::FromStr for Speed {
     }
 }
 
-/// The genesis for a replay at a speed: windows and every span of a policy and a target are divided by it.
+/// Returns the genesis for a replay at `speed`. The window and all durations of policies and targets are
+/// divided by the speed.
 ///
-/// Spans that bound what real machines and networks need are not shortened below what they need. Plans per hour
-/// stay per real hour: a replay is not a reason to act more often.
+/// Timeouts that depend on real machines and networks are not reduced below a minimum. Limits on plans per
+/// hour still apply per real hour, because a replay is no reason to act more often.
 ///
 /// # Panics
-/// When the genesis has more policies than are allowed.
+/// Panics if the genesis has more policies than are allowed.
 #[must_use]
 pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
     let mut scaled = genesis.clone();
@@ -113,8 +114,8 @@ pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
             for direction in [&mut action.controls.up, &mut action.controls.down] {
                 direction.after_reversal = speed.shorten(direction.after_reversal);
             }
-            // A plan that expires before it may be logged could never be applied, nor one that does before people have
-            // looked, who are no faster than in real time.
+            // A plan could never be applied if it expired before it can be logged, or before operators can
+            // approve it. Operators still work in real time.
             let floor = scaled.parameters.activation_limit.times(2).min(action.expiry);
             let approved = action.controls.approvals.within.plus(scaled.parameters.activation_limit);
             action.expiry = speed.shorten(action.expiry).max(floor).max(approved);
@@ -124,7 +125,7 @@ pub fn scaled(genesis: &Genesis, speed: Speed) -> Genesis {
 }
 
 fn scaled_parameters(parameters: &Parameters, speed: Speed) -> Parameters {
-    // A floor never makes a span longer than it was in real time.
+    // A minimum never makes a duration longer than its unscaled value.
     let with_floor = |span: Millis, least: Millis| speed.shorten(span).max(least.min(span));
     let window = speed.shorten(parameters.window);
     let grace = with_floor(parameters.grace, LEAST_GRACE).min(window);

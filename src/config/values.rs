@@ -9,11 +9,11 @@ use std::fmt;
 use quorate_documents::observation::AttributeValue;
 use quorate_types::Quantity;
 
-/// A decimal number, as a TOML number or, where every digit counts, as a string.
+/// A decimal number, written as a TOML number or, for exact precision, as a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Decimal(pub(crate) Quantity);
 
-/// An attribute's value to compare with: a string, an integer or a truth value.
+/// An attribute value to match: a string, an integer or a boolean.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Attribute(pub(crate) AttributeValue);
 

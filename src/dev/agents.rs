@@ -1,6 +1,8 @@
-//! The agents of a development cluster: one for each of a few targets, or one for all of many. Each target is a worker pool.
+//! Configures the agents of a development cluster: one agent per target for a few targets, or one shared
+//! agent for many. Each target is a worker pool.
 //!
-//! It starts nothing. Invariant: only targets whose key lies in the cluster's folder get an agent here.
+//! This module starts nothing. Invariant: a target gets an agent only if its agent key is in the cluster's
+//! directory.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -17,10 +19,11 @@ use quorate_documents::{
 use quorate_runtime::{causes::with_causes, durable::replace_file};
 use quorate_types::TargetId;
 
-/// What the names of agents begin with.
+/// The prefix of agent process names.
 pub(crate) const AGENT: &str = "agent";
 
-/// Up to so many targets each have a process, so that people can kill one and watch.
+/// The maximum number of targets for which each gets a separate agent process, so that users can kill one and
+/// watch the effect.
 const MOST_SEPARATE: usize = 16;
 
 pub(crate) fn keys_for(policies: &PolicyFile) -> AgentKeys {
@@ -34,17 +37,17 @@ pub(crate) fn keys_for(policies: &PolicyFile) -> AgentKeys {
 /// An agent to start.
 pub(crate) struct DevAgent {
     pub(crate) name: String,
-    /// What it serves, in words.
+    /// A human-readable description of the agent's targets.
     pub(crate) serves: String,
-    /// Its flags, but for the root and the replicas.
+    /// The agent's command-line flags, except those for the root and the replicas.
     pub(crate) flags: Vec<(&'static str, String)>,
-    /// Where it keeps the documents of each target.
+    /// The directory in which the agent stores each target's signed documents.
     pub(crate) envelopes: BTreeMap<TargetId, PathBuf>,
-    /// The event by which it says that it runs.
+    /// The name of the event that the agent emits once it is running.
     pub(crate) ready: &'static str,
 }
 
-/// The agents, whose pools post their metrics to `otlp`.
+/// Returns the agents to start. Their worker pools export metrics to `otlp`.
 pub(crate) fn agents(layout: &Layout, genesis: &Genesis, otlp: &str) -> Result<Vec<DevAgent>, DevError> {
     let path = layout.shared_agent_key();
     if path.exists() {
@@ -113,7 +116,7 @@ fn shared(layout: &Layout, genesis: &Genesis, targets: &[&Target], otlp: &str) -
         ready: "serving",
     })
 }
-/// How many slots a target's worker pool begins with.
+/// Returns the initial number of slots of a target's worker pool.
 const fn initial_slots(target: &Target) -> u32 {
     match target.kind {
         TargetKind::Pool { initial, .. } | TargetKind::Number { initial, .. } => initial,

@@ -1,6 +1,7 @@
-//! A process of the development cluster: started, listened to, ended.
+//! Starts, monitors and stops a child process of the development cluster.
 //!
-//! Invariant: a child ends when this process does, however this process ends: its standard input closes then.
+//! Invariant: a child exits whenever this process exits, even after a crash, because its standard input
+//! closes.
 
 use std::{
     io,
@@ -19,37 +20,37 @@ use quorate_runtime::lifecycle::END_WITH_PARENT;
 
 const LOG_TARGET: &str = "quorate::dev::child";
 
-/// What the names of this program's variables begin with. They are for one process, never for every child of a
-/// cluster: one data folder for all replicas would be the end of all but one.
+/// The prefix of quorate's environment variables. Children do not inherit them, because they configure a
+/// single process. For example, if all replicas shared one data directory, all but one would fail.
 const OWN_VARIABLES: &str = "QUORATE_";
 
-/// But for this one: which events are logged may be the same for all.
+/// The only `QUORATE_` variable that children inherit, because all processes can use the same log filter.
 const SHARED_VARIABLE: &str = "QUORATE_LOG_FILTER";
 
-/// How long a child may take to end once it is asked to.
+/// How long a child may take to exit after it is asked to stop.
 const END_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The longest line that is listened to; events are far shorter.
+/// The buffer size for reading a child's output. Event lines are far shorter.
 const MAX_LINE_BYTES: usize = 64 * 1024;
 
-/// Something that a child said or did.
+/// An output line or the exit of a child process.
 #[derive(Debug)]
 pub(crate) enum Heard {
-    /// A line on its standard output.
+    /// The child wrote a line to its standard output.
     Line {
-        /// The child.
+        /// The name of the child.
         name: String,
-        /// Without the line's end.
+        /// The line, without its terminator.
         line: String,
     },
-    /// It ended.
+    /// The child closed its standard output, normally because it exited.
     Ended {
-        /// The child.
+        /// The name of the child.
         name: String,
     },
 }
 
-/// A running child.
+/// A running child process.
 #[derive(Debug)]
 pub(crate) struct Child {
     pub(crate) name: String,
@@ -57,7 +58,7 @@ pub(crate) struct Child {
     process: Process,
 }
 
-/// Why a child cannot be started.
+/// The error for a child process that cannot be started.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} cannot be started: {error}")]
 pub struct SpawnError {
@@ -67,7 +68,8 @@ pub struct SpawnError {
 }
 
 impl Child {
-    /// Starts this program again with other arguments; its log goes to a file.
+    /// Starts the current executable as a child with these arguments. Its standard error goes to the `log`
+    /// file.
     pub(crate) fn start(
         name: &str,
         folder: &Path,
@@ -92,7 +94,8 @@ impl Child {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(errors)
-            // The terminal's Ctrl-C reaches this process alone, which then ends its children in order.
+            // With a separate process group, Ctrl-C reaches only this process, which then stops its children
+            // in order.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -102,7 +105,7 @@ impl Child {
             tokio::spawn(async move {
                 let mut lines = BufReader::with_capacity(MAX_LINE_BYTES, output).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
-                    // Nobody listens any more while the cluster ends.
+                    // The receiver is closed during shutdown.
                     let _ = heard.send(Heard::Line { name: name.clone(), line }).await;
                 }
                 let _ = heard.send(Heard::Ended { name }).await;
@@ -115,7 +118,7 @@ impl Child {
         self.process.id()
     }
 
-    /// Whether it has ended, and how.
+    /// Returns the child's exit status as text, or `None` if it is still running.
     pub(crate) fn has_ended(&mut self) -> Option<String> {
         match self.process.try_wait() {
             Ok(Some(status)) => Some(status.to_string()),
@@ -124,7 +127,7 @@ impl Child {
         }
     }
 
-    /// The end of its log, for a message.
+    /// Returns the last lines of the child's log, for an error message.
     pub(crate) fn last_words(&self) -> String {
         const LINES: usize = 3;
         let bytes = std::fs::read(&self.log).unwrap_or_default();
@@ -133,12 +136,12 @@ impl Child {
         lines.into_iter().rev().collect::<Vec<_>>().join("\n")
     }
 
-    /// Asks it to end and waits for it; one that does not is killed.
+    /// Asks the child to stop and waits for it. Kills the child if it does not exit in time.
     pub(crate) async fn end(mut self) {
         drop(self.process.stdin.take());
         if tokio::time::timeout(END_TIMEOUT, self.process.wait()).await.is_err() {
             tracing::warn!(target: LOG_TARGET, child = self.name, "does not end and is killed");
-            // Only a child that has just ended cannot be killed.
+            // Killing fails only if the child has just exited.
             let _ = self.process.kill().await;
         }
     }

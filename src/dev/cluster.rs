@@ -1,6 +1,6 @@
-//! A running development cluster: started in order, listened to, ended in order.
+//! Runs a development cluster: starts its processes in order, forwards their events, and stops them in order.
 //!
-//! Invariant: nothing is started before everything that can be checked was.
+//! Invariant: every check that is possible in advance passes before a process is started.
 
 use serde::Serialize;
 use std::{
@@ -37,13 +37,14 @@ use quorate_types::{Digest, ReplicaIndex, TargetId};
 
 const LOG_TARGET: &str = "quorate::dev::cluster";
 
-/// The policy file that a cluster gets when none is named: the one of the recorded incident.
+/// The default policy file, which belongs to the recorded demo incident.
 const DEFAULT_POLICY: &str = include_str!("../../examples/policies/airflow.toml");
 
-/// For how long a process may say nothing before it is ready: a replica reads its whole journal first.
+/// How long a starting process may produce no output before the start fails. A replica first reads its whole
+/// journal.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What there is to say of the policy file that a cluster was founded with, when it is not as it was then.
+/// Returns a notice if the policy file has changed since the cluster was created from it.
 fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {
     let file = path.display();
     let policies = PolicyFile::read(path).map(|file| file.genesis_beside(founded));
@@ -56,7 +57,7 @@ fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {
             "differs from what this cluster was founded with, which alone changes nothing".to_owned()
         }
         Ok(Err(error)) => format!("differs from what this cluster was founded with: {error}"),
-        // Whoever deleted it does not expect it to count.
+        // A user who deleted the file does not expect it to apply.
         Err(_) if !path.exists() => return None,
         Err(error) => format!("is not used, and could not be: {error}"),
     };
@@ -65,61 +66,62 @@ fn edited(path: &Path, founded: &Genesis, speed: Speed) -> Option<String> {
     ))
 }
 
-/// How the relay's first line begins, once it listens: it speaks to people.
+/// The start of the line that the relay prints once it is listening. The relay prints human-readable text,
+/// not JSON.
 const LISTENING: &str = "relay: http";
 
-/// How many lines of children wait to be looked at.
+/// The capacity of the queue for the children's output lines.
 const HEARD_QUEUE: usize = 1_024;
 
-/// How often the private Postgres is looked at.
+/// How often to check whether the private Postgres is still running.
 const POSTGRES_POLL: Duration = Duration::from_secs(1);
 
-/// Where a replica's folder keeps the URL of its database.
+/// The file in a replica's directory that stores its database URL.
 const DATABASE_URL_FILE: &str = "database.url";
 
-/// What a development cluster is started with, beside its folder.
+/// The settings for starting a development cluster, other than its directory.
 #[derive(Clone, Debug, Default)]
 pub struct DevConfig {
-    /// What was asked for on the command line.
+    /// The options from the command line.
     pub asked: Asked,
-    /// Where all processes post their traces.
+    /// The OTLP URL to which all processes export their traces.
     pub otlp_traces: Option<String>,
     /// Whether to start the agents with their targets.
     pub agents: bool,
 }
 
-/// Something to show.
+/// An update from the development cluster to display to the user.
 #[derive(Clone, Debug)]
 pub enum Shown {
-    /// A step of the start or the end.
+    /// A progress message about startup or shutdown.
     Step(String),
-    /// An event of a child, as it wrote it: one JSON object.
+    /// An event from a child process, as the JSON object that the child wrote.
     Event {
-        /// The child.
+        /// The name of the child.
         name: String,
-        /// The object.
+        /// The event as a JSON object.
         json: String,
     },
-    /// All runs; what a script needs to go on.
+    /// All processes are running. Contains the addresses and paths that a script needs to use the cluster.
     Ready(Box<ReadyInfo>),
 }
 
-/// Where everything of a running cluster is.
+/// The addresses and paths of a running cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReadyInfo {
-    /// Where engines post.
+    /// The OTLP URL to which engines send metrics.
     pub otlp: String,
-    /// Each replica's API.
+    /// The API URL of each replica.
     pub replicas: Vec<String>,
-    /// Each process's identifier, by name.
+    /// The process ID of each child, by name.
     pub processes: BTreeMap<String, u32>,
-    /// The first root.
+    /// The path of the first root.
     pub root: PathBuf,
-    /// Each target's documents, as its agent saw them.
+    /// The directory in which each target's agent stores the signed documents that it received.
     pub envelopes: BTreeMap<TargetId, PathBuf>,
-    /// The folder of each process's log.
+    /// The directory that contains each process's log.
     pub logs: PathBuf,
-    /// The URL of each replica's database, for a private Postgres; those of another may hold passwords.
+    /// The URL of each replica's database. Empty for an external Postgres, whose URLs may contain passwords.
     pub databases: Vec<String>,
 }
 
@@ -137,10 +139,10 @@ pub struct DevCluster {
 }
 
 impl DevCluster {
-    /// Starts everything and waits until all is ready, or until `interrupted` is true.
+    /// Starts all processes and waits until they are ready or `interrupted` becomes true.
     ///
     /// # Errors
-    /// [`DevError`]; what was started is ended again.
+    /// Returns [`DevError`] if the start fails, after stopping the processes that were already started.
     pub async fn start(
         folder: DevFolder,
         config: DevConfig,
@@ -221,7 +223,8 @@ impl DevCluster {
         self.folder.path().join("logs")
     }
 
-    /// The URL of each replica's database: by the flag, the private server, or what an earlier start kept.
+    /// Returns the URL of each replica's database, taken from the private server, from `--database-url`, or
+    /// from the file that an earlier run saved.
     async fn database_urls(&self) -> Result<Vec<String>, DevError> {
         let mut urls = Vec::new();
         for place in 0..self.plan.replicas {
@@ -246,7 +249,7 @@ impl DevCluster {
         Ok(urls)
     }
 
-    /// Founds the cluster unless it is, and writes what a start may change.
+    /// Creates the cluster if it does not exist yet, and writes the files that may change between runs.
     fn write_files(
         &self,
         policies: Option<PolicyFile>,
@@ -323,7 +326,8 @@ impl DevCluster {
         self.start_child(RELAY, &arguments)
     }
 
-    /// Starts the agents and waits for them; where they keep each target's documents.
+    /// Starts the agents and waits until they are ready. Returns the directory of each target's signed
+    /// documents.
     async fn start_agents(
         &mut self,
         apis: &[String],
@@ -364,7 +368,7 @@ impl DevCluster {
         self.config.otlp_traces.iter().flat_map(|url| ["--otlp-traces".to_owned(), url.clone()]).collect()
     }
 
-    /// Waits until each of these children has told an event of this name.
+    /// Waits until each child in `missing` has printed a line that contains `said`.
     async fn await_said(
         &mut self,
         said: &str,
@@ -407,12 +411,13 @@ impl DevCluster {
         DevError::Ended { name: name.to_owned(), how, log, last_words }
     }
 
-    /// The next thing to show; it can be cancelled without losing one.
+    /// Waits for the next update to display. This method is cancel safe.
     pub async fn next(&mut self) -> Shown {
         loop {
-            // First, because children that have much to say would keep it from ever being looked at.
+            // Check Postgres first, because a steady stream of child output would otherwise starve this
+            // check.
             if let Some(how) = self.postgres.as_mut().and_then(PrivatePostgres::has_ended) {
-                // Told once; what is left of it is ended by dropping it.
+                // Report the exit only once. Dropping the handle stops any remaining processes.
                 self.postgres = None;
                 return Shown::Step(format!(
                     "Postgres ended ({how}): replicas go on and keep what it misses; to restart it, stop this \
@@ -445,7 +450,8 @@ impl DevCluster {
         }
     }
 
-    /// Ends everything: agents first, then the relay, the replicas, and Postgres. Each step takes a bounded time.
+    /// Stops all processes: first the agents, then the relay, the replicas and Postgres. Each step has a
+    /// timeout.
     pub async fn end(mut self, show: &mut impl FnMut(Shown)) {
         self.heard.close();
         let (agents, rest): (Vec<_>, Vec<_>) =
@@ -458,7 +464,7 @@ impl DevCluster {
             show(Shown::Step(format!("stopping {what}")));
             let ending: Vec<_> = children.into_iter().map(Child::end).map(tokio::spawn).collect();
             for ended in ending {
-                // A task that only ends a child does not panic; and the child is killed on drop.
+                // The task only stops a child and does not panic. The child is also killed on drop.
                 let _ = ended.await;
             }
         }
@@ -471,10 +477,10 @@ impl DevCluster {
     }
 }
 
-/// The relay's name.
+/// The process name of the relay.
 const RELAY: &str = "relay";
 
-/// "1 replica", "4 replicas".
+/// Formats a count with its noun, such as "1 replica" or "4 replicas".
 fn counted(count: usize, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
@@ -483,7 +489,7 @@ fn words<const N: usize>(words: [&str; N]) -> Vec<String> {
     words.map(str::to_owned).to_vec()
 }
 
-/// Reads what a cluster is to be founded with, before anything is started for it.
+/// Reads and validates the policies for a new cluster, before any process is started.
 fn read_policies(path: Option<&Path>) -> Result<PolicyFile, DevError> {
     let policies = match path {
         Some(path) => PolicyFile::read(path),
@@ -493,7 +499,8 @@ fn read_policies(path: Option<&Path>) -> Result<PolicyFile, DevError> {
     Ok(policies)
 }
 
-/// Reads what a founded cluster consists of, before anything is started on it; the cluster.
+/// Verifies the root, genesis and replica keys of an existing cluster before any process is started. Returns
+/// the cluster ID.
 fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
     let refused = |path: PathBuf, why: String| DevError::NotAsFounded { path, why };
     let path = layout.root();
@@ -522,7 +529,7 @@ fn check_founded(layout: &Layout, plan: &DevPlan) -> Result<Digest, DevError> {
     Ok(committee.cluster())
 }
 
-/// What a process writes when this has happened.
+/// Returns the JSON fragment that identifies the event `name` in a child's output.
 fn event(name: &str) -> String {
     format!(r#""event":"{name}""#)
 }

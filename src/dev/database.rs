@@ -1,7 +1,7 @@
-//! The replicas' databases: made where they are missing and that is permitted, and refused where they belong to
-//! somebody else.
+//! Prepares the replicas' databases. It creates missing ones if permitted, and rejects those that belong to
+//! another replica or cluster.
 //!
-//! It brings no tables and no rows there; replicas do. Invariant: no message holds a password.
+//! The replicas create the tables and rows themselves. Invariant: no message contains a password.
 
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _, postgres::PgConnectOptions};
 use std::{fmt, str::FromStr, time::Duration};
@@ -9,17 +9,17 @@ use std::{fmt, str::FromStr, time::Duration};
 use quorate_store::connect_options;
 use quorate_types::{Digest, ReplicaIndex};
 
-/// What a template holds where a replica's name (r0, r1, ..) goes.
+/// The placeholder in a URL template that is replaced by a replica's name (r0, r1, ...).
 const PLACEHOLDER: &str = "{replica}";
 
-/// How long a server may take to answer at all.
+/// The timeout for connecting to the server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// From which database another one is created: every server has it.
+/// The database to connect to for creating another one. Every server has it.
 const MAINTENANCE: &str = "postgres";
 
-/// The URL of each replica's database, with `{replica}` in it. It may hold a password, so it does not print
-/// itself.
+/// A database URL that contains a `{replica}` placeholder. It may contain a password, so its `Debug` output
+/// is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseTemplate(String);
 
@@ -29,29 +29,29 @@ impl fmt::Debug for DatabaseTemplate {
     }
 }
 
-/// Why a text is not a template. It does not repeat the text.
+/// The reason why a database URL template is invalid. The message does not include the URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatabaseTemplateError {
-    /// It is not a URL of Postgres.
+    /// The URL does not have a Postgres scheme.
     #[error(
         "must begin with postgres:// or postgresql://, such as postgres://me@localhost/quorate_{{replica}}"
     )]
     Scheme,
-    /// All replicas would have one database.
+    /// The URL has no placeholder, so all replicas would share one database.
     #[error(
         "must contain {{replica}}, such as postgres://me@localhost/quorate_{{replica}}: each replica has its own"
     )]
     NoPlaceholder,
-    /// It names no database.
+    /// The URL has no database name.
     #[error("names no database, such as quorate_{{replica}} in postgres://me@localhost/quorate_{{replica}}")]
     NoDatabase,
-    /// It does not parse.
+    /// The URL cannot be parsed.
     #[error("is malformed: {0}")]
     Malformed(String),
 }
 
 impl DatabaseTemplate {
-    /// The URL of one replica's database.
+    /// Returns the database URL of the replica with this index.
     pub(crate) fn url(&self, place: u16) -> String {
         self.0.replace(PLACEHOLDER, &ReplicaIndex::new(place).to_string())
     }
@@ -82,72 +82,72 @@ impl FromStr for DatabaseTemplate {
     }
 }
 
-/// Why a replica has no database.
+/// The reason why a replica's database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DevDatabaseError {
-    /// Its URL does not parse; the file is kept by an earlier start.
+    /// The URL that an earlier run saved cannot be parsed.
     #[error("the kept URL of replica {replica}'s database is malformed; give --database-url again")]
     Url {
-        /// The replica.
+        /// The replica that the URL belongs to.
         replica: ReplicaIndex,
     },
-    /// Nobody answers.
+    /// The server is unreachable.
     #[error(
         "{database}: Postgres does not answer: {why}; is the server running there, and is the address right?"
     )]
     Unreachable {
-        /// Which, without its password.
+        /// The database URL, without the password.
         database: String,
-        /// Why.
+        /// The connection error.
         why: String,
     },
-    /// The server does not let the user in.
+    /// The server rejected the connection.
     #[error(
         "{database}: Postgres refuses the connection: {why}; correct --database-url, or give the password by \
          PGPASSWORD or a .pgpass file"
     )]
     Refused {
-        /// Which, without its password.
+        /// The database URL, without the password.
         database: String,
-        /// What the server said.
+        /// The server's error message.
         why: String,
     },
-    /// It is missing, and cannot be created.
+    /// The database does not exist and cannot be created.
     #[error(
         "{database}: there is no such database, and it cannot be created: {why}; create it yourself: \
          createdb --template=template0 --encoding=UTF8 {name}"
     )]
     NotCreated {
-        /// Which, without its password.
+        /// The database URL, without the password.
         database: String,
-        /// Its name.
+        /// The database name.
         name: String,
-        /// What the server said.
+        /// The server's error message.
         why: String,
     },
-    /// Another replica, or another cluster, uses it.
+    /// The database belongs to another replica or another cluster.
     #[error(
         "{database}: belongs to replica {replica} of cluster {cluster}, which is not replica {expected} of this \
          one; give each replica a database of its own, or drop this one if nothing in it is needed: dropdb {name}"
     )]
     Foreign {
-        /// Which, without its password.
+        /// The database URL, without the password.
         database: String,
-        /// Its name.
+        /// The database name.
         name: String,
-        /// Whose it should be.
+        /// The replica that should use the database.
         expected: ReplicaIndex,
-        /// The replica in the database.
+        /// The replica that is recorded in the database.
         replica: String,
-        /// The start of the cluster's digest in the database.
+        /// The prefix of the cluster digest that is recorded in the database.
         cluster: String,
     },
-    /// It cannot be asked whose it is.
+    /// The query for the replica that uses the database failed.
     #[error("{database}: cannot be asked whose it is: {why}")]
     Unreadable {
-        /// Which, without its password.
+        /// The database URL, without the password.
         database: String,
-        /// What the server said.
+        /// The server's error message.
         why: String,
     },
 }
@@ -166,8 +166,8 @@ impl ReplicaDatabase {
         Ok(Self { replica, options })
     }
 
-    /// Makes sure that the database is there, and that nobody but this replica of this cluster uses it; without
-    /// a cluster, nobody may have used it.
+    /// Creates the database if it is missing, and checks that only this replica of `cluster` uses it. If
+    /// `cluster` is `None`, the database must be unused.
     pub(crate) async fn make_sure(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
         let mut connection = match connect(&self.options).await {
             Ok(connection) => connection,
@@ -175,7 +175,7 @@ impl ReplicaDatabase {
             Err(error) => return Err(self.not_connected(&error)),
         };
         let owner = owner(&mut connection).await;
-        // The server notices a closed socket by itself; a failure to say goodbye harms nothing.
+        // The server detects a closed socket, so a failed close is harmless.
         let _ = connection.close().await;
         let owner = owner
             .map_err(|error| DevDatabaseError::Unreadable { database: self.shown(), why: told(&error) })?;
@@ -207,7 +207,7 @@ impl ReplicaDatabase {
         let statement =
             AssertSqlSafe(format!("CREATE DATABASE \"{name}\" TEMPLATE template0 ENCODING 'UTF8'"));
         let created = sqlx::raw_sql(statement).execute(&mut connection).await;
-        // As above.
+        // The server detects a closed socket, so a failed close is harmless.
         let _ = connection.close().await;
         created.map_err(not_created)?;
         connect(&self.options).await.map_err(|error| self.not_connected(&error))
@@ -226,7 +226,7 @@ impl ReplicaDatabase {
         self.options.get_database().unwrap_or_default()
     }
 
-    /// Where the database is, without a password.
+    /// Returns the database URL without the password.
     fn shown(&self) -> String {
         let options = &self.options;
         let host = match options.get_socket() {
@@ -245,12 +245,12 @@ async fn connect(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error
     }
 }
 
-/// Whether the server answered that there is no such database (`invalid_catalog_name`).
+/// Returns whether the error means that the database does not exist (`invalid_catalog_name`).
 fn is_missing(error: &sqlx::Error) -> bool {
     error.as_database_error().is_some_and(|error| error.code().as_deref() == Some("3D000"))
 }
 
-/// The cluster and the replica that use the database; `None` when nobody does yet.
+/// Returns the cluster and the replica that use the database, or `None` if it is unused.
 async fn owner(connection: &mut PgConnection) -> Result<Option<(Vec<u8>, i32)>, sqlx::Error> {
     let used: bool = sqlx::query_scalar("SELECT to_regclass('replica_meta') IS NOT NULL")
         .fetch_one(&mut *connection)
@@ -263,7 +263,7 @@ async fn owner(connection: &mut PgConnection) -> Result<Option<(Vec<u8>, i32)>, 
     row.map(|row| Ok((row.try_get("cluster")?, row.try_get("replica")?))).transpose()
 }
 
-/// What went wrong, in the server's words where it has some.
+/// Returns the server's error message if there is one, or else the client's.
 fn told(error: &sqlx::Error) -> String {
     error.as_database_error().map_or_else(|| error.to_string(), |error| error.message().to_owned())
 }

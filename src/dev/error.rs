@@ -1,4 +1,5 @@
-//! [`DevError`]: why a development cluster does not start. Invariant: each names what, where, and what to do next.
+//! [`DevError`], the error for a development cluster that fails to start. Invariant: each message states what
+//! failed, where, and what to do next.
 
 use std::{io, path::PathBuf};
 
@@ -14,84 +15,84 @@ use crate::{
 use quorate_config::{IncompleteTarget, SpeedError, founding::FoundingError};
 use quorate_runtime::config_file::ConfigError;
 
-/// Why a development cluster does not start.
+/// The reason why a development cluster failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// Its folder.
+    /// The cluster directory cannot be used.
     #[error(transparent)]
     Folder(#[from] DevFolderError),
-    /// The folder was made otherwise, or flags contradict each other.
+    /// The directory was created with different settings, or the flags conflict.
     #[error(transparent)]
     Plan(#[from] DevPlanError),
-    /// A file of the founded cluster is not what was founded.
+    /// A file of an existing cluster is missing, or has changed since the cluster was created.
     #[error("{}: {why}; restore it from a copy, or choose another --data-dir", path.display())]
     NotAsFounded {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// The problem with the file.
         why: String,
     },
-    /// The speed is not a speed.
+    /// The value of `--speed` is invalid.
     #[error("--speed: {0}")]
     Speed(#[from] SpeedError),
-    /// The policy file.
+    /// The policy file cannot be read or is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The folder's genesis lacks an agent or an owner.
+    /// A target in the directory's genesis has no agent or no owner.
     #[error(transparent)]
     Incomplete(#[from] IncompleteTarget),
-    /// Addresses are taken.
+    /// Required ports are in use.
     #[error(transparent)]
     Ports(#[from] PortsTaken),
-    /// Postgres.
+    /// The private Postgres server failed to start.
     #[error(transparent)]
     Postgres(#[from] PostgresError),
-    /// A database of the private Postgres.
+    /// A database cannot be created on the private Postgres server.
     #[error(transparent)]
     EnsureDatabase(#[from] EnsureDatabaseError),
-    /// A replica's database.
+    /// A replica's database cannot be used.
     #[error(transparent)]
     Database(#[from] DevDatabaseError),
-    /// The cluster cannot be founded.
+    /// The cluster cannot be created.
     #[error(transparent)]
     Founding(#[from] FoundingError),
     /// A file cannot be written.
     #[error("{}: {error}", path.display())]
     Write {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// A process.
+    /// A child process cannot be started.
     #[error(transparent)]
     Spawn(#[from] SpawnError),
-    /// A process ended before it was ready.
+    /// A child process exited before it was ready.
     #[error("{name} ended before it was ready ({how}); its log, {}, ends with:\n{last_words}", log.display())]
     Ended {
-        /// Which.
+        /// The name of the process.
         name: String,
-        /// How.
+        /// The exit status, as text.
         how: String,
-        /// Where its log is.
+        /// The path of the process's log.
         log: PathBuf,
-        /// The end of the log.
+        /// The last lines of the log.
         last_words: String,
     },
-    /// It took too long.
+    /// Some processes did not become ready in time.
     #[error(
         "{} not ready, and silent for {} s; the logs are in {}",
         match missing.as_slice() { [one] => format!("{one} is"), many => format!("{} are", many.join(", ")) },
         READY_TIMEOUT.as_secs(), logs.display()
     )]
     NotReady {
-        /// Which processes.
+        /// The names of the processes that are not ready.
         missing: Vec<String>,
-        /// Where the logs are.
+        /// The directory that contains the logs.
         logs: PathBuf,
     },
-    /// It was asked to end before it was ready.
+    /// The start was interrupted before the cluster was ready.
     #[error("ended before it was ready")]
     Interrupted,
 }

@@ -1,6 +1,6 @@
-//! The folder of a development cluster: one `quorate dev` at a time, and logs that do not grow for ever.
+//! The directory of a development cluster. It allows one `quorate dev` at a time and rotates large logs.
 //!
-//! Invariant: whoever holds a [`DevFolder`] is the only one that starts processes for it.
+//! Invariant: only the holder of a [`DevFolder`] starts processes for that directory.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -9,39 +9,39 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A log or list of events above this size is put aside by the next start: weeks of an idle cluster.
+/// The size above which the next start rotates a log or event file. An idle cluster takes weeks to reach it.
 const MAX_LOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A folder that belongs to this process as long as this value lives.
+/// A cluster directory that this process has locked until the value is dropped.
 #[derive(Debug)]
 pub struct DevFolder {
     path: PathBuf,
     lock: File,
 }
 
-/// Why a folder cannot be taken.
+/// The reason why a cluster directory cannot be locked.
 #[derive(Debug, thiserror::Error)]
 pub enum DevFolderError {
-    /// It cannot be used.
+    /// The directory, or a file in it, cannot be created or opened.
     #[error("{}: {error}; choose a --data-dir that you may write to", path.display())]
     Unusable {
-        /// The folder, or the file in it.
+        /// The path of the directory or file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// Another one runs in the folder.
+    /// Another `quorate dev` is running in the directory.
     #[error("{}: another `quorate dev` runs there{holder}, or choose another --data-dir", path.display())]
     InUse {
-        /// The folder.
+        /// The path of the directory.
         path: PathBuf,
-        /// Which process it is, where it answers, and how to end it.
+        /// A message fragment with the other process's ID, its status URL, and how to stop it.
         holder: String,
     },
 }
 
-/// Who has the folder, for whoever comes second.
+/// The contents of the lock file. They identify the lock holder in the error message of a second process.
 #[derive(Serialize, Deserialize)]
 struct Holder {
     process: u32,
@@ -49,10 +49,10 @@ struct Holder {
 }
 
 impl DevFolder {
-    /// Takes a folder, which is made when it is missing.
+    /// Locks a directory, and creates it first if it is missing.
     ///
     /// # Errors
-    /// [`DevFolderError`].
+    /// Returns [`DevFolderError`] if the directory is unusable or another process has locked it.
     pub fn take(path: &Path) -> Result<Self, DevFolderError> {
         let failed = |error| DevFolderError::Unusable { path: path.to_owned(), error };
         fs::create_dir_all(path).map_err(failed)?;
@@ -76,13 +76,13 @@ impl DevFolder {
         Ok(folder)
     }
 
-    /// Where it is, as an absolute path.
+    /// Returns the absolute path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Says in the lock file who has the folder and where the cluster answers.
+    /// Writes this process's ID and the cluster's status URL to the lock file.
     pub(crate) fn tell(&mut self, status: Option<String>) -> io::Result<()> {
         let text = serde_json::to_vec(&Holder { process: std::process::id(), status })?;
         self.lock.set_len(0)?;
@@ -90,18 +90,18 @@ impl DevFolder {
         self.lock.write_all(&text)
     }
 
-    /// Opens a file that only grows, and puts aside what an earlier start left when that is too large: one
-    /// earlier file is kept, with `.previous` after its name.
+    /// Opens a log file for appending. A file that is too large is rotated first. One previous file is kept,
+    /// with the suffix `.previous`.
     ///
     /// # Errors
-    /// [`DevFolderError::Unusable`] names the file.
+    /// Returns [`DevFolderError::Unusable`] with the path of the file.
     pub fn open_log(&self, name: &str) -> Result<File, DevFolderError> {
         let path = self.path.join(name);
         open_log(&path).map_err(|error| DevFolderError::Unusable { path, error })
     }
 }
 
-/// See [`DevFolder::open_log`].
+/// Opens a log file for appending, with the rotation that [`DevFolder::open_log`] describes.
 pub(crate) fn open_log(path: &Path) -> io::Result<File> {
     if path.metadata().is_ok_and(|metadata| metadata.len() > MAX_LOG_BYTES) {
         let mut previous = path.as_os_str().to_owned();
@@ -113,7 +113,7 @@ pub(crate) fn open_log(path: &Path) -> io::Result<File> {
 
 fn holder(lock: &mut File) -> String {
     let mut text = String::new();
-    // What it says is for a message only: one that cannot be read is left out.
+    // The contents are used only in an error message, which omits them if they cannot be read.
     let _ = lock.read_to_string(&mut text);
     match serde_json::from_str(&text) {
         Ok(Holder { process, status: Some(status) }) => {

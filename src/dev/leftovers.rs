@@ -1,22 +1,24 @@
-//! Processes that an earlier `quorate dev` of the same folder left: none, mostly, and for seconds after it was
-//! killed some that are just ending.
+//! Cleans up processes that an earlier `quorate dev` in the same directory left behind. Usually there are
+//! none, but some are still exiting for a few seconds after it was killed.
 //!
-//! Invariant: only called by whoever holds the folder, so that every process that is found has lost its parent.
+//! Invariant: only the holder of the directory lock calls this module, so every matching process is an
+//! orphan.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::{fs, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
-/// Stands in the environment of every child with the folder as its value, by which a later start knows it.
+/// The environment variable that holds the cluster directory in every child. A later start uses it to find
+/// orphans.
 pub(crate) const FOLDER_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
 
-/// How long processes without a parent may take to end by themselves: longer than they give themselves.
+/// How long to wait for orphans to exit. It is longer than their own shutdown timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// How long between two looks.
+/// The interval between checks for remaining processes.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Waits until no process of the folder is left. One that does not end by itself, for example because it was
-/// stopped, is killed; how many were.
+/// Waits until no process of the directory is left, and returns how many had to be killed. A process is
+/// killed if it does not exit in time, for example because it is suspended.
 pub(crate) async fn await_end(folder: &Path) -> usize {
     await_end_within(folder, PATIENCE).await
 }
@@ -37,7 +39,8 @@ async fn await_end_within(folder: &Path, patience: Duration) -> usize {
 
 async fn kill_all(folder: &Path) -> usize {
     let mut killed = 0;
-    // A process that waits for a disk cannot be killed; the ports and locks that it holds are then told of.
+    // A process that is blocked on disk I/O cannot be killed. Later checks then report the ports and locks
+    // that it holds.
     for _ in 0..PATIENCE.as_millis() / POLL.as_millis() {
         let left = of_folder(folder);
         if left.is_empty() {
@@ -45,7 +48,7 @@ async fn kill_all(folder: &Path) -> usize {
         }
         killed = killed.max(left.len());
         for pid in left {
-            // It may have ended since: then there is nothing left to do.
+            // An error means that the process has already exited.
             let _ = kill_process(pid, Signal::KILL);
         }
         tokio::time::sleep(POLL).await;
@@ -60,7 +63,8 @@ fn of_folder(folder: &Path) -> Vec<Pid> {
         entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
     numbered
         .filter(|(_, process)| {
-            // Other users' processes do not show their environment, and are not ours.
+            // The environment of other users' processes is unreadable, and they are not children of this
+            // cluster.
             let environment = fs::read(process.join("environ")).unwrap_or_default();
             environment.split(|byte| *byte == 0).any(|variable| variable == mark) && is_alive(process)
         })
@@ -69,10 +73,10 @@ fn of_folder(folder: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// Whether a process is more than an entry that its parent has not looked at yet.
+/// Returns whether a process is running, as opposed to being a zombie.
 fn is_alive(process: &Path) -> bool {
     let stat = fs::read_to_string(process.join("stat")).unwrap_or_default();
-    // The state follows the name, which stands in parentheses and may hold any character.
+    // The state follows the process name, which is in parentheses and may contain any character.
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
 

@@ -1,8 +1,9 @@
-//! A development cluster on one machine: replicas as processes of this program, a private Postgres or databases
-//! of yours, the relay, and agents, all on loopback.
+//! A development cluster on one machine. It runs replicas as child processes, the relay and agents, all on
+//! loopback. It uses either a private Postgres server or existing databases.
 //!
-//! Everything lies in one folder, so that a second start resumes, whatever ended the first one and when. It is for
-//! trying and testing: one party holds all keys. Invariant: no process is left when it ends, however it ends.
+//! All state is stored in one directory, so a second start resumes the cluster, no matter how or when the
+//! first run stopped. The cluster is only for evaluation and testing, because one party holds all keys.
+//! Invariant: no child process outlives the cluster, even after a crash.
 
 mod agents;
 mod child;

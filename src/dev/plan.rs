@@ -1,7 +1,7 @@
-//! What a development cluster consists of and where it listens, kept in its folder as `dev.json` so that a second
-//! start resumes it.
+//! The settings and ports of a development cluster. They are saved as `dev.json` in its directory, so that a
+//! second start resumes it.
 //!
-//! Invariant: what a cluster was founded with never changes; where it listens and which databases it uses may.
+//! Invariant: the settings that a cluster was created with never change, except for its ports and databases.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -14,152 +14,152 @@ use crate::database::DatabaseTemplate;
 use quorate_config::founding::Layout;
 use quorate_runtime::durable::replace_file;
 
-/// The version of the folder: its layout and the formats of everything in it.
+/// The format version of the directory. It covers the layout and the formats of all files in it.
 const VERSION: u32 = 2;
 
-/// What was asked for on the command line; what is absent was left to the folder or the defaults.
+/// The options from the command line. An omitted option takes the saved value or the default.
 #[derive(Clone, Debug, Default)]
 pub struct Asked {
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: Option<u16>,
     /// The first of the replicas' ports.
     pub base_port: Option<u16>,
     /// The relay's port.
     pub otlp_port: Option<u16>,
-    /// How many times faster than real time telemetry comes, as text.
+    /// The speed of the telemetry as a multiple of real time, as text.
     pub speed: Option<String>,
-    /// A policy file.
+    /// The path of the policy file.
     pub policy: Option<PathBuf>,
-    /// The replicas' databases; a private Postgres without it.
+    /// The URL template for the replicas' databases. Without it, the cluster uses a private Postgres server.
     pub database: Option<DatabaseTemplate>,
 }
 
-/// Whose Postgres a cluster uses.
+/// The kind of Postgres server that a development cluster uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DatabaseKind {
-    /// One of its own, in its folder.
+    /// A private server whose data is in the cluster's directory.
     Private,
-    /// One that runs without it; each replica's folder holds its URL.
+    /// An existing, external server. Each replica's directory stores its database URL.
     External,
 }
 
-/// A cluster's layout.
+/// The saved settings of a development cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DevPlan {
     version: u32,
     made_by: String,
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: u16,
-    /// The first of the replicas' ports; each takes two.
+    /// The first of the replicas' ports. Each replica uses two.
     pub base_port: u16,
     /// The relay's port.
     pub otlp_port: u16,
-    /// How many times faster than real time telemetry comes.
+    /// The speed of the telemetry as a multiple of real time.
     pub speed: String,
-    /// Whose Postgres it uses.
+    /// The kind of Postgres server that the cluster uses.
     pub database: DatabaseKind,
-    /// The policy file it is founded with; the default one when absent.
+    /// The policy file that the cluster is created from. `None` selects the default policies.
     pub policy: Option<PathBuf>,
 }
 
-/// What of a plan is the same in every version.
+/// The fields of `dev.json` that are the same in every format version.
 #[derive(Deserialize)]
 struct AnyVersion {
     version: u32,
     made_by: Option<String>,
 }
 
-/// A folder's plan, and how far its founding came.
+/// The settings for a directory, and whether its cluster has been created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Resolved {
     pub(crate) plan: DevPlan,
-    /// Whether there is a root: then the founding came to its end.
+    /// Whether the root exists, which means that the cluster was fully created.
     pub(crate) founded: bool,
 }
 
-/// Why a folder cannot be used as asked.
+/// The reason why a directory cannot be used with the given options.
 #[derive(Debug, thiserror::Error)]
 pub enum DevPlanError {
-    /// It was founded with something else.
+    /// The cluster was created with a different value for a flag.
     #[error(
         "{}: this cluster was founded with {name} {made}, not {asked}; leave the flag out to resume it, or choose \
          another --data-dir", folder.display()
     )]
     MadeOtherwise {
-        /// The folder.
+        /// The cluster directory.
         folder: PathBuf,
-        /// The flag.
+        /// The name of the flag.
         name: &'static str,
-        /// What the folder was founded with.
+        /// The value that the cluster was created with.
         made: String,
-        /// What was asked for.
+        /// The requested value.
         asked: String,
     },
-    /// It was made by another version of the program.
+    /// The directory has a format version that this version of quorate cannot read.
     #[error(
         "{}: made by quorate {made_by} (folder version {made}); this is quorate {}, which reads version {VERSION} \
          only; choose another --data-dir, or delete this one if nothing in it is needed",
         folder.display(), env!("CARGO_PKG_VERSION")
     )]
     OtherVersion {
-        /// The folder.
+        /// The cluster directory.
         folder: PathBuf,
-        /// The folder's version.
+        /// The directory's format version.
         made: u32,
-        /// The program that made it.
+        /// The version of quorate that created the directory.
         made_by: String,
     },
-    /// Its plan is not what this program writes.
+    /// `dev.json` cannot be parsed.
     #[error(
         "{}: damaged: {why}; restore it from a copy, or choose another --data-dir", path.display()
     )]
     Damaged {
-        /// The file.
+        /// The path of `dev.json`.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         why: String,
     },
-    /// It holds a cluster that `quorate dev` did not found.
+    /// The directory contains a cluster that `quorate dev` did not create.
     #[error(
         "{}: holds a cluster (root.json) that `quorate dev` did not found (no dev.json): `quorate run` starts its \
          replicas; choose another --data-dir", folder.display()
     )]
     NotOurs {
-        /// The folder.
+        /// The cluster directory.
         folder: PathBuf,
     },
-    /// Replicas have signed there, and the root is gone.
+    /// Replicas have already run in the directory, but the root is missing.
     #[error(
         "{}: replicas have run here, but root.json is gone; restore it from a copy (each agent has one in its \
          `envelopes`), or choose another --data-dir", folder.display()
     )]
     RootLost {
-        /// The folder.
+        /// The cluster directory.
         folder: PathBuf,
     },
-    /// It cannot be read or written.
+    /// `dev.json` cannot be read or written.
     #[error("{}: {error}", path.display())]
     Io {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// There are not enough ports.
+    /// The replicas' ports would exceed 65535.
     #[error(
         "--base-port {base_port}: {replicas} replicas need the {} ports from there on, and 65535 is the last; choose \
          at most {}", replicas * 2, 65_536 - u32::from(*replicas) * 2
     )]
     Ports {
-        /// The first port.
+        /// The first of the replicas' ports.
         base_port: u16,
-        /// How many replicas.
+        /// The number of replicas.
         replicas: u16,
     },
-    /// The relay's port is one of the replicas'.
+    /// The relay's port is within the replicas' port range.
     #[error(
         "--otlp-port {otlp_port}: the replicas take the ports {base_port} to {last}; choose one outside, or another \
          --base-port"
@@ -175,10 +175,11 @@ pub enum DevPlanError {
 }
 
 impl DevPlan {
-    /// The folder's plan with what may be changed by flags, or a new one from what was asked for.
+    /// Returns the directory's saved settings with the allowed overrides from `asked`, or new settings if
+    /// none are saved.
     ///
     /// # Errors
-    /// [`DevPlanError`] when the folder was made otherwise, or is none of ours.
+    /// Returns [`DevPlanError`] if the cluster was created with different settings, or not by `quorate dev`.
     pub(crate) fn resolve(folder: &Path, asked: &Asked) -> Result<Resolved, DevPlanError> {
         let layout = Layout::of(folder.to_owned());
         let founded = layout.root().exists();
@@ -217,7 +218,7 @@ impl DevPlan {
         serde_json::from_str(&text).map(Some).map_err(damaged)
     }
 
-    /// What the root and the genesis depend on stays as it was.
+    /// Checks that the options do not change a setting that the root or the genesis depends on.
     fn check_unchanged(&self, folder: &Path, asked: &Asked) -> Result<(), DevPlanError> {
         let replicas = asked.replicas.map(|number| number.to_string());
         let policy = asked.policy.as_ref().map(|path| path.display().to_string());
@@ -271,10 +272,10 @@ impl DevPlan {
         }
     }
 
-    /// Keeps the plan in its folder.
+    /// Saves the settings as `dev.json` in the directory.
     ///
     /// # Errors
-    /// [`DevPlanError::Io`].
+    /// Returns [`DevPlanError::Io`] if the file cannot be written.
     pub(crate) fn keep(&self, folder: &Path) -> Result<(), DevPlanError> {
         let path = Self::file(folder);
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other);
@@ -285,20 +286,20 @@ impl DevPlan {
         folder.join("dev.json")
     }
 
-    /// Where other replicas reach a replica, and where its API listens.
+    /// Returns a replica's peer address and its API address.
     #[must_use]
     pub fn replica(&self, place: u16) -> (SocketAddr, SocketAddr) {
         let peer = self.base_port + 2 * place;
         (local(peer), local(peer + 1))
     }
 
-    /// Where the relay listens.
+    /// Returns the relay's listen address.
     #[must_use]
     pub fn otlp(&self) -> SocketAddr {
         local(self.otlp_port)
     }
 
-    /// Every address that must be free, with the flag that moves it.
+    /// Returns every address that must be free, with the flag that changes it.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (SocketAddr, &'static str)> {
         let replicas = (0..self.replicas).flat_map(|place| {
             let (peer, http) = self.replica(place);

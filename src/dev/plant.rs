@@ -1,7 +1,9 @@
-//! A plant that others wrote, as a process: orders to its standard input, answers from its standard output.
+//! Runs a user-written plant (the simulated system in a backtest) as a child process. It writes orders to the
+//! plant's standard input and reads answers from its standard output.
 //!
-//! What the lines mean is read in [`quorate_backtest::protocol`]. Invariant: no answer is waited for longer than the time-out,
-//! whatever the plant reads or writes, and no process that it started is left behind.
+//! [`quorate_backtest::protocol`] defines the meaning of the lines. Invariant: the wait for an answer never
+//! exceeds the timeout, regardless of what the plant reads or writes, and none of the plant's processes are
+//! left running.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -24,14 +26,14 @@ use quorate_backtest::{
 };
 use quorate_types::Millis;
 
-/// How long a plant that was told that all is over may take to end by itself.
+/// How long a plant may take to exit after its standard input is closed.
 const FAREWELL: Duration = Duration::from_secs(2);
-/// How often that is looked at.
+/// How often to check whether the plant has exited.
 const GLANCE: Duration = Duration::from_millis(5);
-/// How many orders may wait for a plant that answers without reading them.
+/// The maximum number of orders that are queued for a plant that answers without reading them.
 const UNREAD_ORDERS: usize = 1_024;
 
-/// A running plant.
+/// A plant (the simulated system in a backtest) that runs as a child process.
 #[derive(Debug)]
 pub struct ProcessPlant {
     child: Child,
@@ -40,11 +42,11 @@ pub struct ProcessPlant {
     time_out: Duration,
     line: u64,
     stopped: Arc<AtomicBool>,
-    /// Whether it was waited for: its number may be another process's.
+    /// Whether the process has been reaped. After that, its ID may belong to another process.
     has_ended: bool,
 }
 
-/// Ends a plant from another thread.
+/// A handle for killing a plant from another thread.
 #[derive(Clone, Debug)]
 pub struct Stopper {
     group: Option<Pid>,
@@ -52,7 +54,7 @@ pub struct Stopper {
 }
 
 impl Stopper {
-    /// Ends the plant with all its processes, there and then.
+    /// Kills the plant and all its processes immediately.
     pub fn stop(&self) {
         self.stopped.store(true, Relaxed);
         kill(self.group);
@@ -60,10 +62,10 @@ impl Stopper {
 }
 
 impl ProcessPlant {
-    /// Starts a command line in a shell. Its standard error is this process's own.
+    /// Runs a command line in a shell. The command inherits this process's standard error.
     ///
     /// # Errors
-    /// When the shell cannot be started.
+    /// Returns an error if the shell cannot be started.
     pub fn start(command: &str, time_out: Millis) -> io::Result<Self> {
         let mut child = Command::new("sh")
             .args(["-c", command])
@@ -71,17 +73,18 @@ impl ProcessPlant {
             .stdout(Stdio::piped())
             .process_group(0)
             .spawn()?;
-        // Both streams have threads of their own: whoever waits for a plant that neither reads nor writes does so with a time-out.
+        // Each stream has a separate thread, so that the caller can time out on a plant that neither reads
+        // nor writes.
         let (orders, unread) = mpsc::sync_channel::<Vec<u8>>(UNREAD_ORDERS);
         if let Some(mut stdin) = child.stdin.take() {
             thread::spawn(move || {
-                // A plant that has ended is noticed by its output.
+                // Write errors are ignored, because the reader thread detects that the plant has exited.
                 while let Ok(order) = unread.recv()
                     && stdin.write_all(&order).and_then(|()| stdin.flush()).is_ok()
                 {}
             });
         }
-        // One line waits at most: a plant that says more than it was asked is held up by its own pipe.
+        // The channel buffers one line, so a plant that writes more than it was asked for blocks on its pipe.
         let (lines, answers) = mpsc::sync_channel(1);
         if let Some(stdout) = child.stdout.take() {
             thread::spawn(move || {
@@ -111,7 +114,8 @@ impl ProcessPlant {
         })
     }
 
-    /// What ends it from another thread, which the loop then tells as the plant's end.
+    /// Returns a handle that kills the plant from another thread. The backtest loop then reports that the
+    /// plant has stopped.
     #[must_use]
     pub fn stopper(&self) -> Stopper {
         Stopper { group: self.group(), stopped: Arc::clone(&self.stopped) }
@@ -124,19 +128,21 @@ impl ProcessPlant {
     fn answer(&self) -> Result<Vec<u8>, Silence> {
         match self.answers.recv_timeout(self.time_out) {
             Ok(Ok(line)) if line.len() > MAX_LINE_BYTES => Err(Silence::TooLong),
-            // The last line may lack its end.
+            // The last line may have no terminator.
             Ok(Ok(line)) if !line.is_empty() => Ok(line.trim_ascii_end().to_vec()),
             Ok(Ok(_) | Err(_)) | Err(RecvTimeoutError::Disconnected) => Err(Silence::Ended),
             Err(RecvTimeoutError::Timeout) => Err(Silence::Stalled),
         }
     }
 
-    /// Waits until the shell has ended or the farewell is over, ends whatever it left behind, and says how it ended.
+    /// Waits until the shell exits or the exit timeout expires, then kills its remaining processes. Returns
+    /// the exit status if the shell exited in time.
     fn end(&mut self) -> Option<ExitStatus> {
-        // The end of its input tells a plant that all is over.
+        // Closing its standard input signals the plant to exit.
         self.orders = None;
         let mut waited = Duration::ZERO;
-        // Its number stays taken until it is waited for below, so that nobody else can be meant.
+        // `NOWAIT` keeps the process ID reserved until the `wait` below, so the kill cannot hit an unrelated
+        // process.
         let has_ended = |group: Option<Pid>| {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
             group.is_none_or(|pid| !matches!(waitid(WaitId::Pid(pid), options), Ok(None)))
@@ -153,11 +159,11 @@ impl ProcessPlant {
 }
 
 fn kill(group: Option<Pid>) {
-    // Nobody may be left in it.
+    // The process group may already be empty.
     let _ = group.map(|group| kill_process_group(group, Signal::KILL));
 }
 
-/// Why there is no line.
+/// The reason why no answer was received from the plant.
 enum Silence {
     Ended,
     Stalled,

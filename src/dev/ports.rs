@@ -1,7 +1,8 @@
-//! Whether the addresses of a development cluster are free, and who has those that are not.
+//! Checks that the ports of a development cluster are free, and identifies the processes that use those that
+//! are not.
 //!
-//! It holds none of them: another process may still be faster. Invariant: all addresses are looked at before any
-//! process is started.
+//! The ports are not reserved, so another process may still bind one first. Invariant: all ports are checked
+//! before any process is started.
 
 use std::{
     fmt, fs, io,
@@ -9,31 +10,33 @@ use std::{
     path::Path,
 };
 
-/// How far apart the ports are that are offered instead.
+/// The step between the base ports that are tried as suggestions.
 const OFFERED_APART: u16 = 100;
 
 /// An address that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TakenPort {
-    /// Which.
+    /// The address that cannot be bound.
     pub address: SocketAddr,
-    /// The flag that moves it.
+    /// The flag that changes the port.
     pub flag: &'static str,
-    /// Why, as it follows "is", with the process that has it where that can be seen.
+    /// The reason, as a phrase that follows "is". It names the process that uses the port, if that is
+    /// visible.
     pub why: String,
 }
 
-/// All addresses that cannot be used.
+/// The error for addresses that cannot be bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortsTaken {
-    /// At least one.
+    /// The addresses that cannot be bound. Never empty.
     pub taken: Vec<TakenPort>,
-    /// Flags with which all would be free.
+    /// Suggested flags with which all ports would be free.
     pub instead: Option<String>,
 }
 
 impl fmt::Display for PortsTaken {
-    /// Neighbours with one reason, mostly the two ports of a replica, are told together.
+    /// Formats the error. Adjacent ports with the same reason, usually the two ports of a replica, are listed
+    /// together.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let together = |one: &TakenPort, next: &TakenPort| one.why == next.why;
         for (place, group) in self.taken.chunk_by(together).enumerate() {
@@ -54,7 +57,7 @@ impl fmt::Display for PortsTaken {
 
 impl std::error::Error for PortsTaken {}
 
-/// Looks at every address: the replicas' from `base_port` on, and the relay's.
+/// Checks that every address is free: the replicas' ports from `base_port` upwards, and the relay's port.
 pub(crate) fn check_free(
     addresses: impl Iterator<Item = (SocketAddr, &'static str)>,
     base_port: u16,
@@ -90,7 +93,7 @@ fn is_free(host: IpAddr, port: u16) -> bool {
     TcpListener::bind((host, port)).is_ok()
 }
 
-/// The next first port, in steps, from which so many in a row are free.
+/// Returns the next base port, in steps of 100, at which `count` consecutive ports are free.
 fn free_from(host: IpAddr, base_port: u16, count: u16) -> Option<u16> {
     let mut base = base_port;
     loop {
@@ -112,8 +115,8 @@ fn why(address: SocketAddr, error: &io::Error) -> String {
     }
 }
 
-/// The process that listens on a port: number and name. `None` when the system does not show it, as it does not
-/// show other users' processes.
+/// Returns the ID and name of the process that listens on a port. Returns `None` if it is not visible, as
+/// with other users' processes.
 fn holder(proc: &Path, port: u16) -> Option<(u32, String)> {
     let inode = ["net/tcp", "net/tcp6"].iter().find_map(|table| {
         let text = fs::read_to_string(proc.join(table)).ok()?;
@@ -132,14 +135,14 @@ fn holder(proc: &Path, port: u16) -> Option<(u32, String)> {
     Some((pid, name.trim_end().to_owned()))
 }
 
-/// The inode of a line of `/proc/net/tcp` whose socket listens on this port.
+/// Returns the inode from a line of `/proc/net/tcp` if its socket listens on this port.
 fn listening_inode(line: &str, port: u16) -> Option<&str> {
     /// `TCP_LISTEN` in the kernel's table.
     const LISTENS: &str = "0A";
     let mut fields = line.split_whitespace();
     let (_, local_port) = fields.nth(1)?.rsplit_once(':')?;
     let listens = fields.nth(1)? == LISTENS && u16::from_str_radix(local_port, 16) == Ok(port);
-    // After the state: queues, timer, retransmissions, user, timeout.
+    // The inode follows five fields after the state: queues, timer, retransmissions, user and timeout.
     fields.nth(5).filter(|_| listens)
 }
 
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn every_taken_port_is_named_with_who_has_it_and_what_is_free_instead() {
-        // Two neighbours: the second one's number is not chosen by the system, so a few may be tried.
+        // The test needs two adjacent ports. The system chooses only the first, so it may take a few
+        // attempts.
         let (one, two, base) = (0..50)
             .find_map(|_| {
                 let one = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?;

@@ -1,8 +1,9 @@
-//! The replicas that have closed an epoch which lost its quorum, as a draft carries them, and where the next epoch begins by that (rules
-//! CONS-E4 and FOLD-N8).
+//! Recovery from an epoch that lost its quorum. A draft carries the signed statements of the replicas that
+//! have closed the epoch, and these determine the state from which the next epoch starts (rules CONS-E4 and
+//! FOLD-N8).
 //!
-//! It trusts no line. Invariant: when a draft gives a [`Recovery`], nothing more can be decided in the epoch before, as long as the owners are
-//! right about who is gone for good.
+//! Every entry is verified. Invariant: if a draft produces a [`Recovery`], the previous epoch can commit
+//! nothing more, provided that the replicas that the owners removed are permanently gone.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -14,7 +15,8 @@ use quorate_consensus::{Checkpoint, Closing};
 use quorate_documents::root::{Recovery, RootReplica, VerifiedRoot};
 use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex};
 
-/// One replica's closing. Its name and height are there for readers.
+/// One replica's signed statement that it has closed the epoch. The replica name and the height are included
+/// for human readers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ClosedText {
@@ -33,7 +35,7 @@ impl ClosedText {
         }
     }
 
-    /// Whether it stands beside another closing: of another replica, in the same epoch.
+    /// Returns whether this entry is from the same epoch as `closing` but from a different replica.
     pub(super) fn stands_beside(&self, closing: &Closing, epoch: &VerifiedRoot) -> bool {
         self.replica != closing.vote.voter.to_string() && self.read(epoch).is_ok()
     }
@@ -56,38 +58,40 @@ impl fmt::Display for ClosedText {
     }
 }
 
-/// Why the next epoch cannot begin at what is left.
+/// The reason why the next epoch cannot start from the state of the remaining replicas.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoRecovery {
-    /// Equal logs give equal states.
+    /// Two replicas signed different checkpoints for the same height, although equal logs produce equal
+    /// states.
     #[error(
         "{one} and {other} say different things of height {height}: delete the [[closed]] of the one that you do not trust"
     )]
     Contradiction {
-        /// One replica.
+        /// The first of the two conflicting replicas.
         one: ReplicaIndex,
-        /// Another.
+        /// The second of the two conflicting replicas.
         other: ReplicaIndex,
-        /// Where they differ.
+        /// The height at which the checkpoints differ.
         height: Height,
     },
-    /// The epoch could go on.
+    /// The replicas that have not closed the epoch could still form a quorum.
     #[error(
         "{replicas} could go on deciding in epoch {epoch}: close it there, too (`quorate cluster close`), or delete their lines if \
          they are gone for good"
     )]
     CouldGoOn {
-        /// Who has neither closed it nor leaves.
+        /// The replicas that have not closed the epoch and remain in the next committee.
         replicas: String,
-        /// The epoch.
+        /// The epoch that is still open on those replicas.
         epoch: Epoch,
     },
-    /// Nobody could give the others the state.
+    /// No replica of the next committee has the latest state, so the others could not fetch it.
     #[error("none of the replicas that have the state of height {0} takes part in the next epoch")]
     NobodyStays(Height),
 }
 
-/// Where the next epoch begins; `None` where nobody has closed the one before, which ends by its own quorum then.
+/// Returns the state from which the next epoch starts. Returns `None` if no replica has closed the previous
+/// epoch, in which case its quorum ends it normally.
 pub(super) fn recovery(
     closed: &[ClosedText],
     before: &VerifiedRoot,
@@ -149,7 +153,8 @@ mod tests {
         Closing { vote: CheckpointVote { checkpoint, voter, signature }, qc: signed.qc }
     }
 
-    /// Where the next epoch begins when these have closed the one before and these places are kept, or why it cannot.
+    /// Returns the height at which the next epoch starts, or the error message, given the closing statements
+    /// and the indexes of the replicas that remain.
     fn begins(closed: &[Closing], kept: &[usize]) -> Result<Option<u64>, String> {
         let before = verified_root();
         let next: Vec<RootReplica> =

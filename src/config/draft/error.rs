@@ -9,91 +9,91 @@ use quorate_documents::{root::UnsignedRootError, rules::Rules};
 use quorate_runtime::config_file::ConfigError;
 use quorate_types::{CommitteeSizeError, Epoch, KeyError};
 
-/// Why a draft cannot be changed, or gives no root.
+/// The reason why a draft cannot be edited or does not produce a root.
 #[derive(Debug, thiserror::Error)]
 pub enum DraftError {
-    /// The file.
+    /// The draft file or its policies cannot be read or parsed.
     #[error(transparent)]
     File(#[from] ConfigError),
-    /// It cannot be written.
+    /// The draft file cannot be written.
     #[error("{path}: {error}")]
     Io {
-        /// Which file.
+        /// The path of the draft file.
         path: String,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// A name that cannot stand in a root.
+    /// A name is not valid in a root.
     #[error("{0:?} is not a name: 1 to {MAX_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @ are allowed")]
     Name(String),
-    /// An address that no replica can be reached at.
+    /// A replica's address is not of the form `HOST:PORT`.
     #[error("{0:?} is not an address: a replica has HOST:PORT, such as 10.0.0.1:7100")]
     Address(String),
-    /// Two replicas would be reached at this address.
+    /// Two replicas have the same address.
     #[error(
         "two replicas have the same address, {0}, so one of them could never be reached: give each its own"
     )]
     SharedAddress(String),
-    /// The policy file lacks something.
+    /// A target in the policy file has no owner or no agent.
     #[error("the policy file: {0}")]
     Incomplete(#[from] IncompleteTarget),
-    /// It cannot be quoted.
+    /// The policy file contains `'''`, so it cannot be embedded in the draft.
     #[error("the policy file has ''' in a text: write it without")]
     Quotes,
-    /// Not everything is there.
+    /// A required part of the draft is missing or unusable.
     #[error("the draft is not complete: {0}")]
     Missing(String),
-    /// A key is none.
+    /// An entry does not contain a valid public key.
     #[error("party {party}, {role} {name:?}: {error}")]
     Key {
-        /// Whose.
+        /// The party that the entry belongs to.
         party: String,
-        /// For what.
+        /// The role of the key.
         role: Role,
-        /// Its name.
+        /// The name of the entry.
         name: String,
-        /// What is wrong.
+        /// The reason why the key is invalid.
         error: KeyError,
     },
-    /// Somebody has changed the entry, or named a key that is not theirs.
+    /// An entry has no valid proof of possession: it was edited, or added without the secret key.
     #[error(
         "party {party}, {role} {name:?}: the key's holder has not signed this entry; it must be added by who has the secret key"
     )]
     Unproven {
-        /// Whose.
+        /// The party that the entry belongs to.
         party: String,
-        /// For what.
+        /// The role of the key.
         role: Role,
-        /// Its name.
+        /// The name of the entry.
         name: String,
     },
-    /// Rules of a later program, or none.
+    /// The rules number is invalid or belongs to a later version of quorate.
     #[error("rules = {0}: this program knows rules 1 to {newest}", newest = Rules::NEWEST.number())]
     Rules(u32),
-    /// The number of replicas.
+    /// The number of replicas or owners is not supported.
     #[error(transparent)]
     Size(#[from] CommitteeSizeError),
-    /// A closing is not that of this replica in this epoch.
+    /// A `[[closed]]` entry was not signed by its replica in this epoch.
     #[error(
         "what the draft says of {replica} does not show that it has closed epoch {epoch}: let its holder close it anew"
     )]
     NotClosed {
-        /// Whom it names.
+        /// The replica that the entry names.
         replica: String,
-        /// The epoch in force.
+        /// The current epoch.
         epoch: Epoch,
     },
-    /// The epoch in force has lost its quorum, and the next one cannot begin yet.
+    /// The current epoch has lost its quorum, and the next epoch cannot start yet.
     #[error(transparent)]
     NoRecovery(#[from] NoRecovery),
-    /// Its checkpoints would be too close to each other.
+    /// The checkpoint interval is too small.
     #[error(
         "checkpoint_interval is {0}, and must be at least {LEAST_CHECKPOINT_INTERVAL}: with less, a busy cluster certifies no state, \
          and its journals only grow"
     )]
     Interval(u64),
-    /// What comes of it contradicts itself.
+    /// The resulting root is inconsistent.
     #[error(transparent)]
     Root(#[from] UnsignedRootError),
 }

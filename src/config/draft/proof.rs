@@ -4,15 +4,16 @@ use super::{DraftError, Key, Role};
 use quorate_documents::root::Root;
 use quorate_types::{Digest, PublicKey, Signature, pae};
 
-/// Under which a key signs that its holder drafts with it.
+/// The payload type that provides domain separation for proofs of possession.
 const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
 
-/// What a key signs: names have no line ends, so no two entries have the same bytes.
+/// Returns the bytes that a key signs. Names contain no newlines, so different entries always have different
+/// bytes.
 pub(super) fn statement(party: &str, role: Role, name: &str, key: Digest) -> Vec<u8> {
     pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
 }
 
-/// Whether the root in force names this key for the same party and role.
+/// Returns whether the current root lists this key for the same party and role.
 fn stands_in(in_force: &Root, party: &str, role: Role, key: Digest) -> bool {
     let is_it = |ed25519: &Digest, owner: &str| *ed25519 == key && owner == party;
     match role {
@@ -22,7 +23,8 @@ fn stands_in(in_force: &Root, party: &str, role: Role, key: Digest) -> bool {
     }
 }
 
-/// The key of an entry that its holder has signed, or that is in force.
+/// Returns the public key of an entry if its proof of possession is valid or the current root already lists
+/// it.
 pub(super) fn proven(
     party: &str,
     role: Role,

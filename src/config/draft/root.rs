@@ -11,7 +11,7 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, Digest, Epoch, Protocol, UnixMillis};
 
-/// Who takes part, as a root names them.
+/// The owners, replicas and operators of a draft, in the format of a root.
 struct Members {
     owners: Vec<RootOwner>,
     replicas: Vec<RootReplica>,
@@ -19,10 +19,10 @@ struct Members {
 }
 
 impl Draft {
-    /// The root that the owners will sign.
+    /// Returns the first root, for the owners to sign.
     ///
     /// # Errors
-    /// [`DraftError`] says what is missing or wrong.
+    /// Returns [`DraftError`] if the draft is incomplete or invalid.
     pub fn root(&self) -> Result<Root, DraftError> {
         let genesis = self.genesis()?;
         if self.protocol.is_some() || self.standby {
@@ -56,10 +56,11 @@ impl Draft {
         Ok(root)
     }
 
-    /// The root that would follow the one in force. Who stays keeps the place; who is new takes one that became free, or the next.
+    /// Returns the successor of the current root. Remaining replicas keep their indexes. A new replica takes
+    /// a vacated index, or else the next one.
     ///
     /// # Errors
-    /// [`DraftError`] says what is missing or wrong.
+    /// Returns [`DraftError`] if the draft is incomplete or invalid.
     pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
         let Members { owners, replicas, operators } = self.members(Some(in_force))?;
@@ -96,7 +97,7 @@ impl Draft {
         Ok(EpochParameters { window, series_limit: *series_limit, checkpoint_interval: *checkpoint_interval })
     }
 
-    /// Returns how many of so many owners sign a root unless the draft says otherwise: a quorum.
+    /// Returns the default number of owners that must sign a root: a quorum of `owners`.
     #[must_use]
     pub fn default_threshold(owners: usize) -> u32 {
         u32::try_from(CommitteeSize::new(owners).map_or(owners, CommitteeSize::quorum)).unwrap_or(u32::MAX)
@@ -107,7 +108,8 @@ impl Draft {
         Ok(self.owners_needed.unwrap_or_else(|| Self::default_threshold(owners.len())))
     }
 
-    /// All parties' keys. Those that are not in force in the same role have a proof.
+    /// Returns the keys of all parties. Each key needs a valid proof unless the current root lists it in the
+    /// same role.
     fn members(&self, in_force: Option<&Root>) -> Result<Members, DraftError> {
         let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
         let proven = |party: &str, role, entry: &Key| proven(party, role, entry, in_force);
@@ -156,7 +158,7 @@ impl Draft {
     }
 }
 
-/// Those who stay at their places, and the others where there is room.
+/// Orders the replicas so that remaining ones keep their indexes and new ones fill the vacated indexes first.
 fn in_places(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<RootReplica> {
     let mut take = |old: &RootReplica| {
         let place = now.iter().position(|replica| replica.ed25519 == old.ed25519)?;

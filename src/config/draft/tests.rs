@@ -14,7 +14,7 @@ fn key(seed: u8) -> SecretKey {
     SecretKey::from_seed(&[seed; 32])
 }
 
-/// Four parties with a replica and an operator each.
+/// Returns a draft of four parties, each with one replica and one operator.
 fn complete() -> Draft {
     let mut draft = Draft::new(UnixMillis::new(2_113_000_000_000));
     for (party, seed) in ["acme", "bolt", "core", "dyne"].into_iter().zip((10..).step_by(10)) {
@@ -65,7 +65,7 @@ fn what_its_holder_did_not_put_there_is_refused_and_what_is_missing_is_named() {
     let (ours, theirs) = (key(12).public(), key(11).public());
     let hex = |key: quorate_types::PublicKey| Digest::from_bytes(key.to_bytes()).to_string();
     let rows = [
-        // Someone claims another's key, or changes where a replica is.
+        // An entry is edited to claim another key, or to change a replica's address.
         (text.replace(&hex(ours), &hex(theirs)), "has not signed this entry"),
         (text.replace("core.example:7100", "evil.example:7100"), "party core, replica \"evil.example:7100\""),
         (text.replace(&hex(ours), &"00".repeat(32)), "small order"),

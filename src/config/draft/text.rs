@@ -1,6 +1,6 @@
-//! A draft's file, as it is written anew.
+//! Serializes a draft to its file format.
 //!
-//! Invariant: reading it gives the same draft.
+//! Invariant: parsing the output produces the same draft.
 
 use std::fmt;
 

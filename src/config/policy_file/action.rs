@@ -1,4 +1,4 @@
-//! What a policy does to its target, as it is written.
+//! Validates a policy's `then` table, which defines the action on its target.
 
 use std::ops::Range;
 use toml::Spanned;
@@ -53,9 +53,10 @@ pub(super) fn check_then(
         return Err(source.error(place, message));
     }
     let cooldown = check_cooldown(&then.cooldown, source)?;
-    // The cooldown is the time that a plan is given to work; one without is judged before it expires.
+    // By default, a plan has until the end of the cooldown to take effect. Without a cooldown, it has until
+    // it expires.
     let default_within = if cooldown == Millis::ZERO { expiry } else { cooldown };
-    // After that, a count needs its whole span to forget what came before.
+    // A count over a period then needs that whole period to drop the events from before the plan.
     let default_within = default_within.plus(policy.over.unwrap_or(Millis::ZERO));
     let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
     if verify_within == Millis::ZERO {
@@ -77,10 +78,11 @@ pub(super) fn check_then(
     })
 }
 
-/// As long as an operator may need to notice; a plan that was not applied by then is no longer wanted.
+/// The default expiry of a plan: about the time that an operator may need to notice it. A plan that has not
+/// been applied by then is no longer wanted.
 const DEFAULT_EXPIRY: Millis = Millis::from_secs(15 * 60);
 
-/// The target of this name among the sorted ones.
+/// Looks up a target by ID in the sorted list of targets.
 fn named_target(
     id: &Spanned<TargetId>,
     targets: &[FileTarget],
@@ -94,7 +96,8 @@ fn named_target(
     Ok((id.clone(), targets[place].kind.clone()))
 }
 
-/// What stands for the targets of a template's instances. The genesis checks each instance against its own.
+/// Returns a placeholder for the targets of a template's instances. The genesis later checks each instance
+/// against its real target.
 fn own_target(change: Change, then: &ThenText) -> (TargetId, TargetKind) {
     let kind = if then.add.is_some() || then.set.is_some() {
         TargetKind::Number { unit: String::new(), initial: 0, min: 0, max: u32::MAX, max_step: u32::MAX }
@@ -142,7 +145,7 @@ fn check_change(
     }
 }
 
-/// Why the target cannot be changed so.
+/// Returns the reason why the change cannot be applied to this target, if there is one.
 fn refusal(change: Change, then: &ThenText, id: &TargetId, kind: &TargetKind) -> Option<String> {
     let (is_pool_key, is_number_key) =
         (then.add_slots.is_some() || then.set_slots.is_some(), then.add.is_some() || then.set.is_some());

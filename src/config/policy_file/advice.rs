@@ -1,12 +1,13 @@
-//! What is worth knowing of policies that are correct: those that never act, take back what is needed, or pull at each other.
+//! Advisory notes about valid policies that never act, roll back capacity that is needed, or work against
+//! each other.
 //!
-//! Invariant: it refuses nothing.
+//! Invariant: this module never rejects a policy.
 
 use quorate_documents::policy::{
     Action, Change, Condition, IfWorse, Indicator, Judged, Mode, Policy, Side, Statistic, Way,
 };
 
-/// What an operator should know about a policy's action; the first thing counts most.
+/// Returns the most important note about a policy's action, if there is one.
 pub(super) fn of(policy: &Policy, action: &Action, all: &[Policy]) -> Option<String> {
     of_controls(&policy.name, action)
         .or_else(|| takes_back(policy, action))
@@ -14,7 +15,8 @@ pub(super) fn of(policy: &Policy, action: &Action, all: &[Policy]) -> Option<Str
         .or_else(|| unbounded(policy, action))
 }
 
-/// One cause, such as a database that is down, gives every instance its symptom in the same window.
+/// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
+/// triggers every instance in the same window.
 fn unbounded(policy: &Policy, action: &Action) -> Option<String> {
     let changes_all =
         policy.acts_on_each() && action.change != Change::Notify && action.controls.changing_milli.is_none();
@@ -40,7 +42,8 @@ fn of_controls(name: &str, action: &Action) -> Option<String> {
     }
 }
 
-/// A load that goes on growing counts as worse, and then the slots for it are taken back.
+/// Warns that a load that keeps growing counts as a worse outcome, which rolls back the slots that were added
+/// for it.
 fn takes_back(policy: &Policy, action: &Action) -> Option<String> {
     let adds = matches!(action.change, Change::AddSlots(more) if more > 0);
     let is_load = matches!(policy.condition, Condition::Threshold { side: Side::Above, .. })
@@ -56,7 +59,8 @@ fn takes_back(policy: &Policy, action: &Action) -> Option<String> {
     })
 }
 
-/// Where another policy makes the work cheaper, a capacity model sees less load and gives slots back; then the load returns.
+/// Warns about oscillation. If another policy makes the work cheaper, a capacity model sees less load and
+/// removes slots, and then the load returns.
 fn pulls(policy: &Policy, action: &Action, all: &[Policy]) -> Option<String> {
     let is_model = matches!(policy.condition, Condition::Capacity(_));
     if !is_model || action.controls.down.way == Way::Paused {

@@ -1,6 +1,7 @@
-//! `[[conservation]]`: what one source says of itself, as the policy without an action that checks it.
+//! Converts a `[[conservation]]` table into a policy without an action. The policy checks that a source's
+//! inflow minus its outflow matches the change in its stock.
 //!
-//! Invariant: all three terms are of the source that is named once.
+//! Invariant: all three series come from the one source that the table names.
 
 use super::{
     check_policy_name, check_series,
@@ -13,8 +14,8 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, Source};
 use quorate_types::Quantity;
 
-/// The most windows that a check may add up: an hour of windows of ten seconds. A genesis may have some more, because
-/// a replay rounds.
+/// The maximum number of windows that a check may sum: one hour of 10 s windows. A genesis may have slightly
+/// more, because scaling for a replay rounds durations.
 const MAX_SUMMED_WINDOWS: u64 = 360;
 
 impl ConservationText {

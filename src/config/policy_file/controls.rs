@@ -1,5 +1,6 @@
-//! A policy's controls as they are written: what may stand beside which action. It does not judge the action itself.
-//! Invariant: what is left out is what holds back most: a policy that says nothing is in shadow.
+//! Validates a policy's controls, and that they are allowed with its action. The action itself is validated
+//! elsewhere. Invariant: omitted controls get the most conservative default. In particular, a policy without
+//! `mode` is in shadow mode.
 
 use toml::Spanned;
 
@@ -11,7 +12,7 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, Source, SpanText};
 use quorate_types::Millis;
 
-/// The controls that stand beside a change of a target of this kind.
+/// Validates the controls of a change to a target of this kind.
 pub(super) fn check_controls(
     then: &ThenText,
     change: Change,
@@ -59,7 +60,7 @@ pub(super) fn check_controls(
     })
 }
 
-/// Refuses what is said of slots and numbers where there are none.
+/// Rejects the controls that apply only to pools and numbers.
 fn refuse_slots(then: &ThenText, source: Source<'_>) -> Result<(), ConfigError> {
     let places = [
         ("max_step", then.max_step.as_ref().map(Spanned::span)),

@@ -1,6 +1,7 @@
-//! `unusual`, `burns`, `reaches` and `stalls_while` in a policy's `when`: detectors that learn from the policy's own series.
+//! Validates the detectors in a policy's `when`: `unusual`, `burns`, `reaches` and `stalls_while`. They learn
+//! from the policy's own series.
 //!
-//! Invariant: a condition names at most one of them, and nothing that belongs to thresholds.
+//! Invariant: a condition has at most one detector, and then no threshold keys.
 
 use std::ops::Range;
 use toml::Spanned;
@@ -13,7 +14,8 @@ use quorate_documents::policy::{Combine, Condition, Detection, Indicator, Statis
 use quorate_runtime::config_file::{ConfigError, Source};
 use quorate_types::{Millis, Quantity, Sensitivity};
 
-/// A detector at the sensitivity that is given; a normal one is what it has without a word.
+/// Applies the given sensitivity to a detector. Normal sensitivity is the default and leaves the detector
+/// unchanged.
 fn tune(
     unusual: Detection,
     sensitivity: Option<Spanned<Sensitivity>>,
@@ -27,7 +29,8 @@ fn tune(
 }
 
 impl WhenText {
-    /// The detector that the condition names; `None` when it names none. The condition lies at `whole`.
+    /// Takes the detector out of the condition and validates it. Returns `None` if there is no detector.
+    /// `whole` is the location of the condition.
     pub(super) fn take_detection(
         &mut self,
         whole: Range<usize>,

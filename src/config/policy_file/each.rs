@@ -1,6 +1,8 @@
-//! A `[[target]]` table with `each`: one target for each row, which fills in the table's `id` and may override its keys.
+//! Expands a `[[target]]` table with `each` into one target per row. A row fills in the placeholders of the
+//! table's `id` and may override the table's keys.
 //!
-//! Invariant: a row is checked like a table of its own, and a key that is neither known nor in `id` is refused.
+//! Invariant: a row is validated like a separate table, and a key that is neither a row key nor a placeholder
+//! in `id` is rejected.
 
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -14,7 +16,7 @@ use quorate_documents::genesis::some_names;
 use quorate_runtime::config_file::{ConfigError, Source, did_you_mean};
 use quorate_types::TargetId;
 
-/// What a row may say beside the labels in its table's `id`.
+/// The keys that a row may have in addition to the placeholders in its table's `id`.
 pub(crate) const ROW_KEYS: [&str; 12] = [
     "id",
     "mode",
@@ -30,7 +32,7 @@ pub(crate) const ROW_KEYS: [&str; 12] = [
     "max_step",
 ];
 
-/// The targets of all tables, sorted by name.
+/// Validates all `[[target]]` tables and returns their targets, sorted by ID.
 pub(super) fn check_targets(
     tables: Vec<Spanned<TargetText>>,
     source: Source<'_>,
@@ -63,7 +65,8 @@ fn check_rows(
     for row in rows {
         let text = table.with(row, source)?;
         let id = text.id.get_ref().clone();
-        // Finding an error's line takes a pass over the text, and every row may have one.
+        // Pass an empty text: computing an error's line number scans the whole text, and every row may have
+        // an error.
         let checked = text.check(place, Source { text: "", ..source });
         let filled = checked.map_err(|error| error.message().to_owned()).and_then(|mut target| {
             target.seen.iter_mut().try_for_each(|series| series.fill(&target.id, &target.labels))?;
@@ -80,7 +83,7 @@ fn check_rows(
     Err(source.error(span.clone(), format!("{count} of the table's {all} targets ({names}): {why}")))
 }
 
-/// One key of a row.
+/// One key and its value in a row.
 struct Cell<'a> {
     key: &'a Spanned<String>,
     value: &'a toml::Value,
@@ -102,12 +105,12 @@ impl Cell<'_> {
 }
 
 impl TargetText {
-    /// The labels that stand in braces in its `id`.
+    /// Returns the label names that appear in braces in the table's `id`.
     fn placeholders(&self) -> impl Iterator<Item = &str> {
         self.id.get_ref().split('{').skip(1).filter_map(|part| Some(part.split_once('}')?.0))
     }
 
-    /// The table that a row stands for.
+    /// Returns a copy of the table with the row's values applied.
     fn with(&self, row: &Spanned<RowText>, source: Source<'_>) -> Result<Self, ConfigError> {
         let mut own = self.clone();
         for (key, value) in row.get_ref() {
@@ -141,7 +144,7 @@ impl TargetText {
         Ok(own)
     }
 
-    /// Overrides the first state or a limit.
+    /// Overrides the target's initial state or one of its limits.
     fn set_state(&mut self, cell: &Cell<'_>) -> Result<(), ConfigError> {
         let amount = self.pool.as_mut().or(self.number.as_mut()).map(Spanned::get_mut);
         match (cell.key.get_ref().as_str(), amount, &mut self.switch, &mut self.choice) {

@@ -1,5 +1,6 @@
-//! Expressions as policies write them, in CEL: names, numbers, comparisons and the few functions that the model has. The crate
-//! `cel` parses and evaluates nothing; its tree becomes the model's own steps. Invariant: each step has its place in the file.
+//! Parses the CEL expressions of policies: names, numbers, comparisons and a few supported functions. The
+//! `cel` crate is used only for parsing, and its syntax tree is lowered to quorate's own evaluation steps.
+//! Invariant: each step records its offset in the file.
 
 use cel::{
     IdedExpr,
@@ -22,21 +23,23 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, Source, did_you_mean, nearest};
 use quorate_types::{Millis, Quantity};
 
-/// The longest text that is read: room for spaces and comments of people beside what an expression may say.
+/// The maximum length of an expression's source text. It is twice the limit of the canonical text, to allow
+/// for whitespace and comments.
 const MAX_WRITTEN_BYTES: usize = 2 * MAX_TEXT_BYTES;
-/// How deep parentheses and choices may nest: more than a person follows.
+/// The maximum nesting depth of parentheses and conditionals. It is more than a readable expression needs.
 const MAX_NESTING: usize = 16;
-/// The parser's own stack. It takes some 100 KiB for each nesting in a debug build, and of what is not touched nothing is used.
+/// The stack size of the parser thread. A debug build uses about 100 KiB per nesting level, and untouched
+/// pages use no memory.
 const STACK_BYTES: usize = 64 * 1024 * 1024;
 
-/// A condition with what it reads first, and where its steps stand in the file.
+/// A validated condition with its first input and the file offset of each expression step.
 pub(super) struct Written {
     pub(super) indicator: Indicator,
     pub(super) condition: Condition,
     pub(super) places: Vec<usize>,
 }
 
-/// What is wrong with a text, and at which of its bytes.
+/// An error in an expression, with its byte offset.
 #[derive(Debug, PartialEq, Eq)]
 struct Fault {
     at: usize,
@@ -49,7 +52,7 @@ impl Fault {
     }
 }
 
-/// The steps of a text, each with its place there, and the names in the order in which they are first read.
+/// The steps of an expression with their byte offsets, and its input names in order of first use.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Lowered {
     names: Vec<String>,
@@ -99,14 +102,16 @@ pub(super) fn check_expression(
     })
 }
 
-/// A number that is computed from one input, as the condition that it equals this input.
+/// Parses a formula over one input. Expressions must be conditions, so the result is the comparison of the
+/// formula with that input.
 pub(super) fn rule(text: &str, input: &str) -> Option<Expression> {
     let mut steps = lower(text, &[input]).ok()?.steps;
     steps.extend([Step::Input(0), Step::Compare(Comparison::Equal)]);
     Expression::new(vec![input.to_owned()], steps).ok().filter(|rule| rule.asked().next().is_none())
 }
 
-/// Stands for the indicator of the first policy that is asked, until all policies are known: [`settle`] puts that in its place.
+/// Returns a placeholder indicator for an expression without inputs. Once all policies are parsed, [`settle`]
+/// replaces it with the indicator of the first policy that the expression refers to.
 fn of_the_asked() -> Indicator {
     let selector = Selector { source: None, name: String::new(), attributes: Default::default() };
     Indicator { selector, statistic: Statistic::Last, combine: Combine::Sum }
@@ -118,7 +123,8 @@ fn check_input(input: InputText, source: Source<'_>) -> Result<Indicator, Config
     Ok(Indicator { selector, statistic, combine })
 }
 
-/// Finds the policies that expressions ask, now that all are known. `places` are those of each policy's steps in the file.
+/// Resolves the `found()` references of all expressions, after all policies have been parsed. `places` holds
+/// the file offsets of each policy's steps.
 pub(super) fn settle(
     policies: &mut [Policy],
     places: &[Vec<usize>],
@@ -149,7 +155,7 @@ pub(super) fn settle(
     Ok(())
 }
 
-/// The steps that a text says, over series of these names.
+/// Parses an expression and lowers it to steps. `known` lists the valid input names.
 fn lower(text: &str, known: &[&str]) -> Result<Lowered, Fault> {
     if let Some(at) = text.find(|character: char| !character.is_ascii()) {
         return Err(Fault::new(at, "an expression is written in ASCII"));
@@ -198,7 +204,7 @@ fn syntax_fault(text: &str, error: &cel::ParseError) -> Fault {
     Fault::new(at.min(text.len()), error.msg.clone())
 }
 
-/// A tree that becomes steps.
+/// The state for lowering a syntax tree to steps.
 struct Lowering<'a> {
     text: &'a str,
     known: &'a [&'a str],
@@ -210,7 +216,7 @@ const NO_PLACE: &str = "an expression has numbers, series, comparisons, `&&`, `|
  and found('policy'), and nothing else";
 
 impl Lowering<'_> {
-    /// Where an expression's first sign stands.
+    /// Returns the byte offset at which an expression node starts.
     fn place(&self, expression: &IdedExpr) -> usize {
         self.info.offset_for(expression.id).map_or(0, |(start, _)| start as usize)
     }
@@ -240,7 +246,7 @@ impl Lowering<'_> {
         }
     }
 
-    /// A number as its digits say, not as a floating-point number would have them.
+    /// Parses a number from its source digits, which avoids floating-point rounding.
     fn number(&self, literal: &LiteralValue, expression: &IdedExpr) -> Result<Quantity, Fault> {
         let at = self.place(expression);
         let refused = || Fault::new(at, "a number is written as 20 or 0.5, with at most 9 decimal places");
@@ -313,13 +319,14 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// A function's place is that of its parenthesis: its name stands before.
+    /// Returns the offset of a function's name. The parser reports the offset of the opening parenthesis that
+    /// follows it.
     fn start_of(&self, name: &str, at: usize) -> usize {
         self.text.get(..at).and_then(|before| before.rfind(name)).unwrap_or(at)
     }
 
     fn unknown_call(&self, name: &str, at: usize) -> Fault {
-        // The parser's names for operators are nobody's.
+        // Users never write the parser's internal names for operators, so suggest no alternative for those.
         let is_written = name.starts_with(|first: char| first.is_ascii_alphabetic());
         let known = ["min", "max", "abs", "found"].into_iter();
         let near = nearest(name, known).filter(|_| is_written);
@@ -328,7 +335,7 @@ impl Lowering<'_> {
         Fault::new(self.start_of(name, at), why)
     }
 
-    /// Conditions that are joined alike are one step, however the parser has paired them.
+    /// Lowers a chain of `&&` or of `||` to a single step, regardless of how the parser grouped the operands.
     fn join(&mut self, name: &str, operands: &[IdedExpr], at: usize) -> Result<(), Fault> {
         let mut joined = Vec::new();
         let mut open: Vec<&IdedExpr> = operands.iter().rev().collect();
@@ -358,7 +365,7 @@ impl Lowering<'_> {
         Ok(())
     }
 
-    /// A negative number is a number.
+    /// Lowers a negation. A negated literal is folded into a single number.
     fn negate(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), Fault> {
         operands.iter().try_for_each(|operand| self.lower(operand))?;
         match self.lowered.steps.last_mut() {
@@ -373,7 +380,8 @@ fn count(operands: usize, at: usize) -> Result<u8, Fault> {
     u8::try_from(operands).map_err(|_| Fault::new(at, "at most 255 may stand together"))
 }
 
-/// Where the byte at this place of a TOML string stands in its text, with quotes and escapes. All before it is ASCII.
+/// Maps a byte offset in the value of a TOML string to the offset in its source text, which includes quotes
+/// and escapes. The value must be ASCII up to that offset.
 fn place_in_string(raw: &str, at: usize) -> usize {
     let quotes = if raw.starts_with("\"\"\"") || raw.starts_with("'''") { 3 } else { 1 };
     let has_escapes = raw.starts_with('"');

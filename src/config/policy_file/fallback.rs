@@ -1,5 +1,5 @@
-//! `fallback` as it is written: the state of a target that a policy goes to when it has been blind for long. Invariant: it says
-//! a state that the target may have.
+//! Validates `fallback`: the state to which a policy moves its target after its input has been unusable for a
+//! long time. Invariant: the fallback state is valid for the target.
 
 use toml::Spanned;
 

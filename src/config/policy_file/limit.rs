@@ -1,6 +1,7 @@
-//! The limits of pools and numbers as they are written: whole numbers, or rules such as `"4 * initial"`.
+//! Parses the limits of pools and numbers. A limit is an integer or a formula such as `"4 * initial"`.
 //!
-//! Invariant: rules are worked out when the file is read, so operators sign numbers, and no limit moves by itself.
+//! Invariant: formulas are evaluated when the file is read, so operators sign plain numbers and a limit never
+//! changes by itself.
 
 use serde::{Deserialize, Deserializer, de};
 use std::fmt;
@@ -9,16 +10,16 @@ use super::expression::rule;
 use quorate_documents::policy::expression::{Expression, Range, Value};
 use quorate_types::Quantity;
 
-/// A limit.
+/// A limit as written in the file: an integer or a formula.
 #[derive(Clone)]
 pub(super) enum LimitText {
     Number(u32),
-    /// The rule compared with `initial`, since an expression is a condition.
+    /// A formula. It is stored as a comparison with `initial`, because an expression must be a condition.
     Rule(Expression),
 }
 
 impl LimitText {
-    /// The limit of a target with this first value, rounded down.
+    /// Evaluates the limit for a target with this initial value, rounding down.
     pub(super) fn of(&self, initial: u32) -> Option<u32> {
         let rule = match self {
             Self::Number(number) => return Some(*number),

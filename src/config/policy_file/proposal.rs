@@ -1,6 +1,8 @@
-//! What a policy file would become with the targets that an engine lists: rows are added to tables with `each`, and taken out.
+//! Proposes edits to a policy file from the targets that an engine lists, by adding and removing rows in
+//! tables with `each`.
 //!
-//! It asks no engine and writes no file. Invariant: every other byte of the text stays, comments too, and new targets are in shadow.
+//! This module does not query engines or write files. Invariant: all other bytes of the text are preserved,
+//! including comments, and new targets are in shadow mode.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,19 +22,19 @@ use quorate_types::{Digest, TargetId};
 const POOL: &str =
     r#"pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }"#;
 const SWITCH: &str = r#"switch = { initially = "running" }"#;
-/// The longest name that is made up: a head has room for 256 of this length.
+/// The maximum length of a generated target ID. A head can hold 256 IDs of this length.
 const LONGEST_ID: usize = 112;
 
-/// All that an engine has of one kind.
+/// All items of one kind that an engine lists, such as its DAGs or its pools.
 #[derive(Debug)]
 pub struct Listing {
-    /// What its targets' names begin with, such as `airflow/dag`.
+    /// The common prefix of the target IDs, such as `airflow/dag`.
     pub prefix: String,
-    /// The labels that tell one from another.
+    /// The labels that identify an item.
     pub labels: &'static [&'static str],
     /// The label for a target's name in the engine's metrics, if that name can differ from the one in its API.
     pub metric_label: Option<MetricLabel>,
-    /// Each one's state, by the values of these labels.
+    /// The state of each item, keyed by the values of `labels`.
     pub found: BTreeMap<Vec<String>, Found>,
 }
 
@@ -45,7 +47,7 @@ pub struct MetricLabel {
     pub value: fn(&str) -> String,
 }
 
-/// The state of something in an engine.
+/// The state of an item that was discovered in an engine.
 #[derive(Clone, Copy, Debug)]
 pub enum Found {
     /// A switch that is on.
@@ -54,11 +56,11 @@ pub enum Found {
     Paused,
     /// A pool of this size.
     Slots(u32),
-    /// It is there, but cannot become a target, for this reason.
+    /// An item that exists but cannot become a target, with the reason.
     Unfit(&'static str),
 }
 
-/// A changed text, and what was changed.
+/// An edited policy file with a summary of the changes.
 #[derive(Debug, Default)]
 pub struct Proposal {
     /// The edited policy file.
@@ -67,11 +69,11 @@ pub struct Proposal {
     pub added: BTreeMap<TargetId, Found>,
     /// The targets that the engine no longer has.
     pub removed: BTreeSet<TargetId>,
-    /// How many of the file's targets the engine has.
+    /// The number of the file's targets that still exist in the engine.
     pub unchanged: usize,
-    /// Targets that were neither added nor removed, by the reason.
+    /// The targets that were skipped instead of added or removed, grouped by reason.
     pub passed_over: BTreeMap<&'static str, Vec<TargetId>>,
-    /// The keys of the table that was added, if one was.
+    /// The keys of the new table, if one was added.
     pub table: Option<String>,
 }
 
@@ -84,7 +86,8 @@ impl Listing {
         format!("{}/{}", self.prefix, values.join("/"))
     }
 
-    /// The target's name. One that is too long or has other characters is made valid, and kept apart from others by a digest.
+    /// Returns the target ID for an item. A name that is too long or has invalid characters is sanitized and
+    /// gets a digest suffix to keep it unique.
     fn id(&self, values: &[String]) -> TargetId {
         let name = self.name(values);
         TargetId::new(&name).ok().filter(|_| name.len() <= LONGEST_ID).unwrap_or_else(|| {
@@ -119,7 +122,8 @@ impl Listing {
         format!("\n  {{ {}, mode = \"shadow\" }},", keys.join(", "))
     }
 
-    /// Whether a table takes its new rows. One that has an `initial` has limits for pools of that size alone.
+    /// Returns whether new rows can be added to this table. A table that sets `initial` is not used, because
+    /// its limits suit only pools of that size.
     fn fits(&self, table: &TargetText) -> bool {
         let amount = table.pool.as_ref().or(table.number.as_ref());
         let is_open = amount.is_some_and(|amount| amount.get_ref().initial.is_none());
@@ -130,7 +134,8 @@ impl Listing {
         *table.id.get_ref() == self.pattern() && (is_open || runs)
     }
 
-    /// Compares it with a policy file, as far as targets are `in_scope`. A new table also gets `more_keys`.
+    /// Compares the listing with a policy file and proposes edits for the targets that are `in_scope`. If a
+    /// new table is added, it also gets `more_keys`.
     #[doc(hidden)]
     pub fn propose(
         &self,
@@ -208,7 +213,7 @@ impl Listing {
         Candidate { id: id.clone(), labels, slots, is_renamed: id.as_str() != self.name(values) }
     }
 
-    /// Returns the first table that fits, or else a new table of this kind.
+    /// Returns the first table that can take the new rows, or else a new table of this kind.
     fn destination(&self, source: Source<'_>, kind: &str) -> Result<Destination, ConfigError> {
         for table in source.parse::<FileText>()?.target {
             let table = table.into_inner();
@@ -241,13 +246,13 @@ enum Position {
     NewTable(String),
 }
 
-/// Where the line ends, if only a comment follows this place.
+/// Returns the offset of the end of the line, if only whitespace or a comment follows `place`.
 fn end_of_line(text: &str, place: usize) -> Option<usize> {
     let rest = text[place..].lines().next().unwrap_or_default();
     matches!(rest.trim_start().chars().next(), None | Some('#')).then_some(place + rest.len())
 }
 
-/// What goes with a row: its comma, and its line if it has one to itself.
+/// Returns the byte ranges to delete with a row: the row, its comma, and its line if nothing else is on it.
 fn cuts(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let mut rest = text[row.end..].trim_start();
     while rest.starts_with('#') {
@@ -261,7 +266,7 @@ fn cuts(text: &str, row: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     [Some(row), comma, line].into_iter().flatten()
 }
 
-/// The text with each range replaced. Ranges may overlap.
+/// Returns the text with each range replaced. Ranges may overlap.
 fn edited(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
     edits.sort_by_key(|(range, _)| (range.start, range.end));
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };

@@ -1,6 +1,8 @@
-//! Decides whether one discovered item can become a target, so that an unusable item is skipped and does not invalidate the file.
+//! Decides whether one discovered item can become a target, so that an unusable item is skipped and does not
+//! invalidate the file.
 //!
-//! It objects only to an item's name and size. A fault of the table itself, such as an invalid key, remains an error of the file.
+//! Only the item's name and size are checked. A problem in the table itself, such as an invalid key, is still
+//! an error in the file.
 
 use super::{PolicyFile, text::TargetText};
 use quorate_documents::{
@@ -21,21 +23,22 @@ const BAD_TEMPLATE: &str = "not added, because a policy with `for_each` does not
 pub(super) struct Candidate {
     pub(super) id: TargetId,
     pub(super) labels: Labels,
-    /// Its size, if it is a pool.
+    /// The item's size, if it is a pool.
     pub(super) slots: Option<u32>,
-    /// Whether the engine's name for it is not a valid `id`.
+    /// Whether the item's ID differs from its name in the engine, because that name is not a valid `id`.
     pub(super) is_renamed: bool,
 }
 
-/// The parts of a policy file that a new row must fit.
+/// Checks discovered items against the parts of a policy file that a new row must be compatible with.
 pub(super) struct Screen<'a> {
     outline: &'a Genesis,
     /// The table that gets the new rows.
     table: TargetText,
     policies: Vec<Policy>,
-    /// The targets that policies name. Checking against these alone keeps the cost of an item independent of the fleet.
+    /// The targets that policies refer to by name. Checking against only these keeps the cost per item
+    /// independent of the fleet size.
     named: Vec<Target>,
-    /// A placeholder, because no limit depends on the agent.
+    /// A placeholder agent key. No limit depends on the agent.
     agent: PublicKey,
 }
 

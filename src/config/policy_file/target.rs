@@ -1,4 +1,4 @@
-//! Targets as they are written. Invariant: what a [`FileTarget`] says of itself can stand in a genesis.
+//! Validates `[[target]]` tables. Invariant: the fields of a [`FileTarget`] are valid in a genesis.
 
 use std::ops::Range;
 use toml::Spanned;
@@ -16,10 +16,10 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, Source, SpanText};
 use quorate_types::{Millis, PublicKey, TargetId};
 
-/// The longest name of an owner: that of other names in documents.
+/// The maximum length of an owner's name. It equals the limit for other names in documents.
 const MAX_OWNER_NAME_BYTES: usize = 128;
 
-/// A target whose owner and agent's key may not be known yet.
+/// A validated target whose owner and agent key may still be missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FileTarget {
     pub(super) id: TargetId,
@@ -31,9 +31,9 @@ pub(super) struct FileTarget {
     pub(super) seen: Vec<Selector>,
     pub(super) labels: Labels,
     pub(super) mode: Mode,
-    /// Which of the file's `[[target]]` tables it comes from.
+    /// The index of the `[[target]]` table that defines the target.
     pub(super) table: usize,
-    /// Where its row stands, if that table has `each`.
+    /// The location of the target's row, if its table has `each`.
     pub(super) row: Option<Range<usize>>,
 }
 
@@ -44,7 +44,7 @@ impl FileTarget {
     }
 }
 
-/// A pool, or with a unit a number.
+/// Validates a pool, or a number if the table has a `unit`.
 fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<TargetKind, ConfigError> {
     let AmountText { unit, initial, min, max, max_step } = text.get_ref();
     let initial = initial.ok_or_else(|| source.error(text.span(), "missing field `initial`"))?;
@@ -62,7 +62,7 @@ fn check_amount(text: &Spanned<AmountText>, source: Source<'_>) -> Result<Target
 }
 
 impl TargetText {
-    /// What it is, with bounds that hold.
+    /// Returns the target's kind after validating its limits.
     pub(super) fn kind(&self, source: Source<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_amount(pool, source)?, pool.span())),
@@ -159,7 +159,7 @@ fn check_seen(
     seen.into_inner().into_iter().map(|series| check_series(series, source)).collect()
 }
 
-/// A cooldown that is remembered as long as it lasts.
+/// Validates that a cooldown is no longer than the plan history.
 pub(super) fn check_cooldown(
     cooldown: &Spanned<SpanText>,
     source: Source<'_>,

@@ -1,4 +1,5 @@
-//! What policy files say, what is refused and where, and that a genesis survives being written.
+//! Tests how policy files are parsed, which errors are reported where, and that a genesis round-trips through
+//! its text.
 
 mod conditions;
 mod fleets;
@@ -190,7 +191,7 @@ fn a_genesis_needs_an_owner_and_an_agent_for_every_target_and_never_replaces_one
     assert_eq!(written.genesis(&others), Ok(genesis));
 }
 
-/// A valid file, of which rows replace a part.
+/// A valid policy file. Each test case replaces a part of it.
 const GOOD: &str = r#"[cycle]
 window = "10s"
 
@@ -232,7 +233,8 @@ cooldown = "2m"
 plans_per_hour = 6
 "#;
 
-/// Each row: a part of the file, what stands there instead, the place of the error, and words of its message.
+/// Each row has a part of the file, its replacement, the expected error location, and a substring of the
+/// expected message.
 #[test]
 fn what_is_wrong_is_said_with_its_place() {
     let rows: &[(&str, &str, (usize, usize), &str)] = &[
@@ -487,7 +489,7 @@ fn an_error_is_one_line_with_file_line_and_column() {
 
 const PAUSED: Direction = Direction { way: Way::Paused, ..Direction::OPEN };
 
-/// Each row: what stands in `then` beside the rest, and the controls that follow.
+/// Each row has additional keys for `then` and the expected controls.
 #[test]
 fn a_policy_is_in_shadow_unless_it_says_that_it_acts() {
     let acting = Controls::ACTING;

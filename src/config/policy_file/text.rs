@@ -1,5 +1,5 @@
-//! A policy file as it is written: which keys there are, and of which type each is. What they mean together is
-//! not checked here. Invariant: a key that does not stand here is refused.
+//! The serde schema of a policy file: its keys and their types. Constraints between keys are checked
+//! elsewhere. Invariant: unknown keys are rejected.
 
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -66,10 +66,10 @@ pub(super) struct TargetText {
     pub(super) seen: Option<Spanned<Vec<SeriesText>>>,
 }
 
-/// One target of a table with `each`. Which keys it may have depends on the table.
+/// One row of a table with `each`, which defines one target. The allowed keys depend on the table.
 pub(super) type RowText = BTreeMap<Spanned<String>, toml::Value>;
 
-/// A pool, or a number with its unit.
+/// The settings of a `pool`, or of a `number` with its unit.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AmountText {
@@ -199,13 +199,13 @@ pub(super) struct WhenText {
 }
 
 impl WhenText {
-    /// Whether it says a bound, silence or a model.
+    /// Returns whether the condition has a threshold, `absent`, `inactive` or a capacity model.
     pub(super) const fn has_bounds(&self) -> bool {
         let has_threshold = self.above.is_some() || self.below.is_some() || self.until.is_some();
         has_threshold || self.absent.is_some() || self.inactive.is_some() || self.capacity.is_some()
     }
 
-    /// Whether it names a detector.
+    /// Returns whether the condition has a detector.
     pub(super) const fn has_detector(&self) -> bool {
         let learns = self.unusual.is_some() || self.burns.is_some();
         learns || self.reaches.is_some() || self.stalls_while.is_some()

@@ -1,7 +1,8 @@
-//! Whose word counts, as it is written: sources' owners, a policy's witnesses, and who approves its plans.
+//! Validates the trust settings of a policy file: source owners, a policy's witnesses, and the approvals that
+//! its plans need.
 //!
-//! It does not say whether a witness is independent: that is told as a note. Invariant: a policy that says nothing of approvals
-//! asks for as many as its risk needs.
+//! A witness that is not independent is reported as a note elsewhere and is not an error. Invariant: a policy
+//! without `approvals` requires the minimum number for its risk level.
 
 use std::ops::Range;
 
@@ -16,10 +17,10 @@ use quorate_documents::{
 use quorate_runtime::config_file::{ConfigError, Source, SpanText, did_you_mean};
 use quorate_types::Millis;
 
-/// How long operators have when a policy does not say: as long as one may need to notice.
+/// The default time limit for approvals: about the time that an operator may need to notice a plan.
 const DEFAULT_TIME: Millis = Millis::from_secs(15 * 60);
 
-/// The sources that belong to somebody, in order.
+/// Validates the `[[source]]` tables, which assign owners to sources, and returns them sorted by ID.
 pub(super) fn check_sources(
     written: Vec<BoundSourceText>,
     source: Source<'_>,
@@ -37,7 +38,8 @@ pub(super) fn check_sources(
     Ok(sources)
 }
 
-/// Looks a policy's witnesses up among all policies. They are named at this place.
+/// Checks that each witness of a policy is an existing policy that can serve as a witness. `written` is the
+/// location of the `witness` key.
 pub(super) fn check_witnesses(
     policy: &Policy,
     written: &Range<usize>,
@@ -62,7 +64,7 @@ pub(super) fn check_witnesses(
     Ok(())
 }
 
-/// Who must approve the policy's plans.
+/// Validates the approvals that the policy's plans require.
 pub(super) fn check_approvals(then: &ThenText, source: Source<'_>) -> Result<Approvals, ConfigError> {
     let fewest = then.risk.fewest_approvals();
     let Some(written) = &then.approvals else {

@@ -1,4 +1,4 @@
-//! Which of flag and file speaks, and what is refused.
+//! Tests the precedence of flags and the file, and which configurations are rejected.
 
 use clap::Parser as _;
 use std::{
@@ -25,7 +25,8 @@ fn flags(line: &[&str]) -> ReplicaFlags {
     Line::try_parse_from(line).expect("the flags are right").flags
 }
 
-/// Resolves the flags with a file of this text, in whose folder a secret lies.
+/// Resolves the flags together with a replica file that contains `text`. The file's directory also contains a
+/// database URL with a password.
 fn resolve(text: &str, line: &[&str]) -> (PathBuf, Result<ReplicaConfig, ConfigError>) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("replica.toml");
@@ -82,7 +83,7 @@ fn what_is_missing_is_named_with_all_three_ways_to_give_it() {
     assert!(error.to_string().starts_with("command line: data_dir is not set"), "{error}");
 }
 
-/// Each row: a part of the example, what stands there instead, the place and words of the error.
+/// Each row has a part of the example, its replacement, and a substring of the expected error message.
 #[test]
 fn what_is_wrong_is_said_with_its_place() {
     let rows = [
@@ -116,7 +117,7 @@ fn a_database_that_is_not_postgres_is_refused_without_repeating_it() {
     assert_eq!(error, "database_url: must begin with postgres:// or postgresql://");
 }
 
-/// Each row: the entrance's keys, the flags, and the words of the error or nothing.
+/// Each row has the listener's keys, the flags, and a substring of the expected error message, if any.
 #[test]
 fn an_address_beyond_this_machine_needs_a_certificate_and_tokens() {
     let tls = "tls = { certificate = \"tls.pem\", key = \"tls.key\" }\n";

@@ -1,4 +1,4 @@
-//! What a speed does to spans of time, and what it leaves alone.
+//! Tests which durations a replay speed scales, and what it leaves unchanged.
 
 use super::{Speed, scaled};
 use crate::{Completion, POLICY_EXAMPLE, PolicyFile, policy_text};

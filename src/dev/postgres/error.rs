@@ -1,6 +1,6 @@
-//! Why there is no private server, or not the database that was asked of it.
+//! The errors of starting the private server and of creating its databases.
 //!
-//! The words say what to do next. Invariant: no error hides the system's own.
+//! The messages state what to do next. Invariant: the underlying system error is always preserved.
 
 use std::{
     io,
@@ -10,82 +10,82 @@ use std::{
 
 use super::server::START_TIMEOUT;
 
-/// What to run when the binaries are missing.
+/// The command to suggest when the Postgres binaries are missing.
 const INSTALL_COMMAND: &str = "apt-get install -y postgresql";
 
-/// Why there is no private server.
+/// The reason why the private Postgres server cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum PostgresError {
-    /// Nothing is installed.
+    /// Postgres is not installed.
     #[error(
         "no Postgres server is installed (looked with pg_config, in PATH and in /usr/lib/postgresql); \
          install it with: {INSTALL_COMMAND}"
     )]
     NotInstalled,
-    /// The server's user cannot reach the folder.
+    /// The server's user cannot access the data directory.
     #[error(
         "Postgres refuses to run as root, and the user it runs as instead (uid {uid}) may not enter {folder}; \
          choose a data directory elsewhere, or allow it with: chmod o+x {folder}"
     )]
     Unreachable {
-        /// The folder that shuts it out.
+        /// The directory that denies access.
         folder: PathBuf,
-        /// The server's user.
+        /// The user ID of the server.
         uid: u32,
     },
-    /// Another process runs a server over this folder.
+    /// Another process is running a server on this directory.
     #[error("another process is already running the Postgres in {0}")]
     InUse(PathBuf),
-    /// A folder of the server belongs to somebody else.
+    /// One of the server's directories belongs to another user.
     #[error("{folder} does not belong to the user that Postgres runs as (uid {uid})")]
     ForeignFolder {
-        /// The folder.
+        /// The directory with the wrong owner.
         folder: PathBuf,
-        /// The server's user.
+        /// The user ID of the server.
         uid: u32,
     },
-    /// A file or a process could not be made, read or removed.
+    /// An operation on a file or a process failed.
     #[error("cannot {doing} {path}")]
     Io {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         doing: &'static str,
-        /// On which path.
+        /// The path that the operation was applied to.
         path: PathBuf,
-        /// Why it failed.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A program of Postgres failed.
+    /// A Postgres program failed.
     #[error("{program} failed ({status}): {output}")]
     Failed {
-        /// Which.
+        /// The name of the program.
         program: &'static str,
-        /// How it ended.
+        /// The program's exit status.
         status: ExitStatus,
-        /// The end of what it said.
+        /// The last lines of the program's output.
         output: String,
     },
-    /// The server runs but does not answer.
+    /// The server is running but does not accept connections.
     #[error("Postgres did not accept a connection within {} s; its log ends: {log}", START_TIMEOUT.as_secs())]
     NotReady {
-        /// The end of its log.
+        /// The last lines of the server's log.
         log: String,
-        /// The last attempt's failure.
+        /// The error of the last connection attempt.
         source: sqlx::Error,
     },
 }
 
-/// Why a database could not be made sure of.
+/// The reason why a database cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum EnsureDatabaseError {
-    /// The name would need quoting.
+    /// The database name would need quoting.
     #[error("{0:?} is not a database name: 1 to 63 characters of a-z 0-9 _ are allowed, a letter first")]
     Name(String),
-    /// The server refused or did not answer.
+    /// The server returned an error or did not respond.
     #[error("cannot create the database {name}")]
     Database {
-        /// Which.
+        /// The database name.
         name: String,
-        /// Why.
+        /// The underlying database error.
         source: sqlx::Error,
     },
 }

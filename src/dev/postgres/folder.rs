@@ -1,6 +1,6 @@
-//! The folder of one private server: whose it is, who may work on it, and what the server is started with.
+//! The data directory of a private server: its ownership, its locks, and the command that starts the server.
 //!
-//! Invariant: two servers never work on one folder.
+//! Invariant: two servers never use the same directory at once.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions, TryLockError},
@@ -22,31 +22,34 @@ use super::{
 };
 use quorate_types::Digest;
 
-/// A socket's path must fit `sockaddr_un` with its final NUL: 107 bytes, of which the file's name takes 14.
+/// The maximum length of the socket directory's path. `sockaddr_un` holds 107 bytes plus a final NUL, and the
+/// file name takes 14 of them.
 const SOCKET_FOLDER_BYTES_MAX: usize = 107 - "/.s.PGSQL.5432".len();
 
-/// A replica's store holds one connection: this serves a cluster of 13 with dashboards beside it.
+/// The server's connection limit. Each replica's store uses one connection, so this is enough for 13 replicas
+/// plus dashboards.
 const MAX_CONNECTIONS: u16 = 200;
 
-/// What keeps two servers of one folder apart.
+/// The file locks that prevent two servers from using the same directory.
 #[derive(Debug)]
 pub(super) struct Locks {
-    /// Held by the process that starts the server, and so let go when it dies.
+    /// The lock of the process that starts the server. It is released when that process dies.
     _owner: File,
-    /// Held by every process that works on the folder for it, and so let go when the last of them has ended.
+    /// The lock that the child processes working on the directory inherit. It is released when the last of
+    /// them exits.
     workers: File,
 }
 
 impl Locks {
-    /// The workers' lock, for a process to inherit.
+    /// Returns a handle to the workers' lock for a child process to inherit.
     pub(super) fn for_worker(&self) -> Result<Stdio, PostgresError> {
         let file = self.workers.try_clone().map_err(io_error("open", Path::new("workers.lock")))?;
         Ok(file.into())
     }
 }
 
-/// The folder of one private server. It, `cluster/` and, where the path is short enough, `socket/` belong to
-/// the server's user; `lock` and `postgres.log` to this process's.
+/// The data directory of a private server. The server's user owns the directory, `cluster/` and, if its path
+/// is short enough, `socket/`. This process's user owns `lock` and `postgres.log`.
 #[derive(Debug)]
 pub(super) struct Folder {
     pub(super) data_dir: PathBuf,
@@ -73,7 +76,8 @@ impl Folder {
         Ok(Self { cluster: data_dir.join("cluster"), data_dir, socket, user })
     }
 
-    /// Takes the folder. Another owner is refused; what a dead owner's processes still do is waited for.
+    /// Locks the directory. Fails if a live process owns it, and waits for the remaining child processes of a
+    /// dead owner.
     pub(super) async fn lock(&self) -> Result<Locks, PostgresError> {
         let owner = self.open_lock("lock")?;
         if !try_lock(&owner, &self.data_dir)? {
@@ -95,14 +99,15 @@ impl Folder {
         OpenOptions::new().create(true).append(true).open(&path).map_err(io_error("open", &path))
     }
 
-    /// Ends a server that outlived the process that started it, and removes the traces of one that was killed: its
-    /// process number may now belong to something else, which Postgres would take for a living server. Both are
-    /// safe because this process holds the folder's locks.
+    /// Stops a server that outlived the process that started it, or removes the PID and lock files of a
+    /// server that was killed. Its PID may have been reused, and Postgres would mistake that process for a
+    /// running server. Both actions are safe because this process holds the directory's locks.
     pub(super) async fn end_orphan(&self, binaries: &Binaries) -> Result<(), PostgresError> {
         let pid_file = self.cluster.join("postmaster.pid");
         let text = fs::read_to_string(&pid_file).unwrap_or_default();
         let pid = text.lines().next().unwrap_or_default().trim().to_owned();
-        // A server works inside its data folder, and a process of another user does not show where it works.
+        // A server's working directory is its data directory. The working directory of another user's process
+        // is not readable.
         let works_in = fs::read_link(Path::new("/proc").join(&pid).join("cwd"));
         if !pid.is_empty() && works_in.is_ok_and(|folder| folder == self.cluster) {
             let mut command = self.user.command_as(&binaries.program("pg_ctl"), &self.data_dir);
@@ -119,7 +124,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Makes a new database cluster unless there is one. It gets its name only when it is complete.
+    /// Runs `initdb` unless the database cluster already exists. The new directory gets its final name only
+    /// when it is complete.
     pub(super) async fn initialise(
         &self,
         binaries: &Binaries,
@@ -139,7 +145,7 @@ impl Folder {
             .args(["--username", SUPERUSER, "--auth", "trust", "--encoding", "UTF8", "--locale", "C"])
             .args(["--data-checksums", "--no-instructions", "--pgdata"])
             .arg(&unfinished)
-            // It reads nothing there, and holds the lock when this process dies before it.
+            // `initdb` does not read its input. Passing the lock keeps it held if this process dies first.
             .stdin(locks.for_worker()?);
         if lifetime == Lifetime::Temporary {
             command.arg("--no-sync");
@@ -155,7 +161,7 @@ impl Folder {
     ) -> Result<Command, PostgresError> {
         let log = self.log_path();
         if log.exists() {
-            // Two runs' logs are kept: enough to see why the last one ended.
+            // Keep the previous run's log, which shows why that run stopped.
             fs::rename(&log, self.data_dir.join("postgres.log.previous"))
                 .map_err(io_error("rename", &log))?;
         }
@@ -197,7 +203,7 @@ impl Folder {
     }
 }
 
-/// Whether the lock could be taken.
+/// Tries to take the lock without blocking, and returns whether it succeeded.
 fn try_lock(file: &File, data_dir: &Path) -> Result<bool, PostgresError> {
     match file.try_lock() {
         Ok(()) => Ok(true),
@@ -208,7 +214,8 @@ fn try_lock(file: &File, data_dir: &Path) -> Result<bool, PostgresError> {
     }
 }
 
-/// A short folder for the socket: beside the data, or in the temporary folder where that path is too long.
+/// Returns the directory for the socket: inside the data directory, or in `/tmp` if that path would be too
+/// long.
 fn socket_folder(data_dir: &Path) -> PathBuf {
     let beside = data_dir.join("socket");
     if beside.as_os_str().len() <= SOCKET_FOLDER_BYTES_MAX {
@@ -218,8 +225,8 @@ fn socket_folder(data_dir: &Path) -> PathBuf {
     PathBuf::from("/tmp").join(format!("quorate-{}", &digest[..16]))
 }
 
-/// Makes a folder that only the server's user may enter, and refuses one that is somebody else's: in the
-/// temporary folder anybody may have made it first.
+/// Creates a directory that only the server's user can access. Rejects an existing one with another owner,
+/// because any user could have created it first in `/tmp`.
 pub(super) fn private_folder(folder: &Path, user: ServerUser) -> Result<(), PostgresError> {
     match fs::create_dir(folder) {
         Ok(()) => hand_over(folder, user, 0o700)?,

@@ -1,13 +1,13 @@
-//! A private Postgres for `quorate dev` and for tests: the installed binaries over a folder of our own, on a
-//! unix socket only.
+//! A private Postgres server for `quorate dev` and for tests. It runs the installed binaries on a dedicated
+//! directory and listens only on a Unix socket.
 //!
-//! It is not how a replica in production gets its database: that one is given a URL. Invariant: the server
-//! ends when the process that started it ends, however that ends. A helper process holds one end of a pipe;
-//! when this process closes the other end, by [`PrivatePostgres::stop`], by dropping it or by dying, the
-//! helper shuts the server down.
+//! Production replicas do not use it. They are given a database URL. Invariant: the server stops whenever the
+//! process that started it exits, even after a crash. A helper process holds one end of a pipe. When this
+//! process closes the other end, by calling [`PrivatePostgres::stop`], by dropping the server or by dying,
+//! the helper shuts the server down.
 //!
-//! The socket's folder belongs to the server's user and nobody else may enter it; whoever may (that user and
-//! root) is trusted without a password.
+//! The socket directory belongs to the server's user. Only that user and root can access it, and they connect
+//! without a password.
 
 mod error;
 mod folder;

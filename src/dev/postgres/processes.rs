@@ -1,6 +1,6 @@
-//! The server's process and the helper that ends it.
+//! The server process and the helper process that stops it.
 //!
-//! Invariant: no server ever runs without its helper.
+//! Invariant: a server never runs without its helper.
 
 use std::{
     io,
@@ -14,10 +14,12 @@ use super::{
     programs::Binaries,
 };
 
-/// Reads until the pipe ends, then stops the server, first politely, and removes the socket's empty folder and,
-/// when `$4` names one, the whole data folder. `pg_ctl` finds the server by the process id in its folder, so a
-/// server that has ended is left alone. Standard output is the lock that keeps a next server from being started,
-/// and stopped in place of this one, before all this is done.
+/// The helper's shell script. It waits for the pipe to close, then stops the server, gracefully at first. It
+/// removes the empty socket directory and, if `$4` is set, the whole data directory.
+///
+/// `pg_ctl` finds the server by the PID file in its directory, so it does nothing if the server has already
+/// exited. Standard output holds the workers' lock. This prevents a new server from starting, and being
+/// stopped by mistake, before the script finishes.
 const LIFELINE: &str = r#"
 read -r _
 "$1" stop --pgdata "$2" --mode fast --timeout 20 --silent >/dev/null ||
@@ -26,15 +28,15 @@ rmdir "$3"
 [ -z "$4" ] || rm -rf "$4"
 "#;
 
-/// What becomes of the data when the server ends.
+/// Whether the data is kept or deleted when the server stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lifetime {
     Kept,
-    /// It goes, so nothing is lost by not flushing it to disk.
+    /// The data is deleted, so it does not need to be flushed to disk.
     Temporary,
 }
 
-/// The server and the helper that ends it. Dropping this closes the pipe, and so ends both.
+/// The server and the helper that stops it. Dropping this value closes the pipe, which stops both.
 #[derive(Debug)]
 pub(super) struct Processes {
     lifeline: ChildStdin,
@@ -53,8 +55,8 @@ impl Processes {
             Lifetime::Kept => Path::new(""),
             Lifetime::Temporary => &folder.data_dir,
         };
-        // The helper comes first, so that no server is ever without one. It is the server's user, because
-        // `pg_ctl` refuses root as the server does.
+        // Start the helper first, so that a server never runs without one. It runs as the server's user,
+        // because `pg_ctl` also refuses to run as root.
         let mut helper = folder
             .user
             .command_as(Path::new("/bin/sh"), &folder.data_dir)

@@ -1,6 +1,6 @@
-//! The installed programs: where they are, and running one to its end.
+//! Finds the installed Postgres programs and runs them to completion.
 //!
-//! Invariant: a folder counts only if it has all three.
+//! Invariant: a directory is used only if it contains `postgres`, `initdb` and `pg_ctl`.
 
 use std::{
     fs,
@@ -10,10 +10,10 @@ use std::{
 
 use super::error::{PostgresError, io_error};
 
-/// How much of the server's log an error repeats.
+/// The number of log lines to include in an error.
 const LOG_TAIL_LINES: usize = 8;
 
-/// Where the installed programs are.
+/// The directory that contains the installed Postgres programs.
 #[derive(Debug)]
 pub(super) struct Binaries(PathBuf);
 
@@ -42,7 +42,7 @@ fn path_folder() -> Option<PathBuf> {
     std::env::split_paths(&path).find(|folder| folder.join("postgres").is_file())
 }
 
-/// Debian keeps every major version in a folder of its own; the newest comes first.
+/// Returns Debian's binary directories, one per major version, newest first.
 fn debian_folders() -> Vec<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut versions: Vec<(u32, PathBuf)> = versions

@@ -1,6 +1,6 @@
-//! The server as others use it: started, asked for URLs and databases, stopped.
+//! The public interface of the private server: starting it, getting URLs, creating databases and stopping it.
 //!
-//! Invariant: whoever holds one can connect to it.
+//! Invariant: a [`PrivatePostgres`] is returned only after the server accepts connections.
 
 use std::{
     io,
@@ -20,22 +20,23 @@ use super::{
     user::ServerUser,
 };
 
-/// The server's superuser: the name in every URL.
+/// The name of the server's superuser, which every URL uses.
 pub(super) const SUPERUSER: &str = "quorate";
 
-/// Starting waits so long for the first connection: recovery after a crash replays at most `max_wal_size`.
+/// How long to wait for the server to accept its first connection. Crash recovery replays at most
+/// `max_wal_size` of log.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long between two attempts to connect while the server starts.
+/// The interval between connection attempts while the server starts.
 pub(super) const START_POLL: Duration = Duration::from_millis(20);
 
-/// How long a start waits for what an earlier one left to end: longer than [`LIFELINE`] takes.
+/// How long a start waits for the processes of an earlier run to exit. It is longer than [`LIFELINE`] takes.
 pub(super) const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// What a server says that finds processes of one that was killed still at work on the same data.
+/// The message that Postgres logs if processes of a killed server are still using the same data directory.
 const PREDECESSOR_AT_WORK: &str = "pre-existing shared memory block";
 
-/// A running private server.
+/// A running private Postgres server.
 #[derive(Debug)]
 pub struct PrivatePostgres {
     socket_folder: PathBuf,
@@ -44,20 +45,20 @@ pub struct PrivatePostgres {
 }
 
 impl PrivatePostgres {
-    /// Starts a server over `data_dir`, which is made when it is missing. What an earlier run left there is
-    /// kept; a server that outlived its run is stopped first.
+    /// Starts a server on `data_dir`, which is created if it is missing. Data from an earlier run is kept. A
+    /// server that is still running from an earlier run is stopped first.
     ///
     /// # Errors
-    /// [`PostgresError`] says what is missing and what to do.
+    /// Returns [`PostgresError`], which describes the problem and how to fix it.
     pub async fn start(data_dir: &Path) -> Result<Self, PostgresError> {
         Self::start_in(data_dir, Lifetime::Kept).await
     }
 
-    /// Starts a server over a new folder in the system's temporary one. The folder goes when the server ends,
-    /// and is not flushed to disk before.
+    /// Starts a server on a new temporary directory. The data is never flushed to disk and is deleted when
+    /// the server stops.
     ///
     /// # Errors
-    /// [`PostgresError`] says what is missing and what to do.
+    /// Returns [`PostgresError`], which describes the problem and how to fix it.
     pub async fn temporary() -> Result<Self, PostgresError> {
         let mut suffix = [0; 8];
         getrandom::fill(&mut suffix).map_err(|error| PostgresError::Io {
@@ -100,7 +101,7 @@ impl PrivatePostgres {
         loop {
             let refused = match PgConnection::connect(&url).await {
                 Ok(connection) => {
-                    // The server notices a closed socket by itself; a failure to say goodbye harms nothing.
+                    // The server detects a closed socket, so a failed close is harmless.
                     let _ = connection.close().await;
                     return Ok(());
                 }
@@ -117,7 +118,7 @@ impl PrivatePostgres {
         }
     }
 
-    /// The URL of one of its databases.
+    /// Returns the URL of a database on this server.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         let folder = percent_encoded(self.socket_folder.as_os_str().as_bytes());
@@ -127,7 +128,7 @@ impl PrivatePostgres {
     /// Creates the database unless it exists.
     ///
     /// # Errors
-    /// [`EnsureDatabaseError`] for a name that would need quoting, and when the server refuses.
+    /// Returns [`EnsureDatabaseError`] if the name would need quoting or the server returns an error.
     pub async fn ensure_database(&self, name: &str) -> Result<(), EnsureDatabaseError> {
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
         let starts_well = name.bytes().next().is_some_and(|byte| byte.is_ascii_lowercase());
@@ -153,20 +154,20 @@ impl PrivatePostgres {
         connection.close().await
     }
 
-    /// Whether the server has ended by itself, and how.
+    /// Returns the server's exit status as text, or `None` if it is still running.
     pub fn has_ended(&mut self) -> Option<String> {
         self.processes.server_status().map(|status| status.to_string())
     }
 
-    /// Shuts the server down and waits until its processes are gone.
+    /// Shuts the server down and waits until its processes have exited.
     ///
     /// # Errors
-    /// [`PostgresError::Io`] when a process cannot be waited for.
+    /// Returns [`PostgresError::Io`] if waiting for a process fails.
     pub async fn stop(self) -> Result<(), PostgresError> {
         self.stop_processes().await.map(drop)
     }
 
-    /// The locks outlive the processes.
+    /// Stops the processes and returns the locks, which are still held.
     async fn stop_processes(self) -> Result<Locks, PostgresError> {
         let Self { socket_folder, processes, _locks } = self;
         let waited = tokio::task::spawn_blocking(move || processes.stop()).await;

@@ -1,6 +1,6 @@
-//! Whose processes Postgres runs as: it refuses to be root's.
+//! Chooses the user that Postgres runs as, because it refuses to run as root.
 //!
-//! Invariant: a process of root's never starts a server that is root's.
+//! Invariant: a process that runs as root never starts the server as root.
 
 use std::{
     fs,
@@ -9,12 +9,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Whose process the server is. Postgres refuses to be root's.
+/// The user that the server runs as. Postgres refuses to run as root.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ServerUser {
-    /// The user of this process.
+    /// The same user as this process.
     Same { uid: u32 },
-    /// This process is root's, and the server gives root up.
+    /// An unprivileged user, because this process runs as root.
     Other { uid: u32, gid: u32 },
 }
 
@@ -26,7 +26,7 @@ impl ServerUser {
         }
         let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
         let ids = ["postgres", "nobody"].iter().find_map(|name| passwd_ids(&users, name));
-        // 65534 is nobody's number wherever there is one.
+        // 65534 is the conventional ID of the user `nobody`.
         let (uid, gid) = ids.unwrap_or((65534, 65534));
         Self::Other { uid, gid }
     }
@@ -37,8 +37,8 @@ impl ServerUser {
         }
     }
 
-    /// A command that runs as this user, in a folder it may enter, outside the terminal's process group: an
-    /// interrupt from the keyboard must reach the server only once its clients are done.
+    /// Builds a command that runs as this user, in a directory that the user can access. The command gets a
+    /// separate process group, because Ctrl-C must not stop the server before its clients have finished.
     pub(super) fn command_as(self, program: &Path, folder: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(folder).stdin(Stdio::null()).process_group(0);
@@ -61,7 +61,7 @@ impl ServerUser {
     }
 }
 
-/// User and group of a name in the text of `/etc/passwd`.
+/// Returns the user ID and group ID for `name` from the contents of `/etc/passwd`.
 fn passwd_ids(users: &str, name: &str) -> Option<(u32, u32)> {
     users.lines().find_map(|line| {
         let mut fields = line.split(':');

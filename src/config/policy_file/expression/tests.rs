@@ -1,11 +1,11 @@
-//! Texts of expressions: what they become, what is refused, and at which byte.
+//! Tests how expressions are parsed, which are rejected, and at which byte offset.
 
 use super::{Fault, Lowered, lower, place_in_string};
 use quorate_documents::policy::expression::Expression;
 
 const KNOWN: &[&str] = &["backlog", "done", "started"];
 
-/// The text that the model gives for what was read.
+/// Parses an expression and returns its canonical text.
 fn read(text: &str) -> Result<String, Fault> {
     let Lowered { names, steps, places } = lower(text, KNOWN)?;
     let expression = Expression::new(names, steps);
@@ -83,7 +83,7 @@ fn what_is_wrong_is_said_at_its_byte() {
     assert_eq!(wrong, Vec::<String>::new());
 }
 
-/// Texts of the greatest length that nest in every way that no parenthesis shows.
+/// Uses texts of the maximum length, including every kind of nesting that needs no parentheses.
 #[test]
 fn no_text_is_too_deep_for_the_parser() {
     let rows = [

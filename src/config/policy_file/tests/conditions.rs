@@ -1,4 +1,4 @@
-//! Expressions, fallbacks and the blast radius as policy files write them: what they become, and where what is wrong lies.
+//! Tests how expressions, fallbacks and `changing_at_once` are parsed, and where their errors are reported.
 
 use super::*;
 use quorate_documents::policy::Fallback;

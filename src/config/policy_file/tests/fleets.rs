@@ -1,4 +1,4 @@
-//! Templates, tables with `each` and limits as rules: what they give, and what is said of wrong ones.
+//! Tests the results and the error messages of templates, tables with `each` and limit formulas.
 
 use crate::{Completion, PolicyDiff, PolicyFile, coverage::Coverage, policy_text};
 use quorate_documents::{

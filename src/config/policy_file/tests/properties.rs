@@ -1,4 +1,4 @@
-//! What a policy file says is read as it was written, and no text makes its reader panic.
+//! Property tests: a genesis round-trips through its policy file, and no input makes the parser panic.
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn any_direction() -> impl Strategy<Value = Direction> {
     )
 }
 
-/// Those of the controls that may stand beside this change.
+/// Returns the subset of the controls that is valid with this change.
 fn fitting(controls: Controls, change: Change) -> Controls {
     match change {
         Change::AddSlots(slots) => {
@@ -162,7 +162,7 @@ fn any_detection() -> impl Strategy<Value = Condition> {
     .prop_map(|(detection, hold)| Condition::Detection { detection: Box::new(detection), hold })
 }
 
-/// It asks for a policy of the name `other`.
+/// Generates expressions that refer to a policy named `other`.
 fn any_expression() -> impl Strategy<Value = Condition> {
     let expression = quorate_documents::policy::expression::testing::any_expression();
     (expression, any_span(1 << 40), ["\\PC{1,40}", "\\PC{1,40}"]).prop_map(|(expression, hold, names)| {
