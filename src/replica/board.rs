@@ -1,7 +1,7 @@
-//! The board: what a replica says of its state, put together from everything that is known of it.
+//! Builds the replica's status from the state of all its components.
 //!
-//! It only observes: the control loop passes in its [`Blockers`] and never reads the status back.
-//! Invariant: a reason against being ready stands on the board exactly while it holds.
+//! The builder only observes: the control loop passes in its [`Blockers`] and never reads the status back.
+//! Invariant: the status lists a not-ready reason exactly while that reason applies.
 
 mod lines;
 
@@ -40,18 +40,19 @@ use quorate_monitor::{Catalog, Tally};
 use quorate_plan::PlanningReport;
 use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex};
 
-/// How many committed heights the store may lack before the replica calls itself not ready.
+/// The number of committed blocks by which the store may lag before the replica reports not ready.
 const STORE_LAG_HEIGHTS: u64 = 1_000;
 
 pub(crate) struct Board {
     snapshot: StatusSnapshot,
     lines: Lines,
-    /// Whether findings or hindered policies have changed since they were shown.
+    /// Whether the findings or blocked policies have changed since the status was last published.
     has_judged: bool,
     parameters: Parameters,
     /// The identifier of this replica's key.
     key: KeyId,
-    /// How often processes of each peer had come back when last looked.
+    /// For each peer, how many times a replaced process had reconnected as of the last check. An increase
+    /// means that two processes share its key.
     returned: BTreeMap<ReplicaIndex, u64>,
     progress: Progress,
     visibility: Visibility,
@@ -73,13 +74,13 @@ impl Board {
         }
     }
 
-    /// Other times may be in force.
+    /// Reloads the timing parameters from the genesis.
     pub(crate) const fn retime(&mut self, genesis: &Genesis) {
         self.parameters = genesis.parameters;
     }
 
-    /// Brings the status that it showed last up to date; whether that changed it. The lists that grow with a fleet are neither
-    /// compared nor copied unless they were touched.
+    /// Updates the previously published status `shown` and returns whether it changed. Lists that grow with
+    /// the fleet are compared and copied only if they were modified.
     pub(crate) fn show(&mut self, shown: &mut StatusSnapshot) -> bool {
         let lists = |of: &mut StatusSnapshot| {
             (take(&mut of.targets), (take(&mut of.findings), take(&mut of.hindered)))
@@ -99,7 +100,7 @@ impl Board {
         self.snapshot.raise(AlarmKind::Diverged, &me.to_string(), detail, now);
     }
 
-    /// The state is one that was read back: shows what it says of plans and windows.
+    /// Rebuilds the status of plans and windows from a restored state.
     pub(crate) fn restored(&mut self, state: &State) {
         self.lines.arrange(&mut self.snapshot.targets, state);
         self.operations(state);
@@ -107,7 +108,7 @@ impl Board {
         self.conduct(state);
     }
 
-    /// Looks at all that moves without telling.
+    /// Updates the status from components that must be polled: consensus, peer links and the store.
     pub(crate) fn look(
         &mut self,
         consensus: &ConsensusStatus,
@@ -120,7 +121,7 @@ impl Board {
         self.look_for_shared_keys(links, now);
         let snapshot = &mut self.snapshot;
         snapshot.view = consensus.view;
-        // Consensus tells its height on a beat of its own, and a block may have been folded since.
+        // Consensus publishes its height periodically, so a newer block may already have been applied.
         snapshot.height = snapshot.height.max(consensus.height);
         snapshot.checkpoint = consensus
             .checkpoint
@@ -165,7 +166,7 @@ impl Board {
         self.snapshot.not_ready = self.reasons(consensus, blockers);
     }
 
-    /// Looks at what is outside of the cluster, and says in a word how much works.
+    /// Updates the status of external dependencies and agents, and recomputes the overall health level.
     pub(crate) fn weigh(&mut self, outside: &Outside, state: &State, now: UnixMillis) {
         (self.snapshot.edges, self.snapshot.expires) = (outside.edges(), outside.expiries());
         self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
@@ -174,7 +175,7 @@ impl Board {
         self.snapshot.weigh(&self.parameters, is_settled);
     }
 
-    /// Shows the margin, new vitals if there are any, and what is measured of a drill.
+    /// Updates the fault tolerance margin, the drill report and, if newly measured, the health indicators.
     pub(crate) fn oversee(
         &mut self,
         vitals: Option<Vec<Vital>>,
@@ -198,7 +199,7 @@ impl Board {
         }
     }
 
-    /// Names peers whose key two processes have.
+    /// Raises an alarm for each peer whose key is used by two processes.
     fn look_for_shared_keys(&mut self, links: &LinksStatus, now: UnixMillis) {
         for link in &links.peers {
             let seen = self.returned.entry(link.peer).or_default();
@@ -270,7 +271,8 @@ impl Board {
         reasons
     }
 
-    /// Shows what a block changed; one that only moves time waits for the next look.
+    /// Updates the status with a block's changes. A block that only advances time is reflected at the next
+    /// poll.
     pub(crate) fn folded(&mut self, folded: &Folded, state: &State) {
         for change in &folded.changes {
             if let Change::Found { finding, .. } = change {
@@ -295,26 +297,26 @@ impl Board {
         self.lines.changed(&mut self.snapshot.targets, &folded.changes, state);
     }
 
-    /// Shows what operators have ordered.
+    /// Updates the policy status and the operators' request counters.
     fn operations(&mut self, state: &State) {
         self.snapshot.policies = PoliciesStatus::of(state);
         self.snapshot.counters =
             state.operations().newest().map(|(key, newest)| (key, newest.counter)).collect();
     }
 
-    /// Shows what is proven of replicas, and what the committee holds of them.
+    /// Updates the evidence against replicas and their agreed conduct.
     fn conduct(&mut self, state: &State) {
         self.snapshot.conduct = state.conduct().map(|it| it.overview(state.committee(), state.operators()));
         self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::of).collect();
     }
 
-    /// Shows what the door took of each source.
+    /// Updates the ingest counts of each source.
     pub(crate) fn sources(&mut self, tally: &Tally, catalog: Arc<Catalog>) {
         self.catalog = catalog;
         self.snapshot.sources = SourceStatus::all(tally);
     }
 
-    /// Shows how many documents were refused.
+    /// Updates the counts of rejected documents.
     pub(crate) fn refused(&mut self, refused: &RefusedDocuments) {
         let line = |(kind, stage, reason, count): (DocumentKind, Stage, &str, u64)| RefusedStatus {
             document: kind.as_str().to_owned(),
@@ -325,7 +327,7 @@ impl Board {
         self.snapshot.refused = refused.counts().into_iter().map(line).collect();
     }
 
-    /// Of this window the replica missed nothing.
+    /// Records that this replica missed no telemetry in `window`.
     pub(crate) const fn set_whole(&mut self, window: WindowIndex) {
         self.snapshot.windows.whole = Some(window);
     }
@@ -334,13 +336,13 @@ impl Board {
         self.snapshot.windows.reported = window;
     }
 
-    /// Shows a finding; those of a window come before its closing.
+    /// Adds a finding to the status. A window's findings arrive before the change that closes the window.
     fn found(&mut self, finding: &Finding) {
         self.has_judged = true;
         self.snapshot.findings.push(FindingStatus::of(finding));
     }
 
-    /// Shows a closed window, and of all findings only its own.
+    /// Records a closed window and drops the findings of all other windows.
     fn closed(&mut self, closed: &ClosedWindow) {
         self.has_judged = true;
         self.snapshot.findings.retain(|finding| finding.window == closed.window);
@@ -349,7 +351,7 @@ impl Board {
         self.snapshot.windows.without_series_since_ms = self.progress.without_series_since();
     }
 
-    /// Shows the policies that do nothing as things are.
+    /// Updates the list of policies that are currently blocked from acting.
     pub(crate) fn decided(&mut self, report: &PlanningReport, cycle: &Cycle) {
         let blocked = hindered::all(report, cycle, &self.visibility, &self.catalog);
         self.has_judged = true;
@@ -362,7 +364,7 @@ impl Board {
         }
     }
 
-    /// Puts an alarm on the board; gives the name of the replica that it is about.
+    /// Adds an alarm to the status and returns the name of the replica that it concerns.
     pub(crate) fn alarm(&mut self, alarm: &Alarm, me: ReplicaIndex, now: UnixMillis) -> String {
         let (kind, by) = match alarm {
             Alarm::Disagreement { subject, by, .. } => match subject.kind {
@@ -381,7 +383,7 @@ impl Board {
     }
 }
 
-/// Whether the copy was out of date.
+/// Overwrites `copy` with `original` if they differ, and returns whether they did.
 fn update<T: Clone + PartialEq>(copy: &mut T, original: &T) -> bool {
     let differs = copy != original;
     if differs {
@@ -390,8 +392,8 @@ fn update<T: Clone + PartialEq>(copy: &mut T, original: &T) -> bool {
     differs
 }
 
-/// How far the newest stored block is behind in agreed time. While its time is not known, which is told as zero, what was there at
-/// the start counts as stored, as it does with the heights.
+/// Returns how far the newest stored block lags behind agreed time. If `stored` is zero (unknown), the lag is
+/// measured from startup, as it is for heights.
 fn lag(now: UnixMillis, stored: UnixMillis, began: UnixMillis) -> Millis {
     now.since(if stored == UnixMillis::ZERO { began } else { stored })
 }

@@ -1,19 +1,22 @@
-//! The task that drives a replica's control cycle: it brings the [`Cycle`] windows and committed blocks, and carries out what comes
-//! of them.
+//! The task that drives a replica's control cycle. It feeds windows and committed blocks to the [`Cycle`] and
+//! executes its outputs.
 //!
-//! The [`Gate`] decides what it may report and sign. Each step has a file of its own, which hears only of what it is about:
+//! The [`Gate`] decides what the replica may report and sign. Each step is in a separate module and receives
+//! only the data that it needs:
 //!
-//! 1. [`windows`]: the monitor closes a window on time, and the cycle reports what was seen in it.
-//! 2. Consensus orders the report, as it does what [`endorsements`] hands it.
-//! 3. A committed block is folded, analyzed and planned from. What changed goes to what the API serves ([`Published`], [`feed`]), to the
-//!    [`traces`](CycleTimes), the metrics and the [`Board`], to the [`events`], and to the [`store`].
-//! 4. What this replica signed of it becomes durable and leaves by [`endorsements`]. A quorum's certificate of a plan is ordered like a
-//!    report, and one of a head is served by the [`feed`].
-//! 5. [`oversight`] carries out what conduct and drills ask of this replica, and measures its health.
+//! 1. [`windows`]: the monitor closes a window when it is due, and the cycle reports its contents.
+//! 2. Consensus orders the report, along with the other commands that [`endorsements`] submits.
+//! 3. A committed block is folded, analyzed and used for planning. The changes go to the API ([`Published`],
+//!    [`feed`]), the [`traces`](CycleTimes), the metrics, the [`Board`], the [`events`] and the [`store`].
+//! 4. [`endorsements`] persists and then sends this replica's signatures. A plan's quorum certificate is
+//!    ordered like a report, and a head's is served by the [`feed`].
+//! 5. [`oversight`] applies the measures that conduct and drills require of this replica, and measures its
+//!    health.
 //!
-//! What a block changed is published in one order: first what the API serves of it, then the status, and only then the outcomes of
-//! requests and the events. So whoever reads the status finds what it names, and whoever hears of a change finds it in the status.
-//! Invariant: notes that must be durable go to the consensus task, which owns the journal, in one request with what depends on them.
+//! A block's changes are published in a fixed order: first the API data, then the status, and finally request
+//! outcomes and events. So everything named in the status is available from the API, and every event is
+//! already reflected in the status. Invariant: journal records that must be durable go to the consensus task,
+//! which owns the journal, in the same request as the messages that depend on them.
 
 mod endorsements;
 mod events;
@@ -56,36 +59,37 @@ use quorate_types::{Height, ReplicaIndex, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::replica::control";
 
-/// What the journal gave back above the state that the cycle has, and the database of what was served.
+/// The data recovered at startup: the journal entries after the cycle's state, and the previously served
+/// documents from the database.
 #[derive(Debug, Default)]
 pub(crate) struct Remembered {
     pub(crate) base: Option<Base>,
     pub(crate) seals: Vec<Seal>,
     pub(crate) blocks: Vec<CommittedBlock>,
     pub(crate) torn: Option<TornTail>,
-    /// What was reported last in the epoch before, when this one has just begun.
+    /// The signing record of the previous epoch's last report, if the current epoch has just started.
     pub(crate) reported: Option<Seal>,
     pub(crate) served: Recalled,
 }
 
 impl Remembered {
-    /// The newest committed height.
+    /// Returns the newest committed height.
     pub(crate) fn height(&self) -> Height {
         let base = self.base.as_ref().map_or(Height::ZERO, |base| base.checkpoint.height());
         self.blocks.last().map_or(base, |last| last.block.height())
     }
 }
 
-/// Why the task ended.
+/// The reason why the control task exited.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// It was asked to.
+    /// The task was asked to stop.
     Stopped,
     /// The epoch is over, and a quorum has certified its end.
     Epoch,
-    /// Consensus is gone.
+    /// The consensus task has exited.
     ConsensusGone,
-    /// A certified state cannot be read.
+    /// The certified state at this height could not be decoded.
     Unreadable(Height, RestoreError),
 }
 
@@ -104,21 +108,23 @@ pub(crate) struct Control {
     events: Events,
     store: Store,
     oversight: Oversight,
-    /// The state of consensus and the links, sampled on each beat.
+    /// The consensus status, sampled on each tick together with the peer links.
     consensus: watch::Receiver<ConsensusStatus>,
     links: LinkSender,
     /// External dependencies, shown in the status.
     outside: Outside,
-    /// While the journal's blocks are applied again, nothing is sent: it was sent before.
+    /// Whether the journal is being replayed. Nothing is sent during replay, because it was sent before the
+    /// restart.
     replaying: bool,
-    /// The height of the newest certified state that consensus gave since the start.
+    /// The height of the newest certified state installed by consensus since startup.
     installed: Height,
     /// The last height of the epoch, once its block is folded.
     ended: Option<Height>,
 }
 
 impl Control {
-    /// Applies what the journal gave back, then runs until it is stopped. `http` is what it says of its address.
+    /// Replays the recovered journal, then runs until it is stopped. `http` is the address to report in the
+    /// ready event.
     pub(crate) async fn run(
         cycle: Cycle,
         feed: Feed,
@@ -191,7 +197,8 @@ impl Control {
         self.events.set_replaying(replaying);
     }
 
-    /// Does what the clock says: windows whose grace is over are closed, then the cycle's own timers.
+    /// Runs the periodic work: refreshes the status, closes windows whose grace period is over, then runs the
+    /// cycle's timers.
     async fn beat(&mut self) {
         let now = clock::wall_clock();
         let (consensus, links) = (self.consensus.borrow().clone(), self.links.status());
@@ -235,7 +242,7 @@ impl Control {
         self.cycle.report(window, summary, &unseen, now);
     }
 
-    /// Takes what consensus tells.
+    /// Handles an event from consensus.
     async fn take(&mut self, event: Event) -> Result<(), Ended> {
         match event {
             Event::Committed(committed) => self.commit(&committed).await,
@@ -259,7 +266,8 @@ impl Control {
         Ok(())
     }
 
-    /// Folds a block and carries out what it led to; at a checkpoint's height it then names the state.
+    /// Folds a block and executes the resulting outputs. At a checkpoint height, also sends a state snapshot
+    /// to consensus.
     async fn commit(&mut self, committed: &CommittedBlock) {
         if !self.gate.may_fold() || self.ended.is_some() {
             return;
@@ -275,7 +283,7 @@ impl Control {
         }
     }
 
-    /// Carries out what the cycle put out, in order.
+    /// Executes the cycle's outputs in order.
     async fn carry_out(&mut self) {
         let mut leaving = Leaving::default();
         let (mut heads, mut advice) = (Vec::new(), Vec::new());
@@ -304,7 +312,8 @@ impl Control {
             .commands()
             .iter()
             .for_each(|command| self.oversight.pace.submitted(command, clock::wall_clock()));
-        // A certificate holds this replica's own signature, which must not leave before its note is durable.
+        // A certificate contains this replica's signature, which must not be published before its journal
+        // record is durable.
         let is_awaited = !heads.is_empty() || !advice.is_empty();
         if !self.endorsements.send(leaving, is_awaited).await {
             return;
@@ -322,7 +331,7 @@ impl Control {
         }
     }
 
-    /// Tells each step what a block changed.
+    /// Passes a block's changes to each component.
     fn folded(&mut self, folded: Folded) {
         let (now, state) = (clock::wall_clock(), self.cycle.state());
         let Folded { block, changes, .. } = &folded;
@@ -333,7 +342,8 @@ impl Control {
         for change in changes {
             self.metrics.changed(change);
             if let Change::PlanLogged(plan) = change {
-                // While it catches up, a replica hears of a plan long after the others logged it.
+                // Skip the latency metric while catching up, because the plan was logged by the other
+                // replicas long before.
                 if !self.replaying && !self.consensus.borrow().is_behind() {
                     self.metrics.plan_took(since_close(plan.document().seq));
                 }
@@ -354,12 +364,12 @@ impl Control {
         if self.gate.may_store() {
             self.store.folded(folded);
         } else {
-            // The store folds these itself, from a certified state.
+            // The store folds these blocks itself, starting from a certified state.
             self.store.begin_above(folded.block.height());
         }
     }
 
-    /// Tells each step what the cycle found and planned.
+    /// Passes the cycle's findings and plans to each component.
     fn decided(&mut self, decided: &Decided) {
         self.times.decided(decided, clock::wall_clock());
         self.board.decided(&decided.report, &self.cycle);
@@ -374,7 +384,8 @@ impl Control {
         self.events.alarm(&by, alarm);
     }
 
-    /// Endorses nothing until the certified state is here.
+    /// Handles divergence from the certified state: raises an alarm and stops endorsing until that state is
+    /// installed.
     fn diverge(&mut self, certified: &StableCheckpoint, own: SnapshotId) {
         let (height, certified) = (certified.height(), certified.checkpoint().state.root());
         let own = own.root();
@@ -388,7 +399,7 @@ impl Control {
         self.publish();
     }
 
-    /// Goes on from a certified state that peers gave, or the journal.
+    /// Installs a certified state from peers or from the journal.
     fn install(&mut self, checkpoint: &StableCheckpoint, snapshot: &Snapshot) -> Result<(), Ended> {
         let (height, state) = (checkpoint.height(), snapshot.id().root());
         if let Err(error) = self.cycle.install(&snapshot.to_bytes()) {
@@ -404,7 +415,7 @@ impl Control {
         Ok(())
     }
 
-    /// Serves and shows what the state says that was read back.
+    /// Updates the API data and the status from a restored state.
     fn restored(&mut self) {
         let state = self.cycle.state();
         self.windows.follow(state);
@@ -417,13 +428,13 @@ impl Control {
         self.published.passed_over(self.cycle.state());
     }
 
-    /// Shows what has changed, and endorses what this replica may.
+    /// Updates which endorsements the cycle must withhold, then publishes the status.
     fn publish(&mut self) {
         self.cycle.withhold(self.gate.withheld());
         self.show();
     }
 
-    /// Publishes the status, then tells what waited for that.
+    /// Publishes the status, then emits the buffered events.
     fn show(&mut self) {
         self.board.refused(self.published.refused());
         self.status.send_if_modified(|shown| self.board.show(shown));
@@ -432,6 +443,6 @@ impl Control {
 }
 
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // A sender that is gone means the same.
+    // A dropped sender also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,7 +1,11 @@
-//! A drill at one replica: whether it causes trouble now, and what it has measured.
+//! The local state of a drill: whether this replica is injecting a fault, and what it has measured.
 //!
-//! The fold ends a drill, but cannot while the drill and a real failure together have taken the quorum. Invariant: a replica causes trouble
-//! only for the time that was ordered, by its own clock, and only while it hears all that are not drilled and sees the log go on. Once it has stopped, it does not begin again.
+//! The fold normally ends a drill, but it cannot if the drill and a real failure together have cost the
+//! quorum.
+//!
+//! Invariant: a replica injects a fault only for the requested duration, measured by its own clock, and only
+//! while it receives frames from all replicas outside the drill and the log advances. Once stopped, injection
+//! never restarts.
 
 use axum::{
     Json, Router,
@@ -19,18 +23,20 @@ use quorate_consensus_io::{task::Hindrance, transport::LinksStatus};
 use quorate_knowledge::conduct::{DrillRecord, Trouble};
 use quorate_types::{CommitteeSize, Millis, ReplicaIndex, UnixMillis};
 
-/// A peer has failed when nothing came from it for two windows and this long: it sends its report in each.
+/// The margin added to silence timeouts. A peer sends a report in every window, so it counts as failed after
+/// two windows plus this margin without a frame.
 const SILENCE_BEYOND_WINDOWS: Millis = Millis::from_secs(3);
 
-/// A drill that this replica saw begin.
+/// The local state of a drill whose start this replica observed.
 #[derive(Debug)]
 pub(crate) struct LocalDrill {
     me: ReplicaIndex,
     record: DrillRecord,
     began: UnixMillis,
-    /// How many frames had come from each peer that is not drilled, and how long after the beginning the last of them did.
+    /// For each peer outside the drill, the number of frames received and the time of the last one, relative
+    /// to the start of the drill.
     heard: BTreeMap<ReplicaIndex, (u64, Millis)>,
-    /// The same of agreed time.
+    /// The latest agreed time, and when it last changed, relative to the start of the drill.
     agreed: (Option<UnixMillis>, Millis),
     report: DrillReport,
 }
@@ -42,7 +48,8 @@ impl LocalDrill {
         Self { me, record, began: now, heard: BTreeMap::new(), agreed: (None, Millis::ZERO), report }
     }
 
-    /// Looks whether it goes on, so long after its beginning by a clock that nobody sets. `ordered` is the drill that runs by the log.
+    /// Updates the measurements and checks whether the drill must end. `elapsed` is the monotonic time since
+    /// its start. `ordered` is the drill that is running according to the log.
     pub(crate) fn follow(
         &mut self,
         elapsed: Millis,
@@ -77,13 +84,13 @@ impl LocalDrill {
         self.report.during = pace.of(self.began..self.began.plus(elapsed.min(drill.lasts_ms)));
     }
 
-    /// The trouble that this replica causes now.
+    /// Returns the fault that this replica is currently injecting.
     pub(crate) fn trouble(&self) -> Option<&Trouble> {
         let drill = &self.record.drill;
         (!self.report.is_over && drill.replicas.contains(&self.me)).then_some(&drill.trouble)
     }
 
-    /// What that does to consensus.
+    /// Returns the faults to inject into consensus for the current drill.
     pub(crate) fn hindrance(&self, size: CommitteeSize) -> Hindrance {
         let (none, span) = (Hindrance::default(), |span: &Millis| Duration::from_millis(span.as_millis()));
         match self.trouble() {
@@ -91,7 +98,8 @@ impl LocalDrill {
             Some(Trouble::DelayLinks { by_ms }) => Hindrance { link_delay: span(by_ms), ..none },
             Some(Trouble::CutLinks { peers }) => {
                 let is_cut = |peer: &ReplicaIndex| peers.is_empty() || peers.contains(peer);
-                // Cut off from all, it would never learn that the drill has ended.
+                // Keep receiving if no link to a replica outside the drill would remain. Otherwise the end of
+                // the drill would never arrive.
                 let is_deaf =
                     size.places().any(|peer| !is_cut(&peer) && !self.record.drill.replicas.contains(&peer));
                 Hindrance {
@@ -110,7 +118,8 @@ impl LocalDrill {
     }
 }
 
-/// The telemetry door, shut while a drill stops the relay: a relay keeps what is turned away, and sends it afterwards.
+/// Wraps the ingest endpoint so that it returns 503 during a drill that stops the relay. A relay keeps
+/// rejected requests and resends them later.
 pub(crate) fn drilled(door: Router, trouble: watch::Receiver<Option<Trouble>>) -> Router {
     door.route_layer(from_fn(move |request: Request, next: Next| {
         let is_shut = matches!(*trouble.borrow(), Some(Trouble::StopRelay {}));
@@ -133,7 +142,7 @@ mod tests {
     use quorate_knowledge::conduct::{Drill, DrillRecord, Trouble};
     use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
-    /// For how many seconds the replica at this place causes trouble in a drill of r0 that is to last a minute.
+    /// Returns the number of seconds for which replica `me` injects a fault during a one-minute drill of r0.
     fn seconds_of_trouble(
         me: u16,
         (ordered_for, moves_for): (u64, u64),

@@ -1,7 +1,8 @@
-//! The epochs of a cluster as a replica has them on its disk: how the earlier ones ended, and a journal for each that it took part in.
+//! A replica's on-disk epoch history: a record of how each earlier epoch ended, and a journal for each epoch
+//! that it took part in.
 //!
-//! It asks nobody. Invariant: the newest epoch here is one to which endings lead, each verified, from the root that was handed over; and
-//! none is gone into before its beginning is durable.
+//! This module does not contact peers. Invariants: the newest epoch is reached from the configured first root
+//! through a chain of verified endings, and no epoch is entered before its start is durable.
 
 use bytes::Bytes;
 use std::{
@@ -28,14 +29,14 @@ use quorate_types::{Epoch, Height, SecretKey};
 
 const LOG_TARGET: &str = "quorate::replica::epochs";
 
-/// What a replica knows of its cluster's epochs.
+/// The history of the cluster's epochs, as stored in a replica's data directory.
 #[derive(Clone, Debug)]
 pub struct Epochs {
     folder: PathBuf,
     pub(crate) chain: EpochChain,
 }
 
-/// The newest epoch with what its journal holds.
+/// The newest epoch's configuration, its opened journal and the data recovered from that journal.
 pub(crate) struct Entered {
     pub(crate) seat: CycleConfig,
     pub(crate) opened: Opened,
@@ -43,10 +44,10 @@ pub(crate) struct Entered {
 }
 
 impl Epochs {
-    /// Reads them from a replica's folder, from the first root on.
+    /// Reads the epoch history from a replica's data directory, starting at the first root.
     ///
     /// # Errors
-    /// [`ReplicaError`] when a file cannot be read, or leads nowhere.
+    /// Returns [`ReplicaError`] if a file cannot be read or does not hold a valid ending of its epoch.
     pub fn read(folder: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
         let mut epochs = Self { folder: folder.to_owned(), chain: EpochChain::new(first) };
         loop {
@@ -64,23 +65,23 @@ impl Epochs {
         }
     }
 
-    /// The roots, as far as they took effect.
+    /// Returns the roots that have taken effect.
     #[must_use]
     pub const fn roots(&self) -> &Roots {
         self.chain.roots()
     }
 
-    /// What peers are told who are in an earlier epoch.
+    /// Returns the epoch history that is served to peers still in an earlier epoch.
     pub(crate) fn past(&self) -> Past {
         let endings =
             self.chain.endings().iter().map(|(epoch, bytes)| (*epoch, Bytes::copy_from_slice(bytes)));
         Past { endings: endings.collect(), members: self.chain.former_members() }
     }
 
-    /// Takes note of how the newest epoch ended: durably, before anything is done in the next one.
+    /// Durably records how the newest epoch ended. This must happen before any work in the next epoch.
     ///
     /// # Errors
-    /// [`ReplicaError`]: it did not end so, or the disk fails.
+    /// Returns [`ReplicaError`] if the ending fails verification or cannot be written.
     pub(crate) fn note(&mut self, ending: &[u8], progress: EpochProgress) -> Result<(), ReplicaError> {
         let (path, mut next) = (self.ending_file(), self.chain.clone());
         next.follow(ending, progress).map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
@@ -93,18 +94,19 @@ impl Epochs {
         self.folder.join(format!("ended-{}", self.chain.epoch()))
     }
 
-    /// The journal of an epoch.
+    /// Returns the path of an epoch's journal directory.
     #[must_use]
     pub fn journal(&self, epoch: Epoch) -> PathBuf {
         let is_first = epoch == Epoch::new(1);
         self.folder.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
 
-    /// Enters the newest epoch: opens its journal, and continues with the next if that records an end. Returns `None` if that epoch has
-    /// no journal, unless it is `first_start`.
+    /// Enters the newest epoch by opening its journal. If the journal records the end of that epoch,
+    /// continues with the next one. Returns `None` if the epoch has no journal, unless it equals
+    /// `first_start`.
     ///
     /// # Errors
-    /// [`ReplicaError`], also when the newest epoch is one without this replica.
+    /// Returns [`ReplicaError`] if a file cannot be used or this replica is not a member of the newest epoch.
     pub(crate) fn enter(
         &mut self,
         genesis: &Genesis,
@@ -129,7 +131,8 @@ impl Epochs {
                 if seat.genesis.rules.suspects_before_view_changes() {
                     opened.enable_suspicions();
                 }
-                // While the rules are 1, a peer may run a program that knows no others, and this replica may return to one.
+                // Under rules version 1, a peer may run a release that only supports version 1 formats, and
+                // this replica may be downgraded to one.
                 let opened = if seat.genesis.rules.allows_outlines_and_checksums() {
                     opened
                 } else {
@@ -143,8 +146,9 @@ impl Epochs {
         }
     }
 
-    /// Begins an epoch's journal with the state in which the one before ended, if that can be had from its journal; otherwise peers give it
-    /// (rule CONS-E3). Gives what was reported last.
+    /// Initializes an epoch's journal with the final state of the previous epoch, if the previous journal has
+    /// that state. Otherwise it is fetched from peers (rule CONS-E3). Returns the signing record of the last
+    /// report.
     fn begin(
         &self,
         seat: &CycleConfig,
@@ -159,7 +163,7 @@ impl Epochs {
             return Ok(None);
         }
         let (_, remembered) = open_journal(core_config(&before), &folder)?;
-        // A window of another length is another one.
+        // An earlier report is only relevant if the window length is unchanged.
         let is_same = before.genesis.parameters.window == seat.genesis.parameters.window;
         let is_report = |seal: &&Seal| is_same && matches!(seal, Seal::Report { .. });
         let reported = remembered.seals.iter().rev().find(is_report).cloned();
@@ -172,7 +176,8 @@ impl Epochs {
         Ok(reported)
     }
 
-    /// The epoch before, for a database that lacks some of it; `None` where this replica had no part in it.
+    /// Returns a reader for the previous epoch, to backfill a database that lacks some of its blocks. Returns
+    /// `None` if this replica did not take part in that epoch.
     pub(crate) fn former(&self, genesis: &Genesis, key: &SecretKey) -> Result<Option<Former>, ReplicaError> {
         let newest = self.roots().newest().committee();
         let former = newest.epoch().previous().filter(|epoch| self.journal(*epoch).exists());
@@ -184,7 +189,8 @@ impl Epochs {
         Ok(Some(Former { config, last: origin.height, journal }))
     }
 
-    /// What came before the epoch before is needed no more. That one's journal stays, so that this one can be begun again.
+    /// Removes the journal from two epochs ago. The previous epoch's journal is kept so that the current
+    /// epoch can be initialized again.
     fn remove_old(&self, begun: Epoch) {
         let old = begun.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
         let Some(folder) = old.map(|old| self.journal(old)).filter(|folder| folder.exists()) else { return };
@@ -197,7 +203,8 @@ impl Epochs {
     }
 }
 
-/// The control cycle after the block of this height, or after the newest below it that the journal has.
+/// Rebuilds the control cycle as of the block at `height`, or as of the journal's newest block if that is
+/// lower.
 pub(crate) fn state_at(
     height: Height,
     seat: CycleConfig,
@@ -212,7 +219,7 @@ pub(crate) fn state_at(
     Ok(cycle)
 }
 
-/// The control cycle as the journal's newest checkpoint has it.
+/// Restores the control cycle from the journal's newest checkpoint.
 pub(crate) fn begin_cycle(seat: CycleConfig, base: Option<&Base>) -> Result<Cycle, ReplicaError> {
     let mut cycle = Cycle::new(seat).expect("the genesis was checked");
     if let Some(Base { checkpoint, snapshot }) = base {

@@ -1,4 +1,4 @@
-//! Why a replica does not start, or ends unasked. It holds words alone.
+//! The errors that prevent a replica from starting or make it exit unexpectedly.
 
 use std::path::PathBuf;
 
@@ -16,96 +16,96 @@ use quorate_knowledge::fold::RestoreError;
 use quorate_runtime::{config_file::ConfigError, http::server};
 use quorate_types::{Epoch, Height};
 
-/// Why a replica did not start, or ended unasked.
+/// The reason why a replica failed to start or exited unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
-    /// Its configuration, or a file that it names.
+    /// The configuration, or a file that it refers to, is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// A file cannot be read or written.
     #[error("{}: {error}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         error: std::io::Error,
     },
-    /// The root is refused.
+    /// The root file is invalid.
     #[error("{}: {error}", path.display())]
     Root {
-        /// The file.
+        /// The path of the root file.
         path: PathBuf,
-        /// Why.
+        /// The reason why the root was rejected.
         error: RootError,
     },
-    /// The genesis does not fit the root.
+    /// The genesis does not match the root.
     #[error("{}: {error}", path.display())]
     WrongGenesis {
-        /// The file.
+        /// The path of the genesis file.
         path: PathBuf,
-        /// How.
+        /// The mismatch between the genesis and the root.
         error: GenesisMismatch,
     },
-    /// The genesis contradicts itself.
+    /// The genesis is inconsistent.
     #[error("{}: {error}", path.display())]
     Genesis {
-        /// The file.
+        /// The path of the genesis file.
         path: PathBuf,
-        /// Why.
+        /// The inconsistency that was detected.
         error: GenesisError,
     },
-    /// The genesis names a target without an owner or an agent's key.
+    /// The genesis has a target without an owner or an agent key.
     #[error("{}: {error}", path.display())]
     Incomplete {
-        /// The file.
+        /// The path of the genesis file.
         path: PathBuf,
-        /// Which.
+        /// The incomplete target.
         error: IncompleteTarget,
     },
-    /// The key file.
+    /// The key file cannot be used.
     #[error(transparent)]
     Key(#[from] KeyFileError),
     /// The key is not in the root's committee.
     #[error("{}: this key is not one of the root's replicas", path.display())]
     NotAReplica {
-        /// The key's file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// The key was in the committee of an earlier epoch.
+    /// The key was in the committee of an earlier epoch, but is not in the current one.
     #[error(
         "epoch {epoch} has begun without this replica: it has left the cluster, and its key signs nothing any more"
     )]
     Left {
-        /// The epoch.
+        /// The epoch that started without this replica.
         epoch: Epoch,
     },
-    /// The root that appoints it has not begun its epoch.
+    /// The root that adds this replica has not taken effect yet.
     #[error("the epoch that this replica takes part in has not begun")]
     NotYet,
-    /// It has no last word in the epoch.
+    /// The replica cannot sign a closing statement for the epoch.
     #[error("this replica cannot close epoch {epoch}: {why}")]
     NotClosed {
-        /// The epoch.
+        /// The epoch that was to be closed.
         epoch: Epoch,
-        /// Why not.
+        /// The reason why the epoch cannot be closed.
         why: &'static str,
     },
-    /// What was kept of an earlier epoch's end does not lead on.
+    /// The record of an earlier epoch's end fails verification.
     #[error("{}: {error}", path.display())]
     Ending {
-        /// The file.
+        /// The path of the file for that record.
         path: PathBuf,
-        /// Why.
+        /// The verification error.
         error: EndingError,
     },
-    /// No randomness for the journal.
+    /// The operating system could not provide random bytes for the journal.
     #[error("the system gives no random numbers: {0}")]
     Random(String),
-    /// The journal is refused.
+    /// The journal cannot be opened.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// It has run in the epoch, and that journal is gone.
+    /// The replica has run in this epoch before, but its journal is missing.
     #[error(
         "the journal in {} is missing, so this replica does not vote: according to {shown_by}, it has run in epoch {epoch} before",
         path.display()
@@ -113,27 +113,27 @@ pub enum ReplicaError {
     JournalMissing {
         /// The journal's directory.
         path: PathBuf,
-        /// The epoch.
+        /// The epoch whose journal is missing.
         epoch: Epoch,
-        /// What shows it.
+        /// The file or the peers that show that the replica has run in this epoch.
         shown_by: String,
     },
-    /// The links.
+    /// The links to the peers cannot be started.
     #[error(transparent)]
     Links(#[from] LinksError),
-    /// An address.
+    /// A listen address cannot be bound.
     #[error(transparent)]
     Listen(#[from] server::ListenError),
-    /// The certificate or the tokens.
+    /// The listener's TLS certificate or tokens cannot be used.
     #[error(transparent)]
     Entrance(#[from] EntranceError),
-    /// The journal failed while running: nothing may be signed any more.
+    /// The journal failed at run time, so the replica must not sign anything else.
     #[error("the journal failed, so this replica stops: {0}")]
     Journal(#[from] JournalError),
-    /// The database.
+    /// The database cannot be used.
     #[error(transparent)]
     Store(#[from] StoreStartError),
-    /// A certified state is not one that this program reads.
+    /// This version of quorate cannot decode a certified state.
     #[error(
         "the state that a quorum certified at height {height} cannot be read here: {error}; run the version of quorate \
          that the other replicas run"
@@ -141,10 +141,10 @@ pub enum ReplicaError {
     Snapshot {
         /// The checkpoint's height.
         height: Height,
-        /// What is wrong with it.
+        /// The decoding error.
         error: RestoreError,
     },
-    /// A task ended unasked.
+    /// A task exited unexpectedly.
     #[error("the {0} task ended; see the log")]
     TaskEnded(&'static str),
 }

@@ -1,7 +1,6 @@
-//! What a replica tells as it happens: one line an event, for people who watch and for programs.
+//! The events that a replica emits, one line each, for operators and for programs.
 //!
-//! It is an account, not an interface of the loop: nothing is decided from it, and an event may be missed when
-//! nobody reads fast enough.
+//! Events are informational. No decision depends on them, and they may be dropped if the reader is too slow.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -12,212 +11,213 @@ use quorate_documents::{finding::Symptom, genesis::some_names, plan::DesiredStat
 use quorate_knowledge::{conduct::Fact, evidence::EvidenceKind};
 use quorate_types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex};
 
-/// Something that happened at a replica.
+/// An event emitted by a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum ReplicaEvent {
-    /// It takes part.
+    /// The replica has started and is participating in the cluster.
     Ready {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// Where its API and its door for telemetry listen, as a URL.
+        /// The URL of the replica's API and ingest endpoint.
         http: String,
-        /// The newest committed height, read back from its journal.
+        /// The newest committed height, recovered from the journal.
         height: Height,
     },
     /// A window is final.
     WindowFinal {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The window.
+        /// The index of the window.
         window: WindowIndex,
-        /// Its close.
+        /// The end time of the window.
         close_ms: UnixMillis,
-        /// Agreed time of its closing.
+        /// The agreed time at which the window was closed.
         agreed_ms: UnixMillis,
-        /// Whether a quorum's reports were there.
+        /// Whether a quorum of replicas reported the window.
         confirmed: bool,
-        /// How many reports were logged.
+        /// The number of reports logged for the window.
         reports: usize,
-        /// How many series they hold together.
+        /// The number of series across those reports.
         series: usize,
     },
-    /// Analysis saw something.
+    /// Analysis produced a finding.
     Found {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The policy; absent for findings about the loop itself or an agent's claim.
+        /// The policy that produced the finding. Absent for findings about the control loop or an agent's
+        /// claim.
         policy: Option<String>,
-        /// What an agent says that the metrics contradict: target, series and receipt.
+        /// The agent's claim that the metrics contradict: target, series and receipt.
         claim: Option<String>,
-        /// The symptom.
+        /// The name of the detected symptom.
         symptom: String,
-        /// What was seen: `low..high`, or one number when they are equal.
+        /// The observed value: `low..high`, or one number if both bounds are equal.
         observed: Option<String>,
         /// The value that `observed` was compared with.
         against: Option<String>,
-        /// The window's close.
+        /// The end time of the window.
         close_ms: UnixMillis,
     },
     /// This replica derived a plan.
     PlanDerived {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The target.
+        /// The target that the plan changes.
         target: TargetId,
-        /// From which state.
+        /// The target's state before the plan.
         from: DesiredState,
-        /// To which state.
+        /// The state that the plan requests.
         to: DesiredState,
         /// SHA-256 of the plan's body.
         digest: Digest,
     },
     /// A quorum endorsed the plan that this replica derived.
     PlanCertified {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: CycleNumber,
         /// SHA-256 of the plan's body.
         digest: Digest,
-        /// Whose signatures the certificate holds.
+        /// The replicas that signed the certificate.
         signers: Vec<String>,
     },
-    /// A plan takes effect.
+    /// A plan was logged and takes effect.
     PlanLogged {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The control cycle.
+        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The target.
+        /// The target that the plan changes.
         target: TargetId,
         /// SHA-256 of the plan's body.
         digest: Digest,
-        /// Whose signatures the certificate holds.
+        /// The replicas that signed the certificate.
         signers: Vec<String>,
-        /// Milliseconds from the window's close to the logging, by this replica's clock.
+        /// Milliseconds from the end of the window until the plan was logged, by this replica's clock.
         since_close_ms: u64,
     },
     /// A receipt was logged.
     ReceiptLogged {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The target.
+        /// The target that the receipt is for.
         target: TargetId,
         /// The plan's sequence number.
         seq: CycleNumber,
-        /// What became of the plan.
+        /// The outcome that the agent reported for the plan.
         outcome: Outcome,
-        /// The target's state after.
+        /// The target's state after the agent handled the plan.
         after: DesiredState,
     },
-    /// The quorum judged a plan.
+    /// The quorum evaluated the effect of a plan.
     EffectSettled {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The target.
+        /// The target that the plan changed.
         target: TargetId,
         /// The plan's sequence number.
         seq: CycleNumber,
-        /// `better`, `worse` or `inconclusive`.
+        /// The plan's effect: `better`, `worse` or `inconclusive`.
         effect: String,
     },
     /// An operator's request takes effect.
     OperatorRequest {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The operator.
+        /// The operator who signed the request.
         operator: String,
         /// SHA-256 of the request's body.
         digest: Digest,
-        /// What was asked for, in words.
+        /// A human-readable description of the request.
         request: String,
     },
-    /// An operator's request was ordered and changed nothing.
+    /// An operator's request was committed but refused, so it had no effect.
     OperatorRequestRefused {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The operator.
+        /// The operator who signed the request.
         operator: String,
         /// SHA-256 of the request's body.
         digest: Digest,
-        /// Why, in words.
+        /// The human-readable reason for the refusal.
         why: String,
     },
-    /// Other policies are in force.
+    /// The policies in force have changed.
     PoliciesChanged {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// How many there are.
+        /// The number of policies now in force.
         count: usize,
-        /// Their digest.
+        /// The digest of the new policies.
         policies: Digest,
-        /// The operators who signed for them.
+        /// The operators who signed the change.
         signed_by: Vec<String>,
-        /// The targets that are new or have other limits.
+        /// The targets that were added or whose limits changed.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         targets: Vec<TargetId>,
     },
-    /// The owners' next root has ended the epoch.
+    /// The epoch ended because the owners signed a new root.
     EpochEnded {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
         /// The next epoch.
         next: Epoch,
-        /// How many replicas take part in it.
+        /// The number of replicas in the next epoch.
         replicas: usize,
     },
     /// A quorum certified this replica's state.
     Checkpoint {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The height of the block after which it is the state.
+        /// The height of the last block included in the state.
         height: Height,
-        /// The state's root: equal at all replicas.
+        /// The state's root hash, which is the same on all replicas.
         state: Digest,
     },
-    /// The replica goes on from a state that a quorum certified, which its peers gave it.
+    /// The replica installed a certified state that it fetched from its peers.
     Installed {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The height of the block after which it is the state.
+        /// The height of the last block included in the state.
         height: Height,
-        /// The state's root.
+        /// The state's root hash.
         state: Digest,
     },
     /// A replica is proven to have broken a rule.
     Evidence {
-        /// The replica that tells.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The replica whose key signed.
+        /// The replica whose key signed the offending statements.
         offender: String,
-        /// What it did.
+        /// The kind of offence.
         kind: EvidenceKind,
-        /// What the statements are about.
+        /// The subject of the offending statements.
         about: String,
         /// SHA-256 of the evidence.
         digest: Digest,
     },
-    /// The committee holds something else of its members.
+    /// The committee's agreed assessment of its members' conduct has changed.
     Conduct {
-        /// The replica that tells.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// What.
+        /// The change in the conduct assessment.
         fact: Fact,
     },
-    /// Operators should know.
+    /// The replica raised an alarm that needs an operator's attention.
     Alarm {
-        /// The replica.
+        /// The name of the replica that emitted the event.
         replica: String,
-        /// The replica that it names.
+        /// The replica that the alarm is about.
         by: String,
-        /// What it is.
+        /// A human-readable description of the alarm.
         detail: String,
     },
 }
@@ -249,7 +249,7 @@ pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&s
     details
 }
 
-/// An alarm in words.
+/// Returns a human-readable description of an alarm.
 #[must_use]
 pub(crate) fn describe(alarm: &Alarm) -> String {
     let name = |subject: &Subject| match subject.kind {

@@ -13,7 +13,7 @@ use quorate_consensus_io::transport::ask_whether_it_ran;
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Epoch, PublicKey};
 
-/// The file in the data directory that holds the newest epoch in which the replica has run, and its key.
+/// The file in the data directory that records the newest epoch in which the replica has run, and its key ID.
 const STARTED_FILE: &str = "started";
 
 /// Returns whether a directory holds no trace of a journal. An unreadable one is reported when it is opened.
@@ -30,7 +30,7 @@ pub(crate) fn is_missing(journal: &Path) -> bool {
 pub(crate) async fn check(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
     check_record(config, member)?;
     let Some(peers) = witnesses(config, member).await else { return Ok(()) };
-    // The peers forget it when they restart.
+    // Record this locally, because the peers lose this information when they restart.
     record(&config.data_dir, member.epochs.chain.epoch(), member.key.public())?;
     Err(journal_missing(member, format!("its peers {}", peers.join(", "))))
 }
@@ -59,7 +59,8 @@ pub(crate) fn record(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Result<()
     written.map_err(|error| ReplicaError::Unreadable { path, error })
 }
 
-/// A file of another key proves nothing about this one.
+/// Returns the newest epoch in which this key has run, or epoch zero if the file is missing or belongs to
+/// another key.
 fn started(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
     let path = data_dir.join(STARTED_FILE);
     let epoch = match fs::read_to_string(&path) {
@@ -75,7 +76,8 @@ fn started(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
     epoch.map_err(|error| ReplicaError::Unreadable { path, error })
 }
 
-/// Returns the peers that have met this replica in the epoch, if they are enough to prove it. It waits only for answers that can matter.
+/// Returns the peers that have seen this replica in the epoch, if there are enough to prove that it ran.
+/// Stops waiting once the remaining responses cannot change the result.
 async fn witnesses(config: &ReplicaConfig, member: &Membership) -> Option<Vec<String>> {
     let committee = member.root.committee();
     let (cluster, epoch) = (committee.cluster(), committee.epoch());

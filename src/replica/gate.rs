@@ -20,7 +20,8 @@ pub(crate) struct Blockers {
     pub(crate) holds_plans: bool,
 }
 
-/// The facts that the control loop's permissions depend on. Each epoch starts with a new one.
+/// The state that determines whether the control loop may fold, report, sign and store. Each epoch starts
+/// with a new one.
 #[derive(Debug)]
 pub(crate) struct Gate {
     quorum: usize,
@@ -192,7 +193,8 @@ mod tests {
 
     #[test]
     fn a_clock_is_off_when_a_quorums_median_is_further_than_the_tolerance() {
-        // The peers' clocks, ahead of this one, and how far this one is from their median.
+        // Each case has the peers' offsets from the local clock, and the expected local offset from the
+        // median.
         let cases: [(&[Option<i64>], Option<i64>); 5] = [
             (&[Some(5), Some(-5), Some(0)], None),
             (&[Some(90_000), Some(0), Some(1)], None),

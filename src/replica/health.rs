@@ -1,8 +1,9 @@
-//! `GET /livez` and `GET /readyz`: what a supervisor and a load balancer ask.
+//! `GET /livez` and `GET /readyz`: health checks for supervisors and load balancers.
 //!
-//! Live means that the replica's core still runs; restarting helps when it does not. Ready means that it
-//! takes part fully; restarting does not help when it does not, and the reasons say what would. Invariant:
-//! an answer of 200 never has a reason against it.
+//! Live means that the replica's core is running. If it is not, restart the process. Ready means that the
+//! replica participates fully. If it does not, a restart will not help, and the response lists the reasons.
+//!
+//! Invariant: a 200 response never lists a not-ready reason.
 
 use axum::{Json, Router, extract::State, http::StatusCode, routing::get};
 use serde::Serialize;
@@ -13,7 +14,7 @@ use quorate_api::{
     status::{NotReady, StatusSnapshot},
 };
 
-/// `GET /livez` and `GET /readyz`.
+/// Returns the router for `GET /livez` and `GET /readyz`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new().route(routes::LIVE, get(live)).route(routes::READY, get(ready)).with_state(status)
 }

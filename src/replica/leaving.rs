@@ -1,6 +1,8 @@
-//! The last duty of a replica that has left: it serves the certificate of its epoch's end, of which it may hold the only copy.
+//! The handover by a replica that has left the committee. It serves the certificate that ended its epoch,
+//! because it may hold the only copy.
 //!
-//! It signs nothing. Invariant: it is done only when every quorum of the next committee has a member that has entered the next epoch.
+//! The replica signs nothing during the handover. Invariant: the handover finishes only when every quorum of
+//! the next committee has a member that has entered the next epoch.
 
 use std::{collections::BTreeSet, fs, future::pending, time::Duration};
 use tokio::task::JoinSet;
@@ -16,16 +18,17 @@ const LOG_TARGET: &str = "quorate::replica::leaving";
 /// The file in the data directory that records a finished handover.
 const LEFT_FILE: &str = "left";
 
-/// The pause between two questions to one member of the next committee.
+/// The interval at which each member of the next committee is polled.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// How often the members that are still awaited are logged.
+/// The interval at which the members that have not started yet are logged.
 const PROGRESS: Duration = Duration::from_secs(30);
 
-/// Serves how the epoch ended until the next committee needs it no longer. Call it after [`ReplicaError::Left`].
+/// Serves the record of the epoch's end until the next committee no longer needs it. Call this after
+/// [`ReplicaError::Left`].
 ///
 /// # Errors
-/// [`ReplicaError`] when a file cannot be used.
+/// Returns [`ReplicaError`] if a file cannot be read or written.
 pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let epochs = Epochs::read(&config.data_dir, read_first_root(config)?)?;
     let (path, epoch) = (config.data_dir.join(LEFT_FILE), format!("{}\n", epochs.chain.epoch()));
@@ -39,7 +42,7 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
                 serve_endings(epochs.roots().newest().committee().clone(), &key, listener, epochs.past())
                     .await
             }
-            // Its successor may have the address.
+            // The replacement replica may already be using the address.
             Err(error) => {
                 tracing::warn!(target: LOG_TARGET, %error, "the end of the epoch cannot be served at this address");
                 pending().await

@@ -1,7 +1,8 @@
-//! A running replica, from its configuration to its end, through all epochs in which it takes part.
+//! Runs a replica from startup to shutdown, through every epoch in which it takes part.
 //!
-//! The tasks of an epoch are `running`'s. When one ends, all of them end, and new ones go on with the next root and a journal of its own;
-//! what was seen of sources and what was counted stays. Invariant: a replica that ends unasked says why.
+//! The `running` module owns the tasks of one epoch. When the epoch ends, all of its tasks stop, and new ones
+//! start with the next root and a new journal. Source observations and counters carry over. Invariant: a
+//! replica that stops without being asked to reports the reason.
 
 pub mod api;
 mod board;
@@ -46,19 +47,20 @@ use quorate_runtime::telemetry::CycleTracer;
 
 const LOG_TARGET: &str = "quorate::replica";
 
-/// How many events wait for whoever watches: a finding and a plan for each target of a fleet. More are missed.
+/// The capacity of the event queue: enough for one finding and one plan per target in a large fleet. Events
+/// beyond it are dropped.
 const EVENT_QUEUE: usize = 32_768;
 
-/// A replica that runs.
+/// A running replica.
 #[derive(Debug)]
 pub struct Replica {
     config: ReplicaConfig,
     member: Membership,
     lasting: Lasting,
     events: mpsc::Receiver<ReplicaEvent>,
-    /// Where it stands.
+    /// The replica's latest status.
     pub status: watch::Receiver<StatusSnapshot>,
-    /// None once it has ended by itself.
+    /// The tasks of the current epoch, or `None` once the replica has stopped by itself.
     running: Option<Running>,
 }
 
@@ -66,7 +68,7 @@ impl Replica {
     /// Starts a replica from its configuration.
     ///
     /// # Errors
-    /// [`ReplicaError`] says what is wrong and what to do.
+    /// Returns a [`ReplicaError`] that describes the failure and how to fix it.
     pub async fn start(
         config: &ReplicaConfig,
         mut member: Membership,
@@ -79,10 +81,11 @@ impl Replica {
         Ok(Self { config: config.clone(), member, lasting, events, status, running })
     }
 
-    /// Hands every event on until `end` comes (`None`) or the replica ends by itself, which is an error.
+    /// Passes each event to `tell` until `end` resolves or the replica stops by itself. Returns `None` in the
+    /// first case and the replica's error in the second.
     ///
     /// # Errors
-    /// What `tell` fails with.
+    /// Returns any error from `tell`.
     pub async fn watch<E>(
         &mut self,
         mut tell: impl FnMut(ReplicaEvent) -> Result<(), E>,
@@ -108,7 +111,7 @@ impl Replica {
                     Err(ReplicaError::Ending {
                         error: error @ EndingError::WouldRollBack { .. }, ..
                     }) => {
-                        // The peer shows the root again at each handshake.
+                        // The peer presents the root again at each handshake, so raise the alarm only once.
                         if running.recovery_alarm.set(error.to_string()).is_ok() {
                             tracing::error!(target: LOG_TARGET, "{error}");
                             let (replica, by) = (self.member.me.to_string(), "a peer".to_owned());
@@ -132,7 +135,7 @@ impl Replica {
         Ok(None)
     }
 
-    /// Ends the tasks of one epoch and starts those of the next.
+    /// Stops the tasks of the current epoch and starts those of the next.
     async fn enter_next(&mut self) -> Result<(), ReplicaError> {
         if let Some(running) = self.running.take() {
             running.stop().await;
@@ -141,7 +144,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends all tasks in the order of the data's way, so that what was taken is finished.
+    /// Stops all tasks in data-flow order, so that accepted work is finished.
     pub async fn stop(self) {
         if let Some(running) = self.running {
             running.stop().await;

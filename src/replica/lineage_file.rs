@@ -1,6 +1,7 @@
-//! The file in which open runs outlive a restart. It is no safety record: without it a replica only knows fewer runs.
+//! The file that preserves open lineage runs across restarts. It is not needed for safety: without it, a
+//! replica only tracks fewer runs.
 //!
-//! Invariant: the file says that it is complete only while the door is closed.
+//! Invariant: the file is marked complete only while the ingest endpoint is closed.
 
 use std::{
     fs, io,
@@ -16,7 +17,7 @@ const LOG_TARGET: &str = "quorate::replica::lineage_file";
 
 const FILE: &str = "lineage";
 
-/// How much a crash may lose.
+/// The interval between saves, which bounds the data lost in a crash.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 
 /// A replica's lineage, and the task that saves it.
@@ -45,7 +46,8 @@ impl LineageFile {
         Self { lineage, path, saving: None }
     }
 
-    /// Saves now and from now on. The caller holds the journal, so no other replica writes here.
+    /// Saves the lineage now and then periodically. The caller holds the journal, so no other replica writes
+    /// to this directory.
     pub(crate) async fn keep(&mut self) {
         if self.saving.is_some() {
             return;
@@ -61,18 +63,18 @@ impl LineageFile {
         self.saving = Some((stop, task));
     }
 
-    /// Saves for the last time, once the door is closed.
+    /// Saves the lineage one last time. Call this after the ingest endpoint is closed.
     pub(crate) async fn close(self) {
         if let Some((stop, task)) = self.saving {
             drop(stop);
-            // However the task ended, it writes no more.
+            // The result is irrelevant: the task has exited and can no longer write.
             drop(task.await);
             save(&self.lineage, &self.path, Saved::Stopped, true).await;
         }
     }
 }
 
-/// Returns whether it worked. Of failures in a row, only the first is logged.
+/// Saves the lineage and returns whether that succeeded. Only the first of consecutive failures is logged.
 async fn save(lineage: &Lineage, path: &Path, saved: Saved, worked_before: bool) -> bool {
     let (lineage, path) = (lineage.clone(), path.to_owned());
     let write = move || {

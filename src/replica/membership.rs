@@ -1,6 +1,6 @@
-//! Who a replica is: the roots, the genesis and its key, and which epoch it may take part in.
+//! A replica's identity: the roots, the genesis, its key, and the epoch that it may take part in.
 //!
-//! Invariant: a [`Membership`] is that of a member of the newest epoch that is known here.
+//! Invariant: a [`Membership`] always describes a member of the newest locally known epoch.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -22,45 +22,46 @@ use quorate_types::{Envelope, Epoch, Height, PublicKey, ReplicaIndex, SecretKey,
 
 const LOG_TARGET: &str = "quorate::replica::membership";
 
-/// How long a replica whose epoch has not begun waits before it asks again.
+/// The interval at which a joining replica polls its peers until its first epoch starts.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a replica holds equally with all others, and who it is among them.
+/// The configuration that all replicas share, and this replica's identity in the committee.
 #[derive(Clone, Debug)]
 pub struct Membership {
     /// The newest root.
     pub root: VerifiedRoot,
     /// The genesis that every root commits to.
     pub genesis: Genesis,
-    /// This replica's place.
+    /// This replica's index in the committee.
     pub me: ReplicaIndex,
     /// This replica's key.
     pub key: SecretKey,
-    /// The epochs so far.
+    /// The history of epochs up to the current one.
     pub epochs: Epochs,
 }
 
-/// A replica that a later root names than any that is known to have taken effect.
+/// A replica that is waiting to join: it is listed in a root that is not yet known to have taken effect.
 #[derive(Debug)]
 pub struct Appointment {
     genesis: Genesis,
     key: SecretKey,
     epochs: Epochs,
-    /// The others of that root: it was handed over by hand, and only says whom to ask.
+    /// The other replicas in that root. The root was supplied manually, so it is used only to find peers to
+    /// query.
     others: Vec<(PublicKey, String)>,
 }
 
-/// Where a replica stands.
+/// Whether a replica is a committee member or is waiting to join.
 #[derive(Debug)]
 pub enum Participation {
-    /// It takes part.
+    /// The replica is a member of the current committee.
     Member(Box<Membership>),
-    /// It will, once its epoch has begun.
+    /// The replica becomes a member once its epoch starts.
     Appointed(Box<Appointment>),
 }
 
 impl Participation {
-    /// The replica's name, as far as it has one.
+    /// Returns the replica's name, or `newcomer` if it is not a member yet.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -69,10 +70,10 @@ impl Participation {
         }
     }
 
-    /// Reads and checks the root, the genesis, the key and the epochs so far.
+    /// Reads and validates the root, the genesis, the key and the epoch history.
     ///
     /// # Errors
-    /// [`ReplicaError`] names the file and what is wrong with it.
+    /// Returns a [`ReplicaError`] that names the file and the problem.
     pub fn read(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
         let root = read_first_root(config)?;
         let path = config.genesis_file.clone();
@@ -98,10 +99,11 @@ impl Participation {
 }
 
 impl Membership {
-    /// As [`Participation::read`], for a replica that takes part.
+    /// Reads the membership like [`Participation::read`], but requires that the replica is already a member.
     ///
     /// # Errors
-    /// As there, and [`ReplicaError::NotYet`].
+    /// Returns the errors of [`Participation::read`], or [`ReplicaError::NotYet`] if the replica is waiting
+    /// to join.
     pub fn read(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
         match Participation::read(config)? {
             Participation::Member(member) => Ok(*member),
@@ -109,7 +111,8 @@ impl Membership {
         }
     }
 
-    /// Where the committee can be reached: the first root does not say it, so the replica's own file does.
+    /// Returns the addresses of the committee's members. The first root has no addresses, so in that case
+    /// they come from the replica's configuration.
     #[must_use]
     pub fn addresses(&self, config: &ReplicaConfig) -> Vec<String> {
         let replicas = &self.root.root().replicas;
@@ -117,10 +120,11 @@ impl Membership {
         named.unwrap_or_else(|| config.peers.clone())
     }
 
-    /// Closes the epoch, because it has lost its quorum (rule CONS-E4).
+    /// Closes an epoch that has lost its quorum (rule CONS-E4).
     ///
     /// # Errors
-    /// [`ReplicaError`], also when it is not the newest, or this replica does not know what it has signed in it.
+    /// Returns [`ReplicaError`] if the journal cannot be used, `epoch` is not the newest epoch, or the record
+    /// of what this replica signed in it is lost.
     pub fn close(&mut self, epoch: Epoch) -> Result<Closing, ReplicaError> {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
         let entered = self.open(None)?.ok_or_else(|| cannot("it has no journal of its newest epoch"))?;
@@ -140,7 +144,8 @@ impl Membership {
         closing.ok_or_else(|| cannot("its journal was lost, so it does not know what it has signed"))
     }
 
-    /// Goes into the newest epoch that this replica's journals lead to, and creates its journal if this is the first start in it.
+    /// Enters the newest epoch recorded in this replica's journals. Creates the epoch's journal if this is
+    /// the first start in it.
     pub(crate) async fn enter(&mut self, config: &ReplicaConfig) -> Result<Entered, ReplicaError> {
         let mut checked = None;
         loop {
@@ -168,10 +173,10 @@ impl Membership {
 }
 
 impl Appointment {
-    /// Asks the others how each epoch ended, until one has begun in which this replica takes part.
+    /// Polls the peers for epoch endings until an epoch starts that includes this replica.
     ///
     /// # Errors
-    /// [`ReplicaError`]: the disk fails.
+    /// Returns [`ReplicaError`] if an ending cannot be written to disk.
     pub async fn begins(mut self) -> Result<Membership, ReplicaError> {
         let mut told = None;
         loop {
@@ -194,7 +199,7 @@ impl Appointment {
                 };
                 match answer.map(|ending| self.epochs.note(&ending, EpochProgress::default())) {
                     Some(Ok(())) => is_news = true,
-                    // It is a liar's, and another one says better.
+                    // This peer is faulty. Another peer will return the valid ending.
                     Some(Err(error @ ReplicaError::Ending { .. })) => {
                         tracing::warn!(target: LOG_TARGET, %error, peer = address, "refused");
                     }
@@ -223,7 +228,8 @@ fn read(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
         .map_err(|error| ReplicaError::Unreadable { path: path.clone(), error })
 }
 
-/// The replicas beside this one that a root names, with their addresses; `None` when this one is not among them.
+/// Returns the keys and addresses of the other replicas in a root file, or `None` if the root does not list
+/// this replica.
 fn others_in(path: &PathBuf, me: &PublicKey) -> Result<Option<Vec<(PublicKey, String)>>, ReplicaError> {
     let refused = |error: String| ReplicaError::Root { path: path.clone(), error: RootError::Body(error) };
     let envelope = Envelope::from_json(&read(path)?).map_err(|error| refused(error.to_string()))?;

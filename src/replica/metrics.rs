@@ -1,8 +1,9 @@
-//! `GET /metrics`: the replica's figures for Prometheus, all named `quorate_*`.
+//! `GET /metrics`: the replica's Prometheus metrics, all named `quorate_*`.
 //!
-//! What the fold changed is counted here, since the process started and with what it replayed. Everything
-//! else is read, at the moment of the scrape, from where the status has it too, so that the two cannot
-//! disagree. Invariant: labels come from closed sets and the committee, never from telemetry or clients.
+//! Changes made by the fold are counted here, from process start and including replayed blocks. All other
+//! values are read at scrape time from the same sources as the status, so the two cannot disagree.
+//!
+//! Invariant: labels come from closed sets and the committee, never from telemetry or clients.
 
 mod conduct;
 
@@ -47,7 +48,8 @@ use quorate_knowledge::log::change::{Change, Effect};
 use quorate_runtime::edges::encode_edges;
 use quorate_types::{Millis, TargetId};
 
-/// From a fast replay's cycle to one that waited for its deadline, in seconds.
+/// Histogram buckets in seconds, ranging from a cycle in a fast replay to a cycle that waits for its
+/// deadline.
 const SECONDS: [f64; 11] = [0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -60,10 +62,11 @@ struct Of {
     target: String,
 }
 
-/// The names of receipts' outcomes.
+/// The label values for receipt outcomes.
 const OUTCOMES: [&str; 5] = ["applied", "noop", "refused", "reverted", "partial"];
 
-/// Counters of these kinds that are there from the beginning: else nobody could see the first of a kind as a rise.
+/// Creates a counter family with each kind initialized to zero, so that the first increment is visible as an
+/// increase.
 fn at_zero<const KINDS: usize>(kinds: [&'static str; KINDS]) -> Family<By, Counter> {
     let family = Family::default();
     for kind in kinds {
@@ -99,7 +102,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Counters at zero.
+    /// Creates the metrics with all counters at zero.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -135,13 +138,13 @@ impl Metrics {
         }
     }
 
-    /// Counts what a committed command changed.
+    /// Updates the counters for a change made by a committed command.
     pub fn changed(&self, change: &Change) {
         let count = |family: &Family<By, Counter>, kind| {
             family.get_or_create(&By { kind }).inc();
         };
         match change {
-            // The requests behind it are counted.
+            // The requests that caused these changes are counted instead.
             Change::TimeMoved(_) | Change::PoliciesChanged(_) => {}
             Change::WindowClosed(window) => count(&self.windows_closed, window.finality.as_str()),
             Change::Gap { .. } => {
@@ -184,12 +187,12 @@ impl Metrics {
         }
     }
 
-    /// How long after its window's end a plan was logged.
+    /// Records the time from the end of a window until its plan was logged.
     pub fn plan_took(&self, took: Millis) {
         self.plan_seconds.observe(seconds(took));
     }
 
-    /// The counters by kind, each with its name and what it counts.
+    /// Returns the counter families that have a `kind` label, each with its metric name and help text.
     const fn by_kind(&self) -> [(&'static str, &'static str, &Family<By, Counter>); 15] {
         [
             ("windows_closed", "Windows closed, by finality", &self.windows_closed),
@@ -261,22 +264,22 @@ fn seconds(took: Millis) -> f64 {
     took.as_millis() as f64 / 1000.0
 }
 
-/// Where the rest is read from, at the moment of the scrape.
+/// The sources of the metrics that are read at scrape time.
 #[derive(Clone, Debug)]
 pub struct Sources {
     /// The replica's status.
     pub status: watch::Receiver<StatusSnapshot>,
-    /// Where consensus stands.
+    /// The status of the consensus task.
     pub consensus: watch::Receiver<ConsensusStatus>,
-    /// What the monitor counted.
+    /// The monitor's counters.
     pub monitor: Arc<MonitorCounters>,
-    /// What the HTTP server counted.
+    /// The HTTP listener's metrics.
     pub entrance: EntranceMetrics,
-    /// What the telemetry door answered.
+    /// The ingest endpoint's response counters.
     pub door: Arc<DoorCounters>,
-    /// The documents that were refused.
+    /// The counts of refused documents.
     pub refused: RefusedDocuments,
-    /// The folder of the journal, whose disk may fill.
+    /// The journal's directory, used to report disk usage.
     pub journal: PathBuf,
 }
 
@@ -361,7 +364,8 @@ impl Sources {
         self.encode_sources(encoder)
     }
 
-    /// Each source by name; what has no series of its own stands under an empty name.
+    /// Encodes the per-source metrics. Sources that are not tracked individually are combined under an empty
+    /// `source` label.
     fn encode_sources(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let tally = self.monitor.sources();
         let named = tally.by_source.iter().map(|(source, counts)| (source.as_str(), counts));
@@ -505,7 +509,7 @@ fn encode_peers(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) ->
     Ok(())
 }
 
-/// Nothing where the system does not say.
+/// Encodes the size and free space of the journal's disk. Encodes nothing if `statvfs` fails.
 fn encode_disk(encoder: &mut DescriptorEncoder<'_>, folder: &Path) -> Result<(), std::fmt::Error> {
     let Ok(disk) = rustix::fs::statvfs(folder) else { return Ok(()) };
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
@@ -518,7 +522,8 @@ fn encode_disk(encoder: &mut DescriptorEncoder<'_>, folder: &Path) -> Result<(),
     Ok(())
 }
 
-/// How much works, and what the replica depends on beside its peers.
+/// Encodes the overall service level, the not-ready reasons and the state of the replica's external
+/// dependencies.
 fn encode_works(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) -> Result<(), std::fmt::Error> {
     let help = "1 for the word that says how much works";
     let mut works = encoder.encode_descriptor("works", help, None, MetricType::Gauge)?;
@@ -536,7 +541,8 @@ fn encode_works(encoder: &mut DescriptorEncoder<'_>, status: &StatusSnapshot) ->
     encode_edges(encoder, &status.edges)
 }
 
-/// Of each target, whether its newest plan may be applied, for how many approvals it waits, and whether somebody applies it.
+/// Encodes, for each target, whether its newest plan may be applied, how many approvals it still needs, and
+/// whether an agent is applying it.
 fn encode_targets(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,
@@ -573,7 +579,7 @@ fn encode_targets(
     Ok(())
 }
 
-/// What an alert on policies rests on: the symptoms that they see, what hinders them, and whether their plans help.
+/// Encodes the metrics for policy alerts: detected symptoms, blocked policies and the effects of plans.
 fn encode_policies(
     encoder: &mut DescriptorEncoder<'_>,
     status: &StatusSnapshot,
@@ -604,7 +610,7 @@ fn encode_policies(
     Ok(())
 }
 
-/// `GET /metrics`.
+/// Returns the router for `GET /metrics`.
 pub fn router(metrics: &Metrics, sources: Sources) -> Router {
     let mut registry = Registry::with_prefix("quorate");
     metrics.register(&mut registry);

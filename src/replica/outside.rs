@@ -1,6 +1,6 @@
-//! What a replica knows of what stands outside of its cluster: databases and collectors, agents, and what expires.
+//! The state of things outside the cluster: databases, collectors, agents and expiring credentials.
 //!
-//! It decides nothing; the board shows it.
+//! This state is only displayed in the status. No decision depends on it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,20 +13,20 @@ use quorate_runtime::{
 };
 use quorate_types::UnixMillis;
 
-/// Where all that is read from.
+/// The handles through which the status reads the state of dependencies, agents and credentials.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outside {
-    /// What the replica depends on beside its peers.
+    /// The replica's dependencies other than its peers.
     pub(crate) edges: Vec<SharedEdge>,
-    /// Which agents ask.
+    /// The agents that have recently polled this replica.
     pub(crate) agents: HeardAgents,
-    /// Certificate and tokens.
+    /// The listener's metrics, which include the expiry of its certificate and tokens.
     pub(crate) entrance: EntranceMetrics,
-    /// Until when the root may be trusted.
+    /// The expiry time of the root.
     pub(crate) root_until: UnixMillis,
-    /// When the replica began, by its clock.
+    /// The replica's start time, by its own clock.
     pub(crate) began: UnixMillis,
-    /// Why a recovery root that a peer has followed was refused.
+    /// The reason why this replica refused a recovery root that a peer has accepted.
     pub(crate) recovery_alarm: Arc<OnceLock<String>>,
 }
 

@@ -1,6 +1,7 @@
-//! The pace of the last minutes, as this replica saw it: what a drill is measured against.
+//! Recent throughput and latency at this replica, used as the baseline for drills.
 //!
-//! It decides nothing. Invariant: it keeps a bounded number of seconds, and of times in each.
+//! No decision depends on this data. Invariant: the number of one-second buckets, and of latency samples in
+//! each, is bounded.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,13 +14,15 @@ use quorate_consensus::{Block, Command};
 use quorate_knowledge::conduct::LONGEST_DRILL;
 use quorate_types::{Digest, Millis, UnixMillis};
 
-/// How long before a drill the pace counts.
+/// The length of the baseline period before a drill.
 pub(crate) const BEFORE_A_DRILL: Millis = Millis::from_secs(300);
 
-/// How long a second is kept: the longest drill, the time before it, and as much again for its end to be told.
+/// The retention of one-second buckets: the longest drill, its baseline period, and a second such period for
+/// reporting the drill's end.
 const KEPT: Millis = LONGEST_DRILL.plus(BEFORE_A_DRILL.times(2));
 
-/// How many times of a kind are kept of one second, and how many own commands are timed at once.
+/// The maximum number of latency samples of each kind per second, and of local commands that are timed at
+/// once.
 const MAX_TIMES: usize = 64;
 
 #[derive(Debug, Default)]
@@ -35,13 +38,13 @@ struct Second {
 #[derive(Debug, Default)]
 pub(crate) struct PaceLog {
     seconds: BTreeMap<u64, Second>,
-    /// Own commands that wait for their commit, oldest first.
+    /// Commands submitted by this replica and not yet committed, oldest first.
     submitted: VecDeque<(Digest, UnixMillis)>,
 }
 
 impl PaceLog {
     pub(crate) fn submitted(&mut self, command: &Command, now: UnixMillis) {
-        // One that was ordered below a checkpoint never comes.
+        // Expire old entries: a command committed below an installed checkpoint is never delivered here.
         self.submitted.retain(|(_, at)| now.since(*at) < KEPT);
         if self.submitted.len() < MAX_TIMES {
             self.submitted.push_back((command.digest(), now));
@@ -81,12 +84,13 @@ impl PaceLog {
         self.seconds.entry(*kept.end()).or_default()
     }
 
-    /// The median time of the commits since then.
+    /// Returns the median commit latency since `since`.
     pub(crate) fn commit_time(&self, since: UnixMillis) -> Option<Millis> {
         median(self.seconds.range(second_of(since)..).flat_map(|(_, second)| &second.commits).copied())
     }
 
-    /// The pace in the whole seconds of a span, as far as this replica ran then.
+    /// Returns throughput and latency over the whole seconds of a period, limited to the part in which this
+    /// replica was running.
     pub(crate) fn of(&self, span: Range<UnixMillis>) -> Pace {
         let first = self.seconds.keys().next().map_or(u64::MAX, |first| second_of(span.start).max(*first));
         let end = second_of(span.end).max(first);

@@ -1,7 +1,7 @@
-//! What the control task publishes of the state for the API: whose receipts count, what operators have ordered, and what
-//! became of their requests. It decides nothing.
+//! Publishes parts of the replicated state to the API: which agents' receipts are accepted, the operators'
+//! orders, and the outcomes of their requests. This module makes no decisions.
 //!
-//! Invariant: what is published follows the committed blocks, never what is only queued.
+//! Invariant: published data reflects committed blocks, never commands that are only queued.
 
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{SecretKey, TargetId};
 
-/// The senders.
+/// The sending ends of the channels through which the API reads the replicated state.
 #[derive(Debug)]
 pub(crate) struct Published {
     operations: watch::Sender<Arc<Operations>>,
@@ -36,7 +36,8 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// Publishes the state before the first block; the API that reads it, and what the API submits.
+    /// Publishes the initial state. Returns the publisher, the API that reads from it, and the receiver for
+    /// the API's submissions.
     pub(crate) fn new(
         state: &State,
         key: SecretKey,
@@ -88,12 +89,13 @@ impl Published {
         )
     }
 
-    /// The counts of refused documents.
+    /// Returns the counts of refused documents.
     pub(crate) const fn refused(&self) -> &RefusedDocuments {
         &self.refused
     }
 
-    /// Publishes the series that are posted and not reported, and what has arrived under each metric name.
+    /// Publishes the series that are received but not reported, and the catalog of received data by metric
+    /// name.
     pub(crate) fn arrived(&self, unselected: Arc<Vec<UnselectedSeries>>, catalog: Arc<Catalog>) {
         self.series.send_modify(|known| {
             let known = Arc::make_mut(known);
@@ -101,7 +103,7 @@ impl Published {
         });
     }
 
-    /// Publishes what a block changed of what is served.
+    /// Publishes the parts of the state that a block changed.
     pub(crate) fn changed(&self, changes: &[Change], state: &State) {
         let mut has_operations = false;
         for change in changes {
@@ -113,7 +115,8 @@ impl Published {
                     self.refused.count(DocumentKind::OperatorRequest, Stage::Fold, why.as_str());
                     has_operations = true;
                 }
-                // A receipt's counter is used from now on; a plan may wait for approvals.
+                // These also change the operations state: a receipt consumes its counter, and a plan may be
+                // waiting for approvals.
                 Change::OperatorRequestLogged { .. } => has_operations = true,
                 Change::ReceiptLogged { receipt, .. } => {
                     has_operations = true;
@@ -158,25 +161,28 @@ impl Published {
         }
     }
 
-    /// Publishes what became of the requests and receipts in a block. Everything that they changed is served and shown before:
-    /// whoever hears that an agent's key is bound may send its receipts.
+    /// Publishes the outcomes of the requests and receipts in a block.
+    ///
+    /// Their effects must already be visible in the API and the status. For example, a client may send an
+    /// agent's receipts as soon as it sees that the agent's key is bound.
     pub(crate) fn ordered(&self, changes: &[Change], block: &Block) {
         self.requests.send_if_modified(|log| {
             let log = Arc::make_mut(log);
             changes.iter().filter(|change| log.note(change, block.height())).count() > 0
         });
-        // Whoever finds its place free finds the outcome, too.
+        // Release queue slots last, so a client that sees its slot released can also read the outcome.
         self.waiting.ordered(block.payload().commands().iter().map(Command::digest));
     }
 
-    /// Publishes what is served of a state that others gave or the journal began with.
+    /// Publishes a state that was fetched from peers or restored from the journal.
     pub(crate) fn state(&self, state: &State) {
         self.in_force(state);
         self.operations(state);
         self.conduct(state);
     }
 
-    /// Publishes what such a state tells of the requests in blocks that were not folded here.
+    /// Publishes the request outcomes that an installed state records for blocks that this replica did not
+    /// fold.
     pub(crate) fn passed_over(&self, state: &State) {
         self.requests
             .send_if_modified(|log| Arc::make_mut(log).restore(state.operations(), state.operators()));
@@ -192,7 +198,7 @@ impl Published {
         self.beliefs.send_replace(Arc::new(all_beliefs(state)));
     }
 
-    /// Publishes what is believed about one target.
+    /// Publishes the last known state of one target.
     fn belief(&self, target: &TargetId, state: &State) {
         let Some(place) = state.genesis().place(target) else { return };
         self.beliefs.send_modify(|beliefs| {
@@ -202,14 +208,14 @@ impl Published {
         });
     }
 
-    /// Publishes what operators have ordered.
+    /// Publishes the operators' orders.
     fn operations(&self, state: &State) {
         if **self.operations.borrow() != *state.operations() {
             self.operations.send_replace(Arc::new(state.operations().clone()));
         }
     }
 
-    /// Publishes what is proven of replicas, and what the committee holds of them.
+    /// Publishes the evidence against replicas and the committee's assessment of their conduct.
     fn conduct(&self, state: &State) {
         if **self.evidence.borrow() != *state.evidence() {
             self.evidence.send_replace(Arc::new(state.evidence().clone()));

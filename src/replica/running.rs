@@ -1,12 +1,13 @@
-//! The tasks of a replica in one epoch, wired together, and their end in the order of the data's way.
+//! Starts and connects a replica's tasks for one epoch, and stops them in data flow order.
 //!
 //! ```text
-//! door -> monitor task --closed windows--> control task <--events-- consensus task <--frames--> links
-//!                                            |   |   \---requests-->      |
-//!                                     store task  feed, status, metrics   journal
+//! ingest -> monitor task --closed windows--> control task <--events-- consensus task <--frames--> links
+//!                                              |   |   \---requests-->      |
+//!                                       store task  feed, status, metrics   journal
 //! ```
 //!
-//! Each task owns what it changes; the others hold handles. Invariant: when one of them ends unasked, [`Running::over`] says why.
+//! Each task owns the state that it mutates, and the others hold handles. Invariant: if a task exits
+//! unexpectedly, [`Running::over`] returns the reason.
 
 use axum::{Extension, Router};
 use bytes::Bytes;
@@ -54,14 +55,14 @@ use quorate_types::Height;
 
 const LOG_TARGET: &str = "quorate::replica::running";
 
-/// How long a task that is ending may take to say why.
+/// The time to wait for an exiting task to return its result.
 const LAST_WORDS: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// What goes on through all epochs: what was seen of sources, what was counted, and who watches.
+/// The state that is kept across epochs: data about sources, metrics, and the status and event channels.
 #[derive(Debug)]
 pub(crate) struct Lasting {
     pub(crate) tracer: CycleTracer,
-    /// By which the monitor counts.
+    /// The parameters that the current monitor was started with.
     counts: MonitorParameters,
     monitor: MonitorHandle,
     pub(crate) lineage: LineageFile,
@@ -91,7 +92,8 @@ impl Lasting {
         Self { tracer, counts, monitor, lineage, origins, saving, door, door_counters, metrics, status, told }
     }
 
-    /// A monitor that counts in another way, as in other windows, begins anew: one window is lost, as at a restart.
+    /// Starts the background saves, and restarts the monitor if its parameters, such as the window length,
+    /// have changed. That loses one window, as a process restart does.
     async fn go_by(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.keep().await;
         if self.saving.is_empty() {
@@ -114,13 +116,13 @@ fn starting(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
     StatusSnapshot::starting(root.committee(), *me, genesis, config.database_lag_max_blocks.get())
 }
 
-/// A replica's tasks.
+/// The running tasks of a replica in one epoch.
 #[derive(Debug)]
 pub(crate) struct Running {
     stop: watch::Sender<bool>,
     links: Links,
     later: watch::Receiver<Option<Bytes>>,
-    /// What the journal held at the start. Consensus publishes its status only later.
+    /// The journal's progress at startup. Consensus publishes its status only later.
     at_start: EpochProgress,
     status: watch::Receiver<ConsensusStatus>,
     /// Set once a recovery root is refused.
@@ -131,16 +133,17 @@ pub(crate) struct Running {
     store: Option<JoinHandle<StoreEnded>>,
 }
 
-/// Why the tasks are over.
+/// The reason why a replica's tasks stopped.
 pub(crate) enum Over {
-    /// The epoch has ended: by this replica's own journal, or by what a peer says.
+    /// The epoch has ended, according to this replica's journal (`None`) or to an ending sent by a peer
+    /// (`Some`).
     Epoch(Option<Bytes>),
-    /// A task has ended unasked.
+    /// A task exited unexpectedly.
     Failed(ReplicaError),
 }
 
 impl Running {
-    /// Starts the tasks in the newest epoch that the replica's journals lead to.
+    /// Starts the tasks for the newest epoch recorded in the replica's journals.
     #[expect(clippy::too_many_lines, reason = "it wires each task to the others, and nothing else")]
     pub(crate) async fn start(
         config: &ReplicaConfig,
@@ -151,7 +154,8 @@ impl Running {
         let committee = Arc::clone(&seat.committee);
         warn_of_interval(&seat.genesis.parameters);
         lasting.go_by(&seat.genesis, config).await;
-        // Before anything is signed: the database may know that the journal is not the one that signed.
+        // Check the database before signing anything: it may prove that the journal was lost or replaced by
+        // an older copy.
         let signed = opened.signed_slot();
         let at_start = EpochProgress { height: opened.committed_height(), is_closed: opened.is_closed() };
         let database = reach_database(config, &seat, member, signed, &mut remembered).await?;
@@ -242,7 +246,7 @@ impl Running {
         EpochProgress { height: self.status.borrow().height.max(self.at_start.height), ..self.at_start }
     }
 
-    /// Waits until the tasks are over. A caller that stops waiting may wait again.
+    /// Waits until the epoch ends or a task exits. This method is cancel safe.
     pub(crate) async fn over(&mut self) -> Over {
         let first = tokio::select! {
             Ok(()) = self.later.changed() => return Over::Epoch(self.later.borrow_and_update().clone()),
@@ -257,14 +261,16 @@ impl Running {
             },
             _ = last_word(&mut self.server) => return Over::Failed(ReplicaError::TaskEnded("HTTP server")),
         };
-        // Consensus and the store end by themselves when control has, in either order and before it was heard here.
+        // Consensus and the store exit after the control task does, and either exit may be observed here
+        // first. Prefer the control task's result.
         match tokio::time::timeout(LAST_WORDS, last_word(&mut self.control)).await {
             Ok(ended) => self.over_by(ended).await,
             Err(_) => Over::Failed(ReplicaError::TaskEnded(first)),
         }
     }
 
-    /// What follows from the end of control. When it ended because consensus has, that one knows why.
+    /// Determines the exit reason from the control task's result. If it exited because consensus did, uses
+    /// the consensus task's error.
     async fn over_by(&mut self, control: Option<Ended>) -> Over {
         match control {
             Some(Ended::Epoch) => return Over::Epoch(None),
@@ -279,7 +285,7 @@ impl Running {
         })
     }
 
-    /// Ends all tasks in the order of the data's way, so that what was taken is finished.
+    /// Stops all tasks in data flow order, so that accepted work is completed.
     pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
         end(self.server).await;
@@ -294,15 +300,15 @@ impl Running {
     }
 }
 
-/// Waits for a task that may have ended unasked.
+/// Waits for a task to exit, unless it was already joined.
 async fn end<T>(task: Option<JoinHandle<T>>) {
     if let Some(task) = task {
-        // One that panicked has said so in the log.
+        // If the task panicked, the panic is already in the log.
         let _ = task.await;
     }
 }
 
-/// Waits for what a task says at its end, once: for ever when it has said it, or there is none.
+/// Awaits the task's result. Never resolves if it was already joined or there is no task.
 async fn last_word<T>(task: &mut Option<JoinHandle<T>>) -> Option<T> {
     match task {
         Some(running) => {
@@ -330,7 +336,7 @@ fn start_links(
     })
 }
 
-/// The monitor, its telemetry door, and what the door answers.
+/// Starts the monitor. Returns its handle, the ingest endpoint and the endpoint's response counters.
 pub(crate) fn start_monitor(
     genesis: &Genesis,
     lineage: Lineage,
@@ -344,7 +350,7 @@ pub(crate) fn start_monitor(
     (monitor, door, counters)
 }
 
-/// Everything that the replica's HTTP address serves.
+/// Returns the router for all of the replica's HTTP routes.
 pub(crate) fn routes(door: Router, agents: AgentApi, metrics: &Metrics, sources: metrics::Sources) -> Router {
     let status = sources.status.clone();
     door.merge(api::router(agents))
@@ -353,8 +359,10 @@ pub(crate) fn routes(door: Router, agents: AgentApi, metrics: &Metrics, sources:
         .merge(metrics::router(metrics, sources))
 }
 
-/// Runs a task on a thread of its own. Nothing else then waits for the journal's syncs or for a large window. The allocator also keeps
-/// freed memory for each thread, so a task that moved between threads would leave its peak behind on each of them.
+/// Runs a task on a dedicated thread, so that journal syncs and large windows do not block other tasks.
+///
+/// This also saves memory. The allocator caches freed memory per thread, so a task that moved between threads
+/// would leave its peak usage cached on each of them.
 fn run_apart<F>(task: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send + 'static> + Send + 'static,
@@ -365,7 +373,8 @@ where
 
 type StoreEnded = Result<(), StoreStartError>;
 
-/// A replica's database, the connection to it if it answered, and what it may lack of the epoch before.
+/// The database's configuration, a connection if it was reachable, and a reader for blocks of the previous
+/// epoch that it may lack.
 type Database = (StoreConfig, Option<Writer>, Option<Former>);
 
 fn start_store(
@@ -379,7 +388,8 @@ fn start_store(
     Some((ends, tokio::spawn(task.run(first))))
 }
 
-/// A cluster that was founded with too short an interval keeps it until its next epoch.
+/// Logs a warning if the checkpoint interval is too short. A cluster created with such an interval keeps it
+/// until its next epoch.
 fn warn_of_interval(parameters: &Parameters) {
     let checkpoint_interval = parameters.checkpoint_interval;
     if checkpoint_interval < LEAST_CHECKPOINT_INTERVAL {
@@ -392,7 +402,8 @@ fn warn_of_interval(parameters: &Parameters) {
     }
 }
 
-/// What this replica served before its restart: the journal has only what came after its newest checkpoint.
+/// Loads the plans and bundles that this replica served before its restart. The journal only has those after
+/// its newest checkpoint.
 async fn recall(writer: &mut Writer, roots: &Roots) -> Recalled {
     match writer.newest_documents(BUNDLES_KEPT).await {
         Ok(NewestDocuments { plans, bundles }) => Recalled {
@@ -412,7 +423,8 @@ async fn recall(writer: &mut Writer, roots: &Roots) -> Recalled {
     }
 }
 
-/// Looks at the replica's database, if it has one; if it answers, there is a connection, and what was served is remembered.
+/// Connects to the replica's database, if it has one. If the database is reachable, also loads the documents
+/// served before the restart.
 async fn reach_database(
     config: &ReplicaConfig,
     cycle: &CycleConfig,

@@ -19,7 +19,7 @@ use quorate_api::{
 };
 use quorate_types::TargetId;
 
-/// `GET /v1/status` and the routes below it.
+/// Returns the router for `GET /v1/status` and its subroutes.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new()
         .route(routes::STATUS, get(answer))
@@ -53,7 +53,7 @@ async fn summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// Only targets whose names sort after this one: `next` of the previous page.
+    /// Return only targets whose names sort after this one. Pass the `next` value of the previous page.
     after: Option<String>,
     /// Only the targets with these names, separated by commas. Unknown names are ignored.
     names: Option<String>,

@@ -1,7 +1,7 @@
-//! When what happened in each control cycle, for its trace.
+//! Records the timing of each control cycle's stages for tracing.
 //!
-//! Every stage is recorded once it is over, as a root span of the cycle's trace with its parts inside, so no
-//! span ever waits for another process. Invariant: at most a fixed number of cycles is remembered.
+//! Each stage is recorded after it finishes, as a root span of the cycle's trace with child spans for its
+//! parts, so no span waits for another process. Invariant: the number of tracked cycles is bounded.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use quorate_knowledge::{
 use quorate_runtime::telemetry::{CycleTracer, Stage, system_time};
 use quorate_types::{CycleNumber, Digest, Millis, UnixMillis, WindowIndex};
 
-/// How many windows and cycles are remembered: plans are logged within a few.
+/// The number of windows and cycles to track. Plans are logged within a few cycles.
 const REMEMBERED: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ impl CycleTimes {
         }
     }
 
-    /// What a block changed.
+    /// Records the times of the window closings and logged plans among a block's changes.
     pub(crate) fn changed(&mut self, changes: &[Change], now: UnixMillis) {
         for change in changes {
             if let Change::WindowClosed(closed) = change {
@@ -115,7 +115,7 @@ impl CycleTimes {
         }
     }
 
-    /// How long ago the window of this cycle closed; zero for one long past.
+    /// Returns the time since this cycle's window closed, or zero if the cycle is no longer tracked.
     pub(crate) fn since_close(&self, cycle: CycleNumber, now: UnixMillis) -> Millis {
         self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }

@@ -1,21 +1,24 @@
-//! A trend: what a measure is now, what it usually is, and when it will reach a limit.
+//! Tracks a measurement's current value, its baseline, and when it will reach a limit.
 //!
-//! It knows no unit. Medians make it deaf to single spikes and to a journal's saw-tooth. Invariant: it keeps a fixed number of samples.
+//! Values have no unit. Medians filter out single spikes and the sawtooth pattern of a journal's size.
+//! Invariant: the number of samples is bounded.
 
 use std::collections::VecDeque;
 
 use quorate_types::{Millis, UnixMillis};
 
-/// So many of the newest samples say what the measure is now.
+/// The number of most recent samples that determine the current value.
 const NEWEST: usize = 6;
 
-/// So many stand for the past. When they are all taken, every second one goes, and later ones come half as often.
+/// The maximum number of historical samples. When it is exceeded, every second sample is dropped and the
+/// sampling rate is halved.
 const PAST: usize = 128;
 
-/// How far the past reaches at most: the slope of longer ago says little of next week.
+/// The maximum age of historical samples. Older data is a poor predictor of the next week.
 const LONGEST_PAST: Millis = Millis::from_secs(2 * 86_400);
 
-/// So many samples of the past are needed for a slope: a replica's first minutes are not typical.
+/// The minimum number of historical samples needed to estimate a slope. A replica's first minutes are not
+/// typical.
 const LEAST_FOR_A_SLOPE: usize = 60;
 
 type Sample = (UnixMillis, i64);
@@ -24,7 +27,7 @@ type Sample = (UnixMillis, i64);
 pub(crate) struct Trend {
     newest: VecDeque<i64>,
     past: VecDeque<Sample>,
-    /// The least time between two samples of the past.
+    /// The minimum time between two historical samples.
     spacing: Millis,
 }
 
@@ -47,13 +50,15 @@ impl Trend {
         median(self.newest.iter().copied())
     }
 
-    /// What it was in the older half of the past, once that lies before the newest samples.
+    /// Returns the baseline: the median of the older half of the history. Returns `None` while that half
+    /// overlaps the most recent samples.
     pub(crate) fn usual(&self) -> Option<i64> {
         let older = self.past.iter().take(self.past.len() / 2);
         median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * NEWEST)
     }
 
-    /// When it reaches the limit if it goes on as it has, in both halves of the past; `None` if it does not move there by at least `least`.
+    /// Estimates when the value will reach `limit` at its current rate. Returns `None` unless it moved
+    /// towards the limit by at least half of `least` in each half of the history.
     pub(crate) fn reaches(&self, limit: i64, least: i64) -> Option<UnixMillis> {
         if self.past.len() < LEAST_FOR_A_SLOPE {
             return None;
@@ -67,7 +72,7 @@ impl Trend {
         let way = i128::from(limit) - i128::from(third);
         let steps = [(first, second), (second, third)]
             .map(|(from, to)| (i128::from(to) - i128::from(from)) * way.signum());
-        // A single step, such as a file that somebody copied, is not a slope.
+        // A single jump, such as a copied file, is not a trend.
         let moved = Some(steps[0] + steps[1])
             .filter(|_| steps.iter().all(|step| 2 * step >= i128::from(least.max(1))))?;
         let takes = way.abs() * i128::from(ended.since(began).as_millis()) / moved;
@@ -75,7 +80,7 @@ impl Trend {
     }
 }
 
-/// Of two middle values the lower one.
+/// Returns the median. For an even number of values, returns the lower of the middle two.
 pub(crate) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     let mut values: Vec<T> = values.collect();
     values.sort_unstable();
@@ -89,7 +94,7 @@ mod tests {
 
     const HOUR: i64 = 360;
 
-    /// A sample every ten seconds, for so many hours.
+    /// Builds a trend with one sample every ten seconds for `hours` hours.
     fn trend(hours: i64, value: impl Fn(i64) -> i64) -> Trend {
         let mut trend = Trend::default();
         (0..hours * HOUR)

@@ -1,7 +1,8 @@
-//! Vitals: the health of consensus, the network and replicas, measured once a window, each with its trend.
+//! Vitals: health measurements of consensus, the network and replicas, sampled once per window and tracked as
+//! trends.
 //!
-//! They are this replica's own measurements since its epoch began here, and decide nothing. Invariant: a warning stands exactly while its
-//! reason does.
+//! They are local measurements since this replica entered the epoch, and no decision depends on them.
+//! Invariant: a warning is shown exactly as long as its cause persists.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,19 +11,22 @@ use quorate_api::status::{Vital, VitalKind};
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
 use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc};
 
-/// A time has become slow when it is twice its usual value and so many microseconds above it: less is a busy machine's noise.
+/// The minimum slowdown for a warning, in microseconds. A latency must exceed both twice its baseline and its
+/// baseline plus this margin. Smaller changes are noise on a busy machine.
 const SLOWER_BY_US: i64 = 25_000;
 
-/// How long before a limit is reached operators hear of it: more than a week's holiday.
+/// How far in advance operators are warned that a limit will be reached. It is longer than a week's holiday.
 const WARNS_AHEAD: Millis = Millis::from_secs(14 * 86_400);
 
-/// So many microseconds a clock must have moved before it drifts: pings measure it only to half a round trip.
+/// The minimum change in clock offset that counts as drift, in microseconds. Pings measure the offset only to
+/// within half a round trip.
 const DRIFTS_BY_US: i64 = 100_000;
 
-/// So many bytes a disk must have lost before it fills: more than a journal swings between checkpoints at rest.
+/// The minimum loss of free space that counts as a filling disk. It exceeds the variation of an idle
+/// journal's size between checkpoints.
 const FILLS_BY_BYTES: i64 = 64 * 1024 * 1024;
 
-/// What a window's measurement is made from.
+/// The inputs from which one window's vitals are computed.
 pub(crate) struct Measured<'a> {
     pub(crate) consensus: &'a ConsensusStatus,
     pub(crate) links: &'a LinksStatus,
@@ -34,12 +38,12 @@ pub(crate) struct Measured<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Vitals {
     trends: BTreeMap<(VitalKind, Option<ReplicaIndex>), Trend>,
-    /// As it was at the last measurement.
+    /// The consensus status at the previous measurement.
     before: ConsensusStatus,
 }
 
 impl Vitals {
-    /// Takes a window's measurements, and says how things are.
+    /// Records one window's measurements and returns the current vitals.
     pub(crate) fn measure(&mut self, measured: &Measured<'_>, now: UnixMillis) -> Vec<Vital> {
         let before = std::mem::replace(&mut self.before, measured.consensus.clone());
         for (kind, peer, value) in samples(measured, &before) {
@@ -121,7 +125,7 @@ fn warning(
     }
 }
 
-/// A day with its name, which people plan by.
+/// Formats a date with its weekday, to help operators plan.
 fn on_day(at: UnixMillis) -> String {
     const FROM_1970: [&str; 7] =
         ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
@@ -143,7 +147,7 @@ mod tests {
     /// Friday, 2027-01-01.
     const BEGIN: u64 = 1_798_761_600_000;
 
-    /// The warnings after six hours, if things go wrong or not.
+    /// Simulates six hours of healthy or degrading measurements and returns the final warnings.
     fn warnings(goes_wrong: bool) -> Vec<String> {
         let (mut vitals, mut consensus, mut shown) =
             (Vitals::default(), ConsensusStatus::default(), Vec::new());

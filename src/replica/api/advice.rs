@@ -1,6 +1,8 @@
-//! `GET /v1/advice`: what policies in shadow would have done, each newest advice with a quorum's signatures.
+//! `GET /v1/advice`: the actions that policies in shadow mode would have taken. Serves each policy's newest
+//! advice, signed by a quorum.
 //!
-//! It is for people who decide whether a policy may act. An agent never asks for it, and would not take it for a plan.
+//! Operators use it to decide whether to activate a policy. Agents never request advice and would not accept
+//! it as a plan.
 
 use axum::{Json, Router, extract::State, routing::get};
 use serde::Serialize;
@@ -22,7 +24,7 @@ pub(super) fn describe(document: &mut super::Description) {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct AllAdvice {
-    /// In the order of the policies' names.
+    /// The newest advice of each policy, sorted by policy name.
     advice: Vec<OfPolicy>,
 }
 

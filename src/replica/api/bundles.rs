@@ -1,6 +1,8 @@
-//! `GET /v1/bundles/{digest}`: what the plans that name this digest as their evidence were derived from.
+//! `GET /v1/bundles/{digest}`: the evidence bundle that a plan was derived from, looked up by the digest in
+//! the plan.
 //!
-//! The answer is what this replica derived its own plans from. Whoever asked hashes it: nothing here needs to be believed.
+//! The response is the input from which this replica derived its own plans. Clients verify it by hashing it,
+//! so they need not trust the replica.
 
 use std::sync::Arc;
 
@@ -60,7 +62,7 @@ async fn bundle(
              evidence_bundles"
         ))
     })?;
-    // It is named by its content, so it never changes.
+    // A bundle is content-addressed, so it never changes.
     let headers = [
         (header::CONTENT_TYPE, "application/octet-stream"),
         (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),

@@ -1,6 +1,8 @@
-//! `GET /v1/replicas`: what the committee holds of its members, and `GET /v1/replicas/{replica}/case`: one member's case, signed.
+//! `GET /v1/replicas`: the agreed conduct of all replicas. `GET /v1/replicas/{replica}/case`: one replica's
+//! case (its conduct record), signed by this replica.
 //!
-//! Either is this replica's word; f + 1 equal cases make a document. Invariant: only what follows from the log is served.
+//! Each response is only this replica's claim. Combining f + 1 identical cases gives a verifiable document.
+//! Invariant: only data derived from the log is served.
 
 use axum::{
     Json, Router,

@@ -39,11 +39,11 @@ pub(super) fn describe(document: &mut super::Description) {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// Only this shard.
+    /// Return only the head of this shard.
     shard: Option<u16>,
-    /// Only heads above this number.
+    /// Return only heads with a number higher than this.
     after: Option<u64>,
-    /// How many seconds to wait for one, at most 30.
+    /// How many seconds to wait for a matching head, at most 30.
     wait: Option<u64>,
 }
 
@@ -78,7 +78,8 @@ fn known_heads(header: &HeaderValue) -> Result<BTreeMap<Shard, HeadNumber>, ApiE
     known.collect::<Option<_>>().ok_or_else(wrong)
 }
 
-/// Counts a request as a sign of life, unless its sender also sends state reports, or cannot follow the cluster's rules.
+/// Records the request as proof that its agent is alive. Skips agents that send state reports instead, and
+/// agents too old for the cluster's rules.
 fn note_agent(api: &AgentApi, headers: &HeaderMap) {
     let reports = Rules::numbered(stated_rules(headers)).is_some_and(Rules::observes_targets);
     if reports || api.in_force.borrow().genesis.rules.observes_targets() {

@@ -1,10 +1,12 @@
-//! Which targets have a live agent. Without one, nobody applies a target's plans.
+//! Tracks which targets have a live agent. A target's plans are not applied without one.
 //!
-//! Current agents sign state reports for the targets that they serve. Those of the second release only name their target or their key in
-//! a header when they ask for heads, which proves nothing, and those of the first do not even that. Invariant: the names kept are
-//! bounded, whatever clients send.
+//! Current agents sign state reports for the targets that they serve. Agents of the second release only send
+//! their target or key in an unauthenticated header when they request heads. Agents of the first release do
+//! not identify themselves at all. Invariant: the number of stored names is bounded, regardless of what
+//! clients send.
 //!
-//! Agents also state the newest rules that they can follow. Outdated ones block a move to newer rules.
+//! Agents also send the newest rules version that they support. Outdated agents block an upgrade to newer
+//! rules.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,16 +20,19 @@ use quorate_execute::feed::{AGENT_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
 
-/// More than a cluster's targets; further names are not kept.
+/// The maximum number of stored agent names, which exceeds the number of targets in a cluster. Further names
+/// are dropped.
 const MAX_NAMES: usize = 32_768;
 
-/// An agent asks again within a third of the time after which heads are stale, and no answer takes longer than 30 s.
+/// The time without a request after which an agent counts as silent. An agent polls again within a third of
+/// the head staleness limit, and a response takes at most 30 s.
 pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
 
-/// How often the targets of a key are looked up. Its agent asks after each block while plans are logged.
+/// The minimum interval between lookups of a key's targets. While plans are being logged, an agent sends a
+/// request after every block.
 const LOOK_UP_EVERY: Millis = Millis::from_secs(5);
 
-/// When an agent of each target last asked, by this replica's clock.
+/// The time of the last request from each target's agent, by this replica's clock.
 #[derive(Clone, Debug)]
 pub struct HeardAgents(Arc<Mutex<Heard>>);
 
@@ -49,16 +54,17 @@ pub(super) enum AgentName {
 #[derive(Debug, Default)]
 struct Heard {
     named: BTreeMap<TargetId, UnixMillis>,
-    /// Which key last reported that it can read each target, and when.
+    /// For each target, the key that last reported being able to read it, and the time of that report.
     reported: BTreeMap<TargetId, (KeyId, UnixMillis)>,
-    /// When the targets of each bound key were last looked up.
+    /// For each bound key, the time when its targets were last looked up.
     keys: BTreeMap<KeyId, UnixMillis>,
-    /// When somebody last asked without a name: it may be the agent of any target.
+    /// The time of the last anonymous request, which may have come from any target's agent.
     unnamed: Option<UnixMillis>,
-    /// The last request of each agent that lacks the newest rules, by name and stated rules (0 if it states none).
-    /// Current agents never clear an entry, because an old and a new agent can serve one target at once.
+    /// The time of the last request from each agent that does not support the newest rules, keyed by name and
+    /// declared rules version (0 if none). Current agents never clear an entry, because an old and a new
+    /// agent can serve one target at once.
     outdated: BTreeMap<(AgentName, u32), UnixMillis>,
-    /// When recording started.
+    /// The time when recording started.
     started: UnixMillis,
 }
 
@@ -68,21 +74,21 @@ impl Heard {
     }
 }
 
-/// Returns the number of the newest rules that a request's sender can follow, or 0 if it states none.
+/// Returns the newest rules version that the request's sender supports, or 0 if the request declares none.
 pub(super) fn stated_rules(headers: &HeaderMap) -> u32 {
     headers.get(RULES_HEADER).and_then(|number| number.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
 impl HeardAgents {
-    /// Creates an empty record that covers the time from `started` on.
+    /// Creates an empty record that covers the time since `started`.
     pub(super) fn started_at(started: UnixMillis) -> Self {
         Self(Arc::new(Mutex::new(Heard { started, ..Heard::default() })))
     }
 
-    /// Records a request for heads if it comes from an agent that lacks the newest rules.
+    /// Records a request for heads if it comes from an agent that does not support the newest rules.
     ///
-    /// Agents of the first release send no name. They differ from the CLI and curl in that they poll one shard (`polls_a_shard`)
-    /// and send no `User-Agent`.
+    /// Agents of the first release send no name. They differ from the CLI and curl in that they poll one
+    /// shard (`polls_a_shard`) and send no `User-Agent`.
     pub(super) fn note_rules(&self, headers: &HeaderMap, polls_a_shard: bool, now: UnixMillis) {
         let text = |name: &'static str| headers.get(name).and_then(|value| value.to_str().ok());
         let rules = stated_rules(headers);
@@ -99,7 +105,7 @@ impl HeardAgents {
         heard.outdated.insert(if fits { entry } else { (AgentName::Unnamed, rules) }, now);
     }
 
-    /// Returns the active agents that cannot follow `rules`.
+    /// Returns the active agents that do not support `rules`.
     pub(super) fn outdated(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
         let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let active = heard.outdated.iter().filter(|(_, last)| now.since(**last) < SILENT_AFTER);
@@ -111,7 +117,8 @@ impl HeardAgents {
         now.since(self.0.lock().unwrap_or_else(PoisonError::into_inner).started) >= SILENT_AFTER
     }
 
-    /// Notes whom a request names.
+    /// Records a request from the agent of the target named in `headers`, or an anonymous request if none is
+    /// named.
     pub(super) fn note(&self, headers: &HeaderMap, now: UnixMillis) {
         let target = headers.get(TARGET_HEADER).and_then(|name| TargetId::new(name.to_str().ok()?).ok());
         let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -124,7 +131,7 @@ impl HeardAgents {
         }
     }
 
-    /// Notes that the agent of these targets, to which its key is bound, has asked.
+    /// Records a request from the agent whose `key` is bound to `targets`.
     pub(super) fn note_key<'a>(
         &self,
         key: KeyId,
@@ -143,7 +150,8 @@ impl HeardAgents {
         }
     }
 
-    /// Records that a bound key has reported on a target. Returns false if it cannot read the target while another agent can.
+    /// Records that a bound key has reported on a target. Returns false if that agent cannot read the target
+    /// while another agent can.
     pub(super) fn note_report(&self, target: &TargetId, key: KeyId, can_read: bool, now: UnixMillis) -> bool {
         let reported = &mut self.0.lock().unwrap_or_else(PoisonError::into_inner).reported;
         if can_read {
@@ -152,7 +160,7 @@ impl HeardAgents {
         reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENT_AFTER)
     }
 
-    /// Forgets the targets and keys that are gone.
+    /// Drops the entries of removed targets and of keys and agents that have gone silent.
     pub(crate) fn retain(&self, is_present: impl Fn(&TargetId) -> bool, now: UnixMillis) {
         let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         heard.named.retain(|target, _| is_present(target));
@@ -161,14 +169,16 @@ impl HeardAgents {
         heard.outdated.retain(|_, last| now.since(*last) < SILENT_AFTER);
     }
 
-    /// When an agent of this target last showed that it is alive.
+    /// Returns the time of the last request or report from this target's agent.
     #[must_use]
     pub fn last_asked(&self, target: &TargetId) -> Option<UnixMillis> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).last(target)
     }
 
-    /// Since when the target's agent is silent; `None` while it asks. One that was never heard here is silent since `unheard`, if that
-    /// is given, or since somebody last asked without a name.
+    /// Returns the time since which the target's agent has been silent, or `None` if it is active.
+    ///
+    /// For an agent that this replica has never seen, the silence starts at the later of `unheard` and the
+    /// last anonymous request. If `unheard` is `None`, such an agent does not count as silent.
     #[must_use]
     pub fn silent_since(
         &self,
@@ -220,7 +230,7 @@ mod tests {
         assert_eq!(since("airflow/pool", Some(0), 61_000), Some(UnixMillis::new(1_000)));
         assert_eq!(since("airflow/other", None, 61_000), None);
         assert_eq!(since("airflow/other", Some(500), 61_000), Some(UnixMillis::new(1_000)));
-        // A released agent, which tells nobody its name.
+        // An agent of the first release, which does not send its name.
         heard.note(&HeaderMap::new(), UnixMillis::new(50_000));
         assert_eq!(since("airflow/other", Some(500), 109_999), None);
         assert_eq!(

@@ -1,7 +1,7 @@
-//! The HTTP interface for agents and operators: one file an endpoint. It serves what the feed holds and hands receipts
-//! and requests on; it decides nothing, and whoever reads its answers verifies them.
+//! The HTTP API for agents and operators, with one file per endpoint. It serves the contents of the feed and
+//! forwards receipts and requests to consensus. It makes no decisions, and clients verify its responses.
 //!
-//! Invariant: an answer other than success is JSON with a field `error` that says what is wrong.
+//! Invariant: every error response is JSON with an `error` field that describes the problem.
 
 mod advice;
 mod bundles;
@@ -51,61 +51,63 @@ pub use series::KnownSeries;
 pub use submissions::{Submission, Submissions, Submitter, queues};
 pub use waiting::Waiting;
 
-/// The longest that a request may wait for news, in seconds; a longer `wait` means this. Proxies between an
-/// agent and a replica usually give up after 60 s.
+/// The maximum long-poll time in seconds. A larger `wait` parameter is capped to this, because proxies
+/// between an agent and a replica usually time out after 60 s.
 pub const LONGEST_WAIT_SECONDS: u64 = 30;
 
-/// Everything that the endpoints need.
+/// The state shared by all API endpoints.
 #[derive(Clone, Debug)]
 pub struct AgentApi {
-    /// What is served; a change wakes the requests that wait.
+    /// The documents to serve. A change wakes pending long-poll requests.
     pub feed: watch::Receiver<Arc<Feed>>,
-    /// Who takes part.
+    /// The operators and replicas of the current epoch.
     pub members: Arc<Members>,
-    /// Targets and their owners, and the policies in force.
+    /// The current targets, their owners and the policies in force.
     pub in_force: watch::Receiver<Arc<InForce>>,
-    /// What operators have ordered: whose receipts count, and which counters are used.
+    /// The state set by operator requests: which agent keys may send receipts, and which counters have been
+    /// used.
     pub operations: watch::Receiver<Arc<Operations>>,
-    /// What the cluster believes about each target, by its place in the genesis.
+    /// The cluster's agreed view of each target's state, indexed by the target's position in the genesis.
     pub beliefs: watch::Receiver<Arc<Vec<Belief>>>,
-    /// What became of operators' requests; a change wakes the requests that wait.
+    /// The outcomes of operator requests. A change wakes pending long-poll requests.
     pub requests: watch::Receiver<Arc<RequestLog>>,
-    /// The series that reports had lately.
+    /// The series that appeared in recent reports.
     pub series: watch::Receiver<Arc<KnownSeries>>,
-    /// Which replicas are proven to have broken a rule.
+    /// The logged evidence of replicas that broke a protocol rule.
     pub evidence: watch::Receiver<Arc<EvidenceLog>>,
-    /// What the committee holds of its members; nothing under rules 1.
+    /// The committee's agreed record of each replica's conduct. `None` under rules 1.
     pub conduct: watch::Receiver<Option<Arc<Conduct>>>,
-    /// Which agents ask for heads.
+    /// The record of which agents have recently requested heads.
     pub heard: HeardAgents,
-    /// Where verified receipts and requests go to be ordered.
+    /// The queues that pass verified receipts and requests to consensus for ordering.
     pub submitter: Submitter,
-    /// Counts the documents that are refused here.
+    /// Counters of the documents that this replica rejected.
     pub refused: RefusedDocuments,
-    /// How an epoch goes on that was closed.
+    /// The handle for moving from a closed epoch to the next one.
     pub closed: ClosedEpoch,
 }
 
-/// Who takes part in an epoch.
+/// The operators and replicas of an epoch, and this replica's key.
 #[derive(Clone, Debug)]
 pub struct Members {
-    /// The operators of the root.
+    /// The operators listed in the root.
     pub operators: Operators,
-    /// The replicas.
+    /// The replicas of the epoch.
     pub committee: Committee,
-    /// This one's key. The interface signs nothing with it but cases, and roots that its program can go on with.
+    /// This replica's secret key. The API uses it only to sign conduct cases, and roots that this binary
+    /// supports.
     pub key: SecretKey,
 }
 
 impl Members {
-    /// What requests are judged against.
+    /// Returns the genesis, operators and committee that requests are validated against.
     #[must_use]
     pub const fn parties<'a>(&'a self, in_force: &'a InForce) -> Parties<'a> {
         Parties { genesis: &in_force.genesis, operators: &self.operators, committee: &self.committee }
     }
 }
 
-/// The endpoints under `/v1`, with their state.
+/// Builds the router for the endpoints under `/v1`.
 pub fn router(api: AgentApi) -> Router {
     Router::new()
         .merge(heads::router())
@@ -127,8 +129,8 @@ pub fn router(api: AgentApi) -> Router {
         .merge(openapi::router())
 }
 
-/// Waits until `look` finds news in the feed, at most `seconds`; then `None`. It also ends when the replica
-/// stops, so that waiting agents do not hold a shutdown up.
+/// Waits up to `seconds` for `look` to return a value from the feed, and returns `None` on timeout. Also
+/// returns when the replica stops, so that long-polling agents do not delay shutdown.
 async fn news<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> Option<T>) -> Option<T> {
     let mut feed = api.feed.clone();
     let mut found = None;
@@ -137,27 +139,27 @@ async fn news<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed) -> O
         found = look(feed);
         found.is_some()
     });
-    // A timeout and a closed feed leave the same: nothing found.
+    // A timeout and a closed feed both leave `found` as `None`.
     drop(tokio::time::timeout(wait, search).await);
     found
 }
 
-/// An answer other than success.
+/// An error response from the API.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ApiError {
     /// The request is malformed.
     BadRequest(String),
-    /// The thing asked for does not exist.
+    /// The requested resource does not exist.
     NotFound(String),
-    /// The body is larger than any document.
+    /// The request body exceeds the maximum document size.
     TooLarge(String),
-    /// The document does not verify.
+    /// The document failed verification.
     Refused(String),
-    /// It contradicts what is committed.
+    /// The request conflicts with the committed state.
     Conflict(String),
-    /// There is no room; the same request may pass later.
+    /// The queue is full. The same request may succeed later.
     Busy,
-    /// There is no more room for this signer; the same request may pass later.
+    /// The signer has reached its quota of pending documents. The same request may succeed later.
     TooMany(String),
     /// The replica is shutting down.
     Stopping,

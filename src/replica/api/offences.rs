@@ -1,7 +1,8 @@
-//! `GET /v1/evidence`: the offences that are proven, and `GET /v1/evidence/{digest}`: one proof's document.
+//! `GET /v1/evidence`: the list of proven offences. `GET /v1/evidence/{digest}`: the document that proves one
+//! offence.
 //!
-//! It is this replica's word; the document proves itself to whoever has the root. Invariant: only what was ordered and
-//! verified by the fold is served.
+//! The list is only this replica's claim, but each document can be verified against the root. Invariant: only
+//! evidence that was ordered and then verified by the fold is served.
 
 use axum::{
     Json, Router,
@@ -54,7 +55,7 @@ async fn document(
     let is_asked_for = |proven: &Proven<'_>| proven.proof.digest == digest;
     let log = Arc::clone(&api.evidence.borrow());
     let found = log.iter().find(is_asked_for).map(|proven| proven.proof.evidence.clone());
-    // What the fold logged verifies.
+    // Evidence that the fold has logged always passes verification.
     let verified = found.and_then(|evidence| VerifiedEvidence::verify(evidence, committee).ok());
     let verified = verified.ok_or_else(|| {
         ApiError::NotFound(format!("no evidence {digest} is logged, as far as this replica knows"))

@@ -1,7 +1,9 @@
-//! `GET /v1/openapi.json`: what a replica serves, as an OpenAPI 3.1 document. `quorate api` prints the same one.
+//! `GET /v1/openapi.json`: the replica's API as an OpenAPI 3.1 document. `quorate api` prints the same
+//! document.
 //!
-//! Each route describes itself beside its handler, in tests alone; they put the document together from that and from the types
-//! that are served, and compare what replicas answer with it. Invariant: a route is served exactly when it is described.
+//! Each route has a test-only `describe` function next to its handler. Tests generate the document from these
+//! functions and the response types, and check real responses against it. Invariant: a route is served if and
+//! only if it is described.
 
 use axum::{
     Router,
@@ -11,10 +13,10 @@ use axum::{
 };
 use quorate_api::routes;
 
-/// The document.
+/// The OpenAPI document of the replica's HTTP API.
 pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 
-/// `GET /v1/openapi.json`.
+/// Builds the router for `GET /v1/openapi.json`.
 pub(super) fn router() -> Router {
     Router::new().route(routes::OPENAPI, get(answer))
 }

@@ -1,8 +1,9 @@
-//! `POST /v1/operator-requests` takes an operator's request and hands it on to be ordered; `GET
-//! /v1/operator-requests/{digest}` says what became of it.
+//! `POST /v1/operator-requests` submits an operator's request for ordering.
+//! `GET /v1/operator-requests/{digest}` returns its outcome.
 //!
-//! "Committed" is said only of what stands in a committed block, "queued" only of what waits to be ordered or was. Invariant: a
-//! request that does not verify, or that the committed state refuses already, is never queued.
+//! The status "committed" means that the request is in a committed block. "queued" means that it is waiting
+//! to be ordered or has been ordered. Invariant: a request is never queued if it fails verification or if the
+//! committed state already rejects it.
 
 use axum::{
     Json, Router,
@@ -83,7 +84,7 @@ async fn receive(
                 not_verified(&error)
             })?;
     let digest = request.digest();
-    // It came another way, or a second time.
+    // The request was already ordered, through another replica or an earlier submission.
     if let Some(known) = api.requests.borrow().outcome(digest) {
         return Ok(Json(known.clone()).into_response());
     }
@@ -92,9 +93,10 @@ async fn receive(
     let judged = api.operations.borrow().judge(&request, api.members.parties(&in_force));
     match judged {
         Ok(()) => {}
-        // Nothing of it is ordered yet. Once this is, its counter keeps an older change from being ordered later (FOLD-O2).
+        // The request withdraws a signature that is not ordered yet. Once the withdrawal is ordered, its
+        // counter prevents the older change from being ordered later (FOLD-O2).
         Err(OperatorRefusal::NothingSigned) => {}
-        // It was ordered, and what became of it is about to be told, or is no longer remembered.
+        // The request was ordered. Its outcome is about to be published or has been evicted.
         Err(OperatorRefusal::Duplicate { .. }) => return Ok(queued()),
         Err(why) => {
             api.refused.count(DocumentKind::OperatorRequest, Stage::Api, why.as_str());
@@ -112,7 +114,7 @@ async fn receive(
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// How many seconds to wait until it is ordered, at most 30.
+    /// How many seconds to wait for the request to be ordered, at most 30.
     wait: Option<u64>,
 }
 
@@ -296,11 +298,11 @@ mod tests {
         let mut replica = Replica::new();
         let unknown = stop(1);
         let digest = Digest::of(&unknown.to_bytes());
-        // The state has it and nothing here remembers more.
+        // The state contains the request, but the request log does not.
         replica.order(&signed(&unknown));
         let (status, body) = replica.post("/v1/operator-requests", signed(&unknown)).await;
         assert_eq!((status, body), (StatusCode::ACCEPTED, json!({"digest": digest, "status": "queued"})));
-        // As after a start from a state that was certified after the request.
+        // Simulate a restart from a state that was certified after the request.
         replica.restart();
         let expected = json!({
             "digest": digest, "operator": "ana", "status": "ordered_before", "took_effect": true,

@@ -1,4 +1,5 @@
-//! `GET /v1/outdated-agents`: the active agents that cannot follow newer rules, so that owners can upgrade them before they sign a root.
+//! `GET /v1/outdated-agents`: the active agents that do not support newer rules, so that owners can upgrade
+//! them before signing a root.
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use quorate_api::{OutdatedAgents, routes};
 use quorate_documents::rules::Rules;
 use quorate_runtime::clock::wall_clock;
 
-/// One agent may serve thousands of targets, and a few names are enough to find it.
+/// The maximum number of targets in a response. One agent may serve thousands of targets, and a few names are
+/// enough to find it.
 const MAX_LISTED: usize = 100;
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -34,7 +36,7 @@ pub(super) fn describe(document: &mut super::Description) {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// The number of the rules.
+    /// The rules version to check agents against.
     rules: u32,
 }
 
@@ -49,7 +51,7 @@ async fn answer(
     Ok(Json(outdated))
 }
 
-/// Returns the active agents that cannot follow `rules`, with all their targets.
+/// Returns the active agents that do not support `rules`, with all their targets.
 pub(super) fn find(api: &AgentApi, rules: Rules) -> OutdatedAgents {
     if !rules.requires_upgraded_agents() {
         return OutdatedAgents { complete: true, ..OutdatedAgents::default() };

@@ -1,6 +1,8 @@
-//! `GET /v1/plans`: a target's logged plans, from the feed and, for older ones, from the database.
+//! `GET /v1/plans`: a target's logged plans. Recent plans come from the feed and older ones from the
+//! database.
 //!
-//! Invariant: a response never omits plans from its range silently. Each plan names its predecessor in `prev`, so any gap shows.
+//! Invariant: a response never silently omits plans from its range. Each plan names its predecessor in
+//! `prev`, so any gap is detectable.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,7 +22,8 @@ use quorate_runtime::causes::with_causes;
 use quorate_store::ArchiveReader;
 use quorate_types::{CycleNumber, Digest, TargetId};
 
-/// Marks a response with missing plans. Agents reject unknown fields in the body, so for them this is the only sign.
+/// The header that marks a response with missing plans. Agents reject unknown fields in the body, so this
+/// header is their only signal.
 const UNAVAILABLE_HEADER: &str = "quorate-plans-unavailable";
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -45,13 +48,13 @@ pub(super) fn describe(document: &mut super::Description) {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// For which target.
+    /// The target whose plans to return.
     target: TargetId,
-    /// Only plans above this sequence number.
+    /// Return only plans with a sequence number higher than this.
     after: Option<u64>,
-    /// Only the newest plans below this sequence number.
+    /// Return only the newest plans with a sequence number lower than this.
     before: Option<u64>,
-    /// How many seconds to wait for one, at most 30.
+    /// How many seconds to wait for a matching plan, at most 30.
     wait: Option<u64>,
 }
 
@@ -65,7 +68,7 @@ async fn plans(
 ) -> Result<Response, ApiError> {
     let Query(Parameters { target, after, before, wait }) = query?;
     let range = PlanRange::new(after, before);
-    // An unknown target is news of its own kind: nobody needs to wait for it.
+    // Do not long-poll for an unknown target.
     let found = news(&api, wait, |feed| {
         let Some(plans) = feed.plans(&target) else { return Some(None) };
         let has_news = plans.back().is_some_and(|newest| newest.document().seq > range.after);
@@ -80,7 +83,7 @@ async fn plans(
     if let Some(wanted) = known.get(&range.after.next()).filter(|_| before.is_none() && after.is_some())
         && !range.is_covered_by(&known)
     {
-        // An agent asks for the plan that its head names, and must not wait for the database.
+        // An agent requests the plan named in its head, and must not wait for the database.
         let plans = vec![wanted.envelope().clone()];
         return Ok(Json(PlanPage { plans, unavailable: None }).into_response());
     }
@@ -135,7 +138,7 @@ impl PlanRange {
         Self {
             after: CycleNumber::new(after.unwrap_or(0)),
             before: CycleNumber::new(before.unwrap_or(u64::MAX)),
-            // Released clients page forwards five times at most and take the last plan for the newest.
+            // Released clients fetch at most five pages and assume that the last plan is the newest.
             limit: if before.is_some() { PLANS_PER_ANSWER } else { PLANS_KEPT_PER_TARGET },
         }
     }

@@ -1,8 +1,9 @@
-//! `GET /v1/policies`: which policies are in force, by whose signatures, and who has signed for others. `/v1/policies/text` serves
-//! the same in pages.
+//! `GET /v1/policies`: the policies in force, who signed them, and who has signed proposed changes.
+//! `/v1/policies/text` serves the same data in pages.
 //!
-//! It is this replica's own word: whoever signs a change asks f+1 replicas, and the change names by digest what was seen.
-//! Invariant: the text that is served gives exactly the genesis with the policies in force.
+//! The response is only this replica's claim. A client that signs a change therefore queries f+1 replicas,
+//! and the change includes the digest of the policies that it saw. Invariant: parsing the served text gives
+//! exactly the genesis with the policies in force.
 
 use axum::{
     Json, Router,
@@ -23,17 +24,17 @@ use quorate_config::policy_text;
 use quorate_documents::genesis::Genesis;
 use quorate_types::Digest;
 
-/// A genesis with the policies in force, and its text, which is made once.
+/// The genesis with the policies currently in force, and its cached policy text.
 #[derive(Clone, Debug)]
 pub struct InForce {
-    /// The genesis.
+    /// The genesis, updated with the current targets and policies.
     pub genesis: Genesis,
     text: String,
     text_digest: Digest,
 }
 
 impl InForce {
-    /// This genesis.
+    /// Copies `genesis` and renders its policy text.
     #[must_use]
     pub fn new(genesis: &Genesis) -> Arc<Self> {
         let text = policy_text(genesis);
@@ -63,7 +64,7 @@ pub(super) fn describe(document: &mut super::Description) {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// The byte at which the page starts: `next` of the previous page.
+    /// The byte offset at which the page starts. Use `next` from the previous page.
     offset: Option<usize>,
 }
 

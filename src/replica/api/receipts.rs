@@ -1,8 +1,10 @@
-//! `POST /v1/receipts`: an agent's receipt, to be ordered. 202 says that it waits to be ordered here, not that it is
-//! committed; agents send it to f + 1 replicas. 409 says that it can change nothing any more, 429 that its key has no more
-//! room until some of its receipts are ordered.
+//! `POST /v1/receipts`: submits an agent's receipt for ordering.
 //!
-//! Invariant: one signed receipt is one command, however its envelope was spelled.
+//! Status 202 means that the receipt is queued on this replica, not that it is committed, so agents send it
+//! to f + 1 replicas. 409 means that the receipt can no longer have any effect. 429 means that its key is at
+//! its quota until some of its receipts are ordered.
+//!
+//! Invariant: one signed receipt maps to one command, regardless of how its envelope's JSON is formatted.
 
 use axum::{
     Json, Router,
@@ -67,7 +69,7 @@ async fn receive(
     Ok((StatusCode::ACCEPTED, Json(Queued { status: "queued" })))
 }
 
-/// Verifies a receipt against the keys that are bound to its target, and looks at its counter.
+/// Verifies a receipt against the keys bound to its target, and checks its counter for replays.
 fn check(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'static str, ApiError)> {
     let target = claimed_target(envelope).map_err(|error| (reason(&error), refused(&error, None)))?;
     let unknown =

@@ -1,25 +1,25 @@
-//! Counts of the documents that were refused, at the API or after they were ordered, for metrics and status.
+//! Counts the documents rejected at the API or after ordering, for metrics and the status.
 //!
-//! Invariant: kinds, stages and reasons are words of this program, so the counts are bounded.
+//! Invariant: kinds, stages and reasons are compile-time constants, so the number of counters is bounded.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// What kind of document was refused.
+/// The kind of document that was submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DocumentKind {
     /// An agent's receipt.
     Receipt,
     /// An operator's request.
     OperatorRequest,
-    /// The root of a next epoch.
+    /// The root of the next epoch.
     Root,
 }
 
 impl DocumentKind {
-    /// Its name as a label.
+    /// Returns the metric label for this document kind.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -30,17 +30,17 @@ impl DocumentKind {
     }
 }
 
-/// Who refused it.
+/// The stage at which a document was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// The API: it was not queued.
+    /// The API rejected the document without queueing it.
     Api,
-    /// The fold: it was ordered and changed nothing.
+    /// The fold rejected the document after it was ordered, so it had no effect.
     Fold,
 }
 
 impl Stage {
-    /// Its name as a label.
+    /// Returns the metric label for this stage.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -52,19 +52,19 @@ impl Stage {
 
 type Counts = BTreeMap<(DocumentKind, Stage, &'static str), u64>;
 
-/// The counts. Copies share them.
+/// Counters of rejected documents. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct RefusedDocuments(Arc<Mutex<Counts>>);
 
 impl RefusedDocuments {
-    /// Counts one.
+    /// Increments the counter for this kind, stage and reason.
     pub fn count(&self, kind: DocumentKind, stage: Stage, reason: &'static str) {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry((kind, stage, reason)).or_default();
         *count = count.saturating_add(1);
     }
 
-    /// All counts so far, in the order of kinds, stages and reasons.
+    /// Returns all counts, sorted by kind, stage and reason.
     #[must_use]
     pub fn counts(&self) -> Vec<(DocumentKind, Stage, &'static str, u64)> {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,7 @@
-//! `GET /v1/removed-targets`: the entries that removed targets have left in the genesis.
+//! `GET /v1/removed-targets`: the tombstone entries of removed targets in the genesis.
 //!
-//! The policy text omits them, but a request that adds such a target again must name the entry that it replaces (FOLD-O17).
+//! The policy text omits them, but a request that adds such a target again must name the entry that it
+//! replaces (FOLD-O17).
 
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ pub(super) fn describe(document: &mut super::Description) {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 struct Parameters {
-    /// Only targets whose names sort after this one: `next` of the previous page.
+    /// Return only targets whose names sort after this one. Use `next` from the previous page.
     after: Option<String>,
 }
 

@@ -1,7 +1,9 @@
-//! What became of operators' requests, as this replica's committed blocks say. It is kept in memory, and a start makes it
-//! anew from the journal: from its base, which tells of each operator's newest request, and the blocks above.
+//! The outcomes of operator requests, taken from this replica's committed blocks.
 //!
-//! Invariant: a request has one outcome, the first one; its copies change nothing.
+//! The log is kept in memory. At startup it is rebuilt from the journal: from the checkpoint record, which
+//! contains each operator's newest request, and from the blocks after it.
+//!
+//! Invariant: a request keeps its first outcome. Duplicates do not change it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,32 +15,32 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Height};
 
-/// How many outcomes are kept, the newest ones: an operator asks within minutes, and all operators together send far
-/// fewer in an hour.
+/// The number of most recent outcomes to keep. Operators query an outcome within minutes, and together they
+/// send far fewer requests than this per hour.
 pub(super) const OUTCOMES_KEPT: usize = 1_024;
 
-/// The newest outcomes by the requests' digests.
+/// The most recent outcomes of operator requests, by request digest.
 #[derive(Clone, Debug, Default)]
 pub struct RequestLog {
     outcomes: BTreeMap<Digest, RequestOutcome>,
-    /// Oldest first.
+    /// The digests in `outcomes`, oldest first.
     order: VecDeque<Digest>,
 }
 
 impl RequestLog {
-    /// What became of the request with this digest.
+    /// Returns the outcome of the request with this digest.
     #[must_use]
     pub fn outcome(&self, digest: Digest) -> Option<&RequestOutcome> {
         self.outcomes.get(&digest)
     }
 
-    /// Takes up a committed change; whether it told of a request that was not known.
+    /// Records the request outcome in a committed change, if any. Returns whether it was new.
     pub fn note(&mut self, change: &Change, height: Height) -> bool {
         outcome_of(change, height).is_some_and(|outcome| self.keep(outcome))
     }
 
-    /// Takes up a state whose blocks were not all folded here: of each operator it tells what became of the newest request.
-    /// Returns whether one was not known.
+    /// Records the outcome of each operator's newest request from a restored state, whose blocks this replica
+    /// did not all apply. Returns whether any outcome was new.
     pub fn restore(&mut self, operations: &Operations, operators: &Operators) -> bool {
         let mut is_news = false;
         for (key, Newest { digest, took_effect, .. }) in operations.newest() {
@@ -74,7 +76,8 @@ fn outcome_of(change: &Change, height: Height) -> Option<RequestOutcome> {
         let operator = request.operator().name.clone();
         return Some(RequestOutcome { digest: request.digest(), operator, height: Some(height), outcome });
     }
-    // Without a digest there is nobody who could ask for it, and a copy says nothing of the first.
+    // A request without a digest cannot be queried, and the rejection of a duplicate is not the outcome of
+    // the original.
     let Change::OperatorRequestRefused { request: Some((digest, operator)), why } = change else {
         return None;
     };

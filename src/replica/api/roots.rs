@@ -1,6 +1,7 @@
-//! `GET /v1/roots/{epoch}`: the root that began an epoch, as its envelope; `POST /v1/roots`: the one that is to begin the next.
+//! `GET /v1/roots/{epoch}` returns the signed root that started an epoch. `POST /v1/roots` submits the root
+//! for the next epoch.
 //!
-//! Invariant: a root that the committed state refuses already is never queued.
+//! Invariant: a root that the committed state already rejects is never queued.
 
 use axum::{
     Json, Router,
@@ -73,42 +74,43 @@ pub(super) fn describe(document: &mut super::Description) {
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 struct Parameters {
-    /// Accept a move to newer rules even if active agents cannot follow them.
+    /// Accept an upgrade to newer rules even if active agents do not support them.
     force: Option<bool>,
 }
 
 #[derive(Serialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "QueuedRoot"))]
 struct Queued {
-    /// The epoch that it begins.
+    /// The epoch that the root starts.
     epoch: Epoch,
-    /// SHA-256 of its body.
+    /// The SHA-256 digest of the root's body.
     digest: Digest,
-    /// `accepted`, `queued` or `committed`.
+    /// The status of the root: `accepted`, `queued` or `committed`.
     status: &'static str,
-    /// Only when it was accepted: the root with this replica's signature. Hand that to the next one; the last of a quorum queues it.
+    /// The root with this replica's signature added, present only if the status is `accepted`. Post it to the
+    /// next replica. It is queued once a quorum has signed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     envelope: Option<Envelope>,
 }
 
-/// The way out of an epoch that this replica has closed (rule CONS-E4).
+/// The handle for leaving an epoch that this replica has closed (rule CONS-E4).
 #[derive(Clone, Debug)]
 pub struct ClosedEpoch {
-    /// Which tells whether it has.
+    /// The consensus status, which shows whether this replica has closed the epoch.
     pub consensus: watch::Receiver<ConsensusStatus>,
-    /// Where to say how the epoch ended.
+    /// The channel that receives the encoded record of how the epoch ended.
     pub ended: watch::Sender<Option<Bytes>>,
 }
 
 impl Default for ClosedEpoch {
-    /// An epoch that nobody has closed.
+    /// Creates a handle for an epoch that is not closed.
     fn default() -> Self {
         Self { consensus: watch::channel(ConsensusStatus::default()).1, ended: watch::Sender::new(None) }
     }
 }
 
 impl ClosedEpoch {
-    /// Goes on with the root of the owners, unless this replica still takes part in the epoch.
+    /// Ends the closed epoch with the owners' recovery root. Fails if this replica has not closed the epoch.
     fn leave(&self, next: &VerifiedRoot, committee: &Committee) -> Result<(), RootRefusal> {
         if self.consensus.borrow().forgotten != Some(CLOSED) {
             return Err(RootRefusal::NotClosed(committee.epoch()));
@@ -164,10 +166,11 @@ async fn receive(
     Ok((StatusCode::ACCEPTED, Json(queued)).into_response())
 }
 
-/// Refuses a move to `rules` while an agent that cannot follow them is active, or may be.
+/// Rejects an upgrade to `rules` while an agent that does not support them is or may be active.
 ///
-/// A replica that misses the agent cannot let the move through alone: new rules need the acceptance of a quorum, and each quorum
-/// includes one of the f + 1 replicas that a working agent polls. Standby roots need no check, because they cannot change the rules.
+/// One replica that has not seen the agent cannot approve the upgrade alone: new rules must be accepted by a
+/// quorum, and every quorum includes one of the f + 1 replicas that a working agent polls. Standby roots need
+/// no check, because they cannot change the rules.
 fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
     if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
         return Ok(());
@@ -196,7 +199,7 @@ fn check_agents(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), A
     )))
 }
 
-/// Rule COND-T3.
+/// Validates a standby root and queues it for ordering (rule COND-T3).
 async fn stand_by(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
     let conduct = api.conduct().map_err(|_| refused(api, &RootRefusal::STANDBY_TOO_SOON))?;
     let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();
@@ -260,7 +263,7 @@ mod tests {
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{Digest, Height, UnixMillis};
 
-    /// An agent of the first release polls like this.
+    /// The request with which an agent of the first release polls for heads.
     const UNNAMED_POLL: &str = "/v1/heads?shard=0&after=0&wait=0";
 
     /// Creates a replica that has run under these rules for a long time.
@@ -276,7 +279,7 @@ mod tests {
         seal(ROOT_TYPE, Root { rules: Some(rules.number()), ..next_root() }.to_bytes(), &owner_keys())
     }
 
-    /// Checks that the move to rules 3 is refused with this text, and accepted when forced.
+    /// Checks that the upgrade to rules 3 is rejected with the `expected` text, and accepted when forced.
     async fn assert_needs_force(replica: &mut Replica, expected: &str) {
         let (status, body) = replica.post("/v1/roots", root_with(Rules::Three)).await;
         assert_eq!(status, StatusCode::CONFLICT, "{body}");
@@ -364,7 +367,7 @@ mod tests {
         }
         assert_eq!(replica.taken, []);
 
-        // Where replicas may run older programs, a quorum sign it, too, one after the other.
+        // If replicas may run older binaries, a quorum of them must co-sign the root, one after another.
         let genesis = Genesis { rules: Rules::One, ..replica.api.in_force.borrow().genesis.clone() };
         replica.api.in_force = watch::channel(InForce::new(&genesis)).1;
         replica.api.heard = HeardAgents::started_at(UnixMillis::new(0));
@@ -382,7 +385,7 @@ mod tests {
         assert_eq!((status, &body["status"]), (StatusCode::ACCEPTED, &json!("queued")));
         assert_eq!(replica.taken, [ControlCommand::Root { envelope: envelope.clone() }]);
 
-        // Once its epoch has begun, whoever did not hear of it may send it again.
+        // A client that missed the start of the new epoch may resubmit the root.
         let mut roots = roots();
         roots.follow(&envelope).expect("it was taken");
         replica.change(|feed| *feed = Feed::of(roots, [target()]));

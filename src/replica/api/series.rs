@@ -1,7 +1,8 @@
-//! `GET /v1/series`: the series that were posted lately, reported or not, for whoever writes a policy about them.
+//! `GET /v1/series`: the recently ingested series, whether or not they are in reports, to help operators
+//! write policies.
 //!
-//! It is a help and no part of the replicated state. Invariant: it keeps at most as many reported series as one report may carry, and shares
-//! the monitor's list of the others.
+//! The list is informational and not part of the replicated state. Invariant: it holds at most as many
+//! reported series as fit in one report, and shares the list of unreported series with the monitor.
 
 use axum::{
     Router,
@@ -30,30 +31,30 @@ use quorate_knowledge::log::change::ClosedWindow;
 use quorate_monitor::{Catalog, UnselectedSeries};
 use quorate_types::{Millis, SourceId, WindowIndex};
 
-/// How many unselected series are written at once: a request holds no more of them in memory.
+/// The number of unselected series serialized per response chunk. This bounds the memory used by a request.
 const SERIES_A_PIECE: usize = 512;
 
-/// The series of closed windows since this replica's start, the latest ones.
+/// The most recent series seen in closed windows since this replica started.
 #[derive(Clone, Debug, Default)]
 pub struct KnownSeries {
     reported: BTreeMap<SeriesKey, Known>,
-    /// Those that this replica's door took and no policy or target names.
+    /// The series that this replica ingested but that no policy or target selects.
     pub unselected: Arc<Vec<UnselectedSeries>>,
-    /// What has arrived at this replica under each metric name.
+    /// The catalog of data that this replica has received under each metric name.
     pub catalog: Arc<Catalog>,
 }
 
 #[derive(Clone, Debug)]
 struct Known {
     last: WindowIndex,
-    /// The window with samples before that.
+    /// The last window with samples before `last`.
     before: Option<WindowIndex>,
-    /// What it had in any of these windows.
+    /// All statistics that the series had in any window.
     statistics: BTreeSet<Statistic>,
 }
 
 impl Known {
-    /// What reports would tell of it.
+    /// Builds the entry that an unselected series would have if it were reported.
     fn unselected(series: &UnselectedSeries, window: Millis) -> Self {
         let statistics = series.kind.statistics().iter().copied().collect();
         let before = (series.apart > Millis::ZERO).then(|| series.last.minus(series.apart.max(window)));
@@ -63,7 +64,7 @@ impl Known {
 }
 
 impl KnownSeries {
-    /// Takes up a closed window's series; at most so many are known then.
+    /// Records the series of a closed window, and evicts the least recently seen ones to keep at most `most`.
     pub fn see(&mut self, closed: &ClosedWindow, most: usize) {
         for (key, statistics) in &closed.series {
             let last = closed.window;
@@ -93,7 +94,7 @@ impl KnownSeries {
 }
 
 fn served_series(key: &SeriesKey, known: &Known, window: Millis) -> ServedSeries {
-    // Where both have one of a name, the series' own stands.
+    // A series attribute overrides a resource attribute of the same name.
     let attributes = key.resource.iter().chain(&key.attributes);
     let attributes = attributes.filter_map(|(name, value)| Some((name.clone(), json(value)?))).collect();
     let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
@@ -137,13 +138,14 @@ struct Pieces {
     known: Arc<KnownSeries>,
     rules: u32,
     window: Millis,
-    /// How many unselected series are behind it; `None` at the end.
+    /// The index of the next unselected series to serialize, or `None` when the list is complete.
     next: Option<usize>,
     has_series: bool,
 }
 
 impl Pieces {
-    /// The first one has the reported series, too.
+    /// Serializes the chunk that starts at unselected series `from`. The first chunk also contains the
+    /// reported series.
     fn piece(&mut self, from: usize) -> serde_json::Result<Bytes> {
         let (KnownSeries { reported, unselected, catalog }, window) = (&*self.known, self.window);
         let end = unselected.len().min(from + SERIES_A_PIECE);

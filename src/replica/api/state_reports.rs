@@ -1,7 +1,9 @@
-//! `POST /v1/state-reports`: the states in which an agent found its targets. It also shows which targets have a live agent.
+//! `POST /v1/state-reports`: receives the target states that an agent observed. The reports also show which
+//! targets have a live agent.
 //!
-//! Agents report all their targets regularly. Invariant: a report is ordered only if all of it is news, so unchanged targets add nothing
-//! to the log. Otherwise the response names the news, and the agent signs a report of only those.
+//! Agents report all their targets regularly. Invariant: a report is ordered only if every entry in it is a
+//! change, so unchanged targets add nothing to the log. Otherwise the response lists the changed targets, and
+//! the agent signs a report of only those.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! The way of verified documents from the API to consensus: two bounded queues, a bound for each signer, and an answer to
-//! each submission.
+//! Passes verified documents from the API to consensus through two bounded queues, with a quota per signer
+//! and a reply to each submission.
 //!
-//! It verifies nothing. Invariant: whoever submits hears whether the command waits or was ordered, or that it does not.
+//! This module verifies nothing. Invariant: every submission gets a reply: either the command is pending or
+//! ordered, or it was not accepted.
 
 use std::time::Duration;
 use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot};
@@ -14,25 +15,26 @@ use quorate_consensus::{Rejected, Share};
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{KeyId, MAX_ENVELOPE_BYTES, TargetId};
 
-/// How many documents of a kind wait for the control task before their senders are asked to come later: the task takes
-/// them in milliseconds, unless it is reading the journal back.
+/// The capacity of each queue to the control task. When a queue is full, clients are asked to retry. The task
+/// drains a queue in milliseconds, except while it replays the journal.
 const QUEUE: usize = 256;
 
-/// How long a sender waits for the answer, below what agents and operators' commands wait for theirs.
+/// How long a submission waits for a reply from consensus. Shorter than the request timeouts of agents and
+/// the CLI.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// A command on its way to be ordered.
+/// A command submitted for ordering, with its reply channel.
 #[derive(Debug)]
 pub struct Submission {
-    /// The command.
+    /// The command to order.
     pub command: quorate_consensus::Command,
-    /// To which share of the room it counts.
+    /// The quota of the consensus queue that the command counts against.
     pub share: Share,
-    /// Where to say whether it waits now.
+    /// The channel for the reply, which is `Ok` if consensus has queued the command.
     pub answer: oneshot::Sender<Result<(), Rejected>>,
 }
 
-/// The API's ends of the queues.
+/// The sending side of the submission queues, held by the API.
 #[derive(Clone, Debug)]
 pub struct Submitter {
     receipts: mpsc::Sender<Submission>,
@@ -41,14 +43,14 @@ pub struct Submitter {
     refused: RefusedDocuments,
 }
 
-/// The control task's ends of the queues.
+/// The receiving side of the submission queues, held by the control task.
 #[derive(Debug)]
 pub struct Submissions {
     receipts: mpsc::Receiver<Submission>,
     operator_requests: mpsc::Receiver<Submission>,
 }
 
-/// Makes the queues. What finds no room is counted here.
+/// Creates the submission queues. Documents rejected for lack of capacity are counted in `refused`.
 #[must_use]
 pub fn queues(refused: RefusedDocuments) -> (Submitter, Submissions) {
     let (receipt_sender, receipts) = mpsc::channel(QUEUE);
@@ -63,8 +65,8 @@ pub fn queues(refused: RefusedDocuments) -> (Submitter, Submissions) {
 }
 
 impl Submissions {
-    /// The next submission: operators' requests first, however many receipts wait. `None` when nobody is left who
-    /// could submit. Nothing is lost when this future is dropped.
+    /// Returns the next submission. Operator requests always have priority over receipts. Returns `None` once
+    /// all senders are dropped. This method is cancel safe.
     pub async fn next(&mut self) -> Option<Submission> {
         tokio::select! {
             biased;
@@ -76,17 +78,17 @@ impl Submissions {
 }
 
 impl Submitter {
-    /// What waits here. Whoever folds blocks tells it what is ordered.
+    /// Returns the set of pending documents. The task that applies blocks must notify it of ordered commands.
     #[must_use]
     pub const fn waiting(&self) -> &Waiting {
         &self.waiting
     }
 
-    /// Hands the command over and waits until consensus has taken it in.
+    /// Submits the command and waits until consensus has accepted it.
     ///
     /// # Errors
-    /// [`ApiError::Busy`] when there is no room for it now, [`ApiError::TooMany`] when its signer has no more,
-    /// [`ApiError::Stopping`] when the replica ends.
+    /// Returns [`ApiError::Busy`] if the queue is full, [`ApiError::TooMany`] if the signer is at its quota,
+    /// and [`ApiError::Stopping`] if the replica is shutting down.
     pub(super) async fn submit(
         &self,
         kind: DocumentKind,
@@ -96,7 +98,7 @@ impl Submitter {
         self.submit_for(None, kind, signer, command).await
     }
 
-    /// As [`Self::submit`], for a signer that has room for each of its targets.
+    /// Submits a command like [`Self::submit`], but applies the signer's quota separately to each target.
     pub(super) async fn submit_for(
         &self,
         target: Option<TargetId>,
@@ -112,7 +114,7 @@ impl Submitter {
             self.refused.count(kind, Stage::Api, reason);
             error
         };
-        // A change of thousands of targets must not take the room that is kept for stops.
+        // A change to thousands of targets must not use the capacity reserved for stop requests.
         let is_large = matches!(&command, ControlCommand::OperatorRequest { envelope } if envelope.len() > MAX_ENVELOPE_BYTES);
         let share = if is_large { Share::Ordinary } else { share };
         let encoded = command.encode();
@@ -141,7 +143,8 @@ impl Submitter {
                 TrySendError::Closed(_) => ApiError::Stopping,
             });
         }
-        // The place is given back on every answer that is not a yes, also on one that comes when nobody waits for it.
+        // Release the quota slot on any reply other than success, even if the reply arrives after the
+        // timeout.
         let waiting = self.waiting.clone();
         let settled = tokio::spawn(async move {
             let answer = taken.await;
@@ -185,7 +188,7 @@ mod tests {
         refused.counts().into_iter().map(|(_, _, why, count)| (why, count)).collect()
     }
 
-    /// Consensus takes in what comes, and nothing is ordered.
+    /// Simulates consensus accepting `count` submissions without ordering them.
     async fn take(submissions: &mut Submissions, count: usize) {
         for _ in 0..count {
             let Submission { answer, .. } = submissions.next().await.expect("it waits");
@@ -290,11 +293,11 @@ mod tests {
             };
             assert_eq!(tokio::join!(submitted, control).0, Ok(()));
         }
-        // What waits already takes no second place; what is new finds none.
+        // A duplicate of a pending document needs no second slot. A new document exceeds the quota.
         assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
         assert!(flood(&submitter, &mut submissions, kind, key(0), most..most + 1).await[0].is_err());
         submitter.waiting().ordered([digests[0]]);
-        // A copy of what was ordered needs none.
+        // A duplicate of an ordered document needs no slot.
         assert_eq!(flood(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
         let rejected = submitter.submit(kind, key(0), receipt(most));
         let control = async {
@@ -304,7 +307,7 @@ mod tests {
         assert_eq!(tokio::join!(rejected, control).0, Err(ApiError::Busy));
         let again = flood(&submitter, &mut submissions, kind, key(0), most..most + 2).await;
         assert_eq!((again[0].is_ok(), again[1].is_ok()), (true, false));
-        // A state that was taken over from peers has blocks behind it that were never folded here.
+        // A state transferred from peers covers blocks that this replica never applied.
         submitter.waiting().clear();
         assert_eq!(flood(&submitter, &mut submissions, kind, key(0), most + 1..most + 2).await, [Ok(())]);
     }

@@ -1,4 +1,4 @@
-//! A replica's interface over the fixture cluster, and one request to it.
+//! A test harness that serves a replica's API for the fixture cluster and sends requests to it.
 
 use std::sync::Arc;
 
@@ -36,16 +36,16 @@ use quorate_types::{Evidence, Height, Millis};
 pub(super) struct Replica {
     pub(super) api: AgentApi,
     pub(super) feed: watch::Sender<Arc<Feed>>,
-    /// What was handed in, oldest first; the control task would have it ordered.
+    /// The submitted commands, oldest first. A real control task would pass them to consensus.
     pub(super) taken: Vec<ControlCommand>,
-    /// What consensus says to it.
+    /// The reply that the mock consensus gives to each submission.
     pub(super) answer: Result<(), Rejected>,
     submissions: Option<Submissions>,
     operations: watch::Sender<Arc<Operations>>,
     requests: watch::Sender<Arc<RequestLog>>,
 }
 
-/// The fixture's target, which belongs to owner-0, and a policy without an action.
+/// Returns a genesis with the fixture's target, which belongs to owner-0, and one policy without an action.
 pub(crate) fn genesis() -> Genesis {
     let target = Target {
         id: target(),
@@ -70,7 +70,7 @@ pub(crate) fn genesis() -> Genesis {
     }
 }
 
-/// An interface before the first block.
+/// Creates the API state of a replica that has not committed any block.
 pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
     let operators = verified_root().operators().clone();
     let state = State::new(genesis(), committee(), operators.clone()).expect("the genesis is sound");
@@ -80,7 +80,7 @@ pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
         feed,
         members: Arc::new(Members { operators, committee: committee(), key: replica_keys()[0].clone() }),
         in_force: watch::channel(InForce::new(&genesis())).1,
-        // What is in them can be read after their senders are gone.
+        // A watch channel's value stays readable after its sender is dropped.
         operations: watch::channel(Arc::new(state.operations().clone())).1,
         beliefs: watch::channel(Arc::new(state.belief(0).into_iter().collect())).1,
         requests: watch::channel(Arc::default()).1,
@@ -96,7 +96,7 @@ pub fn api_over(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
 }
 
 impl Replica {
-    /// A replica whose consensus takes everything in.
+    /// Creates a replica whose mock consensus accepts every submission.
     pub(super) fn new() -> Self {
         let (feed, seen) = watch::channel(Arc::new(Feed::new(verified_root(), [target()])));
         let (requests, outcomes) = watch::channel(Arc::default());
@@ -107,12 +107,12 @@ impl Replica {
         Self { api, feed, taken: Vec::new(), answer: Ok(()), submissions, operations, requests }
     }
 
-    /// Its control task ends.
+    /// Simulates the control task exiting.
     pub(super) fn stop(&mut self) {
         self.submissions = None;
     }
 
-    /// The agent's receipt with this counter is logged.
+    /// Marks the agent's receipt with this counter as logged.
     pub(super) fn log_receipt(&self, counter: u64) {
         let taken = |operations: &mut Arc<Operations>| {
             Arc::make_mut(operations).take_receipt_counter(0, agent_key().public().id(), counter)
@@ -121,7 +121,7 @@ impl Replica {
             .send_modify(|operations| assert!(taken(operations).is_some(), "it is not logged yet"));
     }
 
-    /// An operator's request is ordered in a block that was not seen here.
+    /// Simulates an operator request being ordered in a block that this replica did not see.
     pub(super) fn order(&self, envelope: &[u8]) {
         let operators = verified_root().operators().clone();
         let mut state = State::new(genesis(), committee(), operators).expect("the genesis is sound");
@@ -130,21 +130,21 @@ impl Replica {
         self.operations.send_replace(Arc::new(state.operations().clone()));
     }
 
-    /// It starts again from the state that it has.
+    /// Simulates a restart by rebuilding the request log from the current state.
     pub(super) fn restart(&self) {
         let mut log = RequestLog::default();
         log.restore(&self.operations.borrow(), &self.api.members.operators);
         self.requests.send_replace(Arc::new(log));
     }
 
-    /// A block at this height changed this.
+    /// Records `change` in the request log as committed at `height`.
     pub(super) fn note(&self, change: &Change, height: Height) {
         self.requests.send_modify(|log| {
             Arc::make_mut(log).note(change, height);
         });
     }
 
-    /// This evidence was ordered.
+    /// Applies `evidence` as if it had been ordered.
     pub(super) fn prove(&mut self, evidence: Evidence) {
         let mut state = State::new(genesis(), committee(), verified_root().operators().clone())
             .expect("the genesis is sound");
@@ -153,7 +153,7 @@ impl Replica {
         self.api.evidence = watch::channel(Arc::new(state.evidence().clone())).1;
     }
 
-    /// How many documents were refused for this reason.
+    /// Returns the number of documents rejected for this reason.
     pub(super) fn refused_for(&self, reason: &str) -> u64 {
         self.api
             .refused
@@ -172,7 +172,7 @@ impl Replica {
         self.send(Request::get(uri).body(Body::empty()).expect("a valid request")).await
     }
 
-    /// For what is not JSON.
+    /// Sends a GET request and returns the raw body, for responses that are not JSON.
     pub(super) async fn get_bytes(&self, uri: &str) -> (StatusCode, Vec<u8>) {
         let request = Request::get(uri).body(Body::empty()).expect("a valid request");
         send_bytes(self.api.clone(), request).await

@@ -1,7 +1,8 @@
-//! Which documents wait to be ordered through this door, by who signed them. It judges no document.
+//! Tracks, per signer, the documents submitted through this replica's API that are waiting to be ordered. It
+//! does not validate them.
 //!
-//! Invariant: at most [`MOST_OF_ONE_SIGNER`] documents of one signer, kind and target wait, and [`MOST_FOR_ALL_TARGETS`] of one
-//! signer and kind.
+//! Invariant: at most [`MOST_OF_ONE_SIGNER`] documents are pending per signer, kind and target, and at most
+//! [`MOST_FOR_ALL_TARGETS`] per signer and kind.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -11,51 +12,52 @@ use std::{
 use super::DocumentKind;
 use quorate_types::{Digest, KeyId, TargetId};
 
-/// How many documents of a kind may wait of one signer. An agent sends its receipts one after the other and an operator's
-/// command sends one request, so this is some seconds of either; and sixteen keys together do not fill a queue of 256.
+/// The maximum number of pending documents per signer, kind and target. An agent sends its receipts
+/// sequentially and a CLI command sends one request, so this covers several seconds of either. It takes
+/// sixteen keys at this limit to reach the queue capacity of 256.
 pub(super) const MOST_OF_ONE_SIGNER: usize = 16;
 
-/// How many may wait of a signer with many targets: what an agent applies in a few seconds, and a thirty-second of the commands
-/// that consensus lets wait.
+/// The maximum number of pending documents per signer and kind, across all targets. An agent applies about
+/// this many plans in a few seconds, and it is 1/32 of the consensus queue's capacity.
 pub(super) const MOST_FOR_ALL_TARGETS: usize = 512;
 
-/// How many ordered commands are remembered, the newest ones: a copy comes within seconds of the order, from a client that
-/// sends to all replicas, and a replica orders far fewer in a minute.
+/// The number of recently ordered commands kept for deduplication. A duplicate from a client that sends to
+/// all replicas arrives within seconds, and a replica orders far fewer commands than this per minute.
 const ORDERED_KEPT: usize = 4_096;
 
-/// Whose document it is, and what kind of one.
+/// The key that quotas are tracked by: a document's kind and its signer.
 type Signer = (DocumentKind, KeyId);
 
-/// What waits. Copies share it.
+/// The set of documents waiting to be ordered. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub struct Waiting(Arc<Mutex<Table>>);
 
 #[derive(Debug, Default)]
 struct Table {
-    /// By the commands' digests.
+    /// The signer and target of each pending document, by command digest.
     waiting: BTreeMap<Digest, (Signer, Option<TargetId>)>,
-    /// The target of each document that waits.
+    /// For each signer, the target of each of its pending documents.
     of: BTreeMap<Signer, Vec<Option<TargetId>>>,
     ordered: BTreeSet<Digest>,
-    /// Oldest first.
+    /// The digests in `ordered`, oldest first.
     order: VecDeque<Digest>,
 }
 
-/// What became of a document that would wait.
+/// The result of trying to add a document to the pending set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// It has a place now.
+    /// The document was added and now holds a quota slot.
     Entered,
-    /// It waits already.
+    /// The document is already pending.
     Waits,
-    /// It was ordered before.
+    /// The document was already ordered.
     Ordered,
-    /// Its signer has as many places as one may: so many.
+    /// The signer is at its quota. Contains its number of pending documents.
     Full(usize),
 }
 
 impl Waiting {
-    /// Takes a place for the command with this digest.
+    /// Reserves a quota slot for the command with this digest.
     pub(super) fn enter(&self, signer: Signer, target: Option<TargetId>, digest: Digest) -> Admission {
         let mut table = self.table();
         if table.waiting.contains_key(&digest) {
@@ -74,12 +76,12 @@ impl Waiting {
         Admission::Entered
     }
 
-    /// Gives the place of this command back, when it has one.
+    /// Releases this command's quota slot, if it holds one.
     pub(super) fn leave(&self, digest: &Digest) {
         self.table().leave(digest);
     }
 
-    /// These commands were ordered, through whichever door they came.
+    /// Marks these commands as ordered and releases their slots, regardless of which replica received them.
     pub fn ordered(&self, digests: impl IntoIterator<Item = Digest>) {
         let mut table = self.table();
         for digest in digests {
@@ -95,7 +97,7 @@ impl Waiting {
         }
     }
 
-    /// Gives every place back: blocks were passed over, and nobody here knows what stands in them.
+    /// Releases all slots. Call it after skipping blocks, since the commands in them are unknown.
     pub fn clear(&self) {
         let mut table = self.table();
         table.waiting.clear();

@@ -1,6 +1,7 @@
-//! The targets' lines of a status, kept up to date at the cost of what has changed.
+//! Maintains the per-target rows of the status incrementally, so that the cost is proportional to what
+//! changed.
 //!
-//! It decides nothing. Invariant: the lines stand in the order of the genesis, and a target that was removed has none.
+//! This module makes no decisions. Invariant: the rows are in genesis order, and removed targets have no row.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -21,26 +22,28 @@ use quorate_knowledge::{
 };
 use quorate_types::{KeyId, Millis, PublicKey, TargetId, UnixMillis};
 
-/// How long after its issue agents may take to tell what became of a plan: an actuator may wait for what its engine notes late.
+/// The time after a plan is issued within which an agent must send a receipt. It allows for an actuator
+/// waiting on an engine that reflects changes late.
 const RECEIPT_WITHIN: Millis = Millis::from_secs(60);
 
-/// How many targets' agents one look asks about: 5,000 have their turn within a window, and silence takes a minute.
+/// The number of targets whose agent liveness is checked per poll. This covers 5,000 targets within one
+/// window, and an agent counts as silent only after a minute.
 const LINES_A_LOOK: usize = 128;
 
-/// Which line is whose, and which were written since they were shown.
+/// The mapping from status rows to targets, and the set of rows modified since the status was last published.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    /// Each line's target, by its place in the genesis.
+    /// For each row, the index of its target in the genesis.
     places: Vec<usize>,
     written: Vec<usize>,
-    /// Where the next look begins.
+    /// The row at which the next liveness check starts.
     next: usize,
-    /// When each target that lacked an agent was first looked at: a new target's agent needs time to start.
+    /// The time when each target was first found without an agent. A new target's agent needs time to start.
     first_missed: BTreeMap<TargetId, UnixMillis>,
 }
 
 impl Lines {
-    /// Other targets or policies may be in force.
+    /// Rebuilds all rows after the targets or policies may have changed.
     pub(super) fn arrange(&mut self, lines: &mut Vec<TargetStatus>, state: &State) {
         let genesis = state.genesis();
         let agents = take(lines)
@@ -67,7 +70,7 @@ impl Lines {
         self.write(0..lines.len(), lines, state);
     }
 
-    /// Takes up what a block changed.
+    /// Updates the rows affected by a block's changes.
     pub(super) fn changed(&mut self, lines: &mut Vec<TargetStatus>, changes: &[Change], state: &State) {
         let has = |is: fn(&Change) -> bool| changes.iter().any(is);
         if has(|change| matches!(change, Change::PoliciesChanged(_))) {
@@ -95,7 +98,7 @@ impl Lines {
         self.write(touched, lines, state);
     }
 
-    /// Looks whether the agents of the next targets still ask.
+    /// Checks whether the agents of the next batch of targets are still active.
     pub(super) fn look(
         &mut self,
         lines: &mut [TargetStatus],
@@ -112,7 +115,8 @@ impl Lines {
                 let is_expected = asked.is_none() && health::needs_agent(state, place);
                 is_expected.then(|| *self.first_missed.entry(line.target.clone()).or_insert(now))
             } else {
-                // Who takes an agent away for good stops its target.
+                // An operator who removes an agent permanently also stops its target, so stopped targets need
+                // no agent.
                 let permit = state.operations().target(place).filter(|permit| !permit.is_stopped());
                 permit.is_some_and(has_receipts).then_some(outside.began)
             };
@@ -125,7 +129,7 @@ impl Lines {
         self.next = if end == self.places.len() { 0 } else { end };
     }
 
-    /// Copies what was written; whether any of it is new.
+    /// Copies the modified rows into `shown` and returns whether anything changed.
     pub(super) fn show(&mut self, lines: &[TargetStatus], shown: &mut Vec<TargetStatus>) -> bool {
         let mut differs = shown.len() != lines.len();
         if differs {
@@ -149,7 +153,7 @@ impl Lines {
     }
 }
 
-/// What the state says of the target at this place.
+/// Fills a status row from the state of the target at genesis index `place`.
 fn write(line: &mut TargetStatus, place: usize, state: &State) {
     let Some(permit) = state.operations().target(place) else { return };
     let name = |key| {
@@ -195,7 +199,7 @@ fn write(line: &mut TargetStatus, place: usize, state: &State) {
     }
 }
 
-/// What a plan still lacks, if it may still get it.
+/// Returns the approvals that a plan still needs, or `None` if it is no longer awaiting any.
 fn awaited(consent: &Consent, state: &State) -> Option<AwaitedApprovals> {
     let until = consent.awaited(state.now()?)?;
     let Approvals { needed, of_owner, within: _ } = consent.asked();

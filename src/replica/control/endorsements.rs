@@ -1,7 +1,8 @@
-//! What this replica signed, on its way out: through the journal's owner, which lets nothing leave before the notes that it
-//! depends on are durable.
+//! Sends this replica's signed messages through the consensus task. That task owns the journal and sends
+//! nothing until the journal records that it depends on are durable.
 //!
-//! It signs nothing and decides nothing. Invariant: notes go in one request with what depends on them.
+//! This module neither signs nor decides anything. Invariant: journal records go in the same request as the
+//! messages that depend on them.
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -14,7 +15,7 @@ use quorate_types::{Height, ReplicaIndex};
 
 const LOG_TARGET: &str = "quorate::replica::control::endorsements";
 
-/// What one step of the cycle led to.
+/// The journal records, endorsements and commands produced by one step of the cycle.
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
     notes: Vec<Vec<u8>>,
@@ -42,7 +43,7 @@ impl Leaving {
         &self.commands
     }
 
-    /// What left before a restart does not leave again.
+    /// Drops the endorsements and commands, so that messages sent before a restart are not sent again.
     pub(super) fn keep_notes_only(&mut self) {
         self.endorsements.clear();
         self.commands.clear();
@@ -53,13 +54,13 @@ impl Leaving {
     }
 }
 
-/// The way to the task that owns consensus and the journal.
+/// A handle for sending requests to the task that owns consensus and the journal.
 #[derive(Debug)]
 pub(super) struct Endorsements(pub(super) mpsc::Sender<ConsensusRequest>);
 
 impl Endorsements {
-    /// Sends it all in one request. When something else waits for the notes, it comes back once they are durable; it says whether
-    /// they are.
+    /// Sends the batch in one request. If `is_awaited` is set, waits for the journal records to be durable
+    /// and returns false if that fails.
     pub(super) async fn send(&self, leaving: Leaving, is_awaited: bool) -> bool {
         if leaving.is_empty() {
             return true;
@@ -71,24 +72,25 @@ impl Endorsements {
         !is_awaited || durable.await.is_ok()
     }
 
-    /// Has a receipt or an operator's request ordered, which the API has verified.
+    /// Submits a receipt or operator request, already verified by the API, for ordering.
     pub(super) async fn order(&self, submission: Submission) {
         let Submission { command, share, answer } = submission;
         self.request(ConsensusRequest::Submit { share, command, answer: Some(answer) }).await;
     }
 
-    /// Tells a peer that comes back what it may lack.
+    /// Resends this replica's endorsements to a peer that has reconnected and may have missed them.
     pub(super) async fn remind(&self, peer: ReplicaIndex, cycle: &Cycle) {
         self.request(ConsensusRequest::Remind { to: peer, endorsements: cycle.endorsements() }).await;
     }
 
-    /// An endorsement of this peer does not verify.
+    /// Reports to consensus that this peer sent an invalid endorsement.
     pub(super) async fn refuse(&self, peer: ReplicaIndex) {
         self.request(ConsensusRequest::Unsound(peer)).await;
     }
 
-    /// Names the state at a checkpoint's height, with everything signed that must be known after a restart. `installed` is the height
-    /// of the newest state that consensus gave, `ends` is there when the epoch ends with it.
+    /// Sends consensus the state snapshot at a checkpoint height, with all signing records that must survive
+    /// a restart. `installed` is the height of the newest state that consensus installed. `ends` is set if
+    /// this checkpoint ends the epoch.
     pub(super) async fn name_state(
         &self,
         height: Height,
@@ -116,7 +118,8 @@ impl Endorsements {
     }
 }
 
-/// Encodes a seal without spare capacity. `borsh::to_vec` reserves 1 KiB, and a checkpoint holds 17 notes per target.
+/// Encodes a signing record without spare capacity. `borsh::to_vec` reserves 1 KiB, and a checkpoint holds 17
+/// records per target.
 fn note(seal: &Seal) -> Vec<u8> {
     let mut note = Vec::with_capacity(borsh::object_length(seal).expect("counting bytes does not fail"));
     borsh::to_writer(&mut note, seal).expect("writing to memory does not fail");

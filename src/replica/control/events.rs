@@ -1,7 +1,7 @@
-//! What people hear of: events for whoever watches, and lines in the log.
+//! Emits the control task's events and log messages.
 //!
-//! Events wait until the status shows what they tell of. Invariant: nothing is told while the journal is read back, because it was told
-//! before.
+//! Events are buffered until the status reflects them. Invariant: no events are emitted during journal
+//! replay, because they were emitted before the restart.
 
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ pub(super) struct Events {
     window: Millis,
     told: mpsc::Sender<ReplicaEvent>,
     waiting: Vec<ReplicaEvent>,
-    /// While the journal's blocks are applied again.
+    /// Whether the journal is being replayed.
     is_replaying: bool,
 }
 
@@ -51,7 +51,7 @@ impl Events {
         !self.waiting.is_empty()
     }
 
-    /// Tells what waits. Nobody is waited for: an event that finds no room is missed.
+    /// Sends the buffered events without blocking. Events are dropped if the channel is full.
     pub(super) fn tell(&mut self) {
         for event in std::mem::take(&mut self.waiting) {
             let _ = self.told.try_send(event);
@@ -108,7 +108,8 @@ impl Events {
         });
     }
 
-    /// What a block changed. `since_close` says how long ago the window of a cycle closed.
+    /// Emits events and log messages for a block's changes. `since_close` returns the time since a cycle's
+    /// window closed.
     pub(super) fn changed(&mut self, changes: &[Change], since_close: impl Fn(CycleNumber) -> Millis) {
         for change in changes {
             match change {
@@ -172,7 +173,7 @@ impl Events {
                 Change::EvidenceRefused { offender, why } => {
                     tracing::debug!(target: LOG_TARGET, %offender, %why, "evidence changes nothing");
                 }
-                // The status tells it.
+                // These changes need no event, because the status shows them.
                 Change::AdviceScored { .. }
                 | Change::TimeMoved(_)
                 | Change::Gap { .. }
@@ -245,7 +246,7 @@ impl Events {
         });
     }
 
-    /// The replicas whose keys these are, by name.
+    /// Returns the names of the replicas with these keys, in committee order.
     fn names(&self, signers: &[KeyId]) -> Vec<String> {
         let mut places: Vec<_> = signers.iter().filter_map(|key| self.committee.place_of_id(*key)).collect();
         places.sort_unstable();
@@ -253,7 +254,7 @@ impl Events {
     }
 }
 
-/// Says in the logs and in a span of its own what is proven of a replica.
+/// Logs the evidence against a replica in a dedicated tracing span.
 #[tracing::instrument(
     target = LOG_TARGET,
     name = "evidence",

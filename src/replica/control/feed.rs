@@ -1,6 +1,7 @@
-//! What agents are served: logged plans, certified heads, advice, and what plans were derived from.
+//! Updates the feed served to agents: logged plans, certified heads, advice and evidence bundles.
 //!
-//! It verifies and chooses nothing. Invariant: whoever is served sees each block's plans at once.
+//! This module does not verify or filter anything. Invariant: all plans of a block become visible to clients
+//! atomically.
 
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::watch;
@@ -18,7 +19,7 @@ impl Served {
         Self(published)
     }
 
-    /// The state is one that was read back.
+    /// Resets the feed's targets, plans and advice to match a restored state.
     pub(super) fn restored(&self, state: &State) {
         self.publish(|feed| {
             feed.set_targets(present_targets(state));
@@ -27,7 +28,7 @@ impl Served {
         });
     }
 
-    /// Takes up what was served before the restart.
+    /// Restores the documents that were served before the restart.
     pub(super) fn recall(&self, documents: Recalled) {
         self.publish(|feed| feed.recall(documents));
     }
@@ -56,7 +57,7 @@ impl Served {
         });
     }
 
-    /// Takes what plans were derived from.
+    /// Adds the evidence bundle that plans were derived from.
     pub(super) fn bundle(&self, bundle: &Arc<[u8]>) {
         self.publish(|feed| feed.keep_bundle(Arc::clone(bundle)));
     }
@@ -71,7 +72,8 @@ impl Served {
         self.publish(|feed| feed.publish_advice(policy, advice));
     }
 
-    /// The feed has an entry for every target, so it is copied only while a request holds it.
+    /// Modifies the feed in place. It has an entry for every target, so it is cloned only if a request still
+    /// holds it.
     fn publish(&self, change: impl FnOnce(&mut Feed)) {
         self.0.send_modify(|feed| change(Arc::make_mut(feed)));
     }

@@ -1,6 +1,7 @@
-//! The step that watches over the committee: it hands consensus the caution that conduct asks for, runs drills, and measures health.
+//! Passes conduct-based precautions against suspect replicas to consensus, runs drills, and measures health.
 //!
-//! It judges nobody: the fold does. Invariant: a drill that began before this start, or while the replica was behind, causes no trouble here.
+//! Conduct itself is judged by the fold. Invariant: this replica injects no faults for a drill that started
+//! before this process did, or while the replica was catching up.
 
 use std::path::PathBuf;
 use tokio::sync::watch;
@@ -30,16 +31,16 @@ const LOG_TARGET: &str = "quorate::replica::control::oversight";
 
 pub(super) struct Oversight {
     me: ReplicaIndex,
-    /// As consensus was told last.
+    /// The precautions last sent to consensus.
     caution: Caution,
     pub(super) pace: PaceLog,
     drill: Option<(LocalDrill, Stopwatch)>,
-    /// What the store and the door hear of a drill.
+    /// The channel that publishes the drill's injected fault to the store and the ingest endpoint.
     trouble: watch::Sender<Option<Trouble>>,
     vitals: Vitals,
-    /// When vitals were measured last.
+    /// The time when the health indicators were last measured.
     measured: UnixMillis,
-    /// Where the journal lies.
+    /// The directory that contains the journal.
     folder: PathBuf,
 }
 
@@ -54,7 +55,7 @@ impl Oversight {
         Self { me, caution, pace, drill: None, trouble, vitals, measured: now, folder }
     }
 
-    /// Takes a block that was committed just now. `since_close` says how long ago the window of a cycle closed.
+    /// Processes a newly committed block. `since_close` returns the time since a cycle's window closed.
     pub(super) fn folded(
         &mut self,
         folded: &Folded,
@@ -82,7 +83,8 @@ impl Oversight {
         }
     }
 
-    /// Tells consensus, the store and the door what has changed of caution and trouble.
+    /// Sends changed precautions to consensus, and changed drill faults to consensus, the store and the
+    /// ingest endpoint.
     pub(super) async fn steer(&mut self, cycle: &Cycle, links: &LinksStatus, consensus: &Endorsements) {
         let (state, caution) = (cycle.state(), cycle.caution());
         if caution != self.caution {
@@ -112,7 +114,7 @@ impl Oversight {
         self.drill.as_ref().map(|(drill, _)| drill.report().clone())
     }
 
-    /// The vitals, once a window.
+    /// Measures the health indicators once per window. Returns `None` if no measurement is due.
     pub(super) fn measure(
         &mut self,
         state: &State,

@@ -1,6 +1,6 @@
-//! What goes to the store's task, if this replica has a database.
+//! The control task's handle to the store task, if this replica has a database.
 //!
-//! It waits for nothing. Invariant: each folded block goes there once, in order.
+//! No method blocks. Invariant: each folded block is sent to the store task once, in order.
 
 use crate::storing::{StoreEnds, StoreProgress};
 use quorate_cycle::Folded;
@@ -10,7 +10,7 @@ use quorate_types::Height;
 pub(super) struct Store(pub(super) Option<StoreEnds>);
 
 impl Store {
-    /// The state after this height was not folded here.
+    /// Restarts the queue above `height`, because the state at that height was not folded by this process.
     pub(super) fn begin_above(&self, height: Height) {
         if let Some(store) = &self.0 {
             store.queue.begin_above(height);
@@ -25,12 +25,13 @@ impl Store {
 
     pub(super) fn head(&self, head: &Certified<Head>) {
         if let Some(store) = &self.0 {
-            // What finds no room is superseded by the next head, and the store's task may have ended.
+            // Errors are ignored: a head that does not fit in the channel is superseded by the next one, and
+            // the store task may have exited.
             let _ = store.heads.try_send(Box::new(head.clone()));
         }
     }
 
-    /// Where it stands.
+    /// Returns the store task's progress, or `None` if there is no database.
     pub(super) fn progress(&self) -> Option<StoreProgress> {
         self.0.as_ref().map(|store| store.progress.borrow().clone())
     }

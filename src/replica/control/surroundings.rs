@@ -1,6 +1,7 @@
-//! What the control task is given at its start, and which of its steps gets what.
+//! The channels and handles that the control task receives at startup, and their distribution to its
+//! components.
 //!
-//! It starts nothing. Invariant: a step holds only the handles that it needs itself.
+//! This module starts no tasks. Invariant: each component holds only the handles that it needs.
 
 use std::{path::PathBuf, sync::Arc};
 use tokio::sync::{mpsc, watch};
@@ -25,7 +26,7 @@ use quorate_knowledge::conduct::Trouble;
 use quorate_runtime::{clock, telemetry::CycleTracer};
 use quorate_types::{Committee, Height, KeyId, PublicKey, ReplicaIndex};
 
-/// All that the task is given.
+/// The channels, handles and settings that the control task starts with.
 pub(crate) struct Surroundings {
     pub(crate) committee: Arc<Committee>,
     pub(crate) me: ReplicaIndex,
@@ -36,7 +37,7 @@ pub(crate) struct Surroundings {
     pub(crate) monitor: MonitorHandle,
     pub(crate) submissions: Submissions,
     pub(crate) store: Option<StoreEnds>,
-    /// How many blocks the database may lag before plans are withheld.
+    /// The number of blocks by which the database may lag before the replica stops signing plans.
     pub(crate) store_lag_max: u64,
     pub(crate) feed: watch::Sender<Arc<Feed>>,
     pub(crate) published: Published,
@@ -45,13 +46,13 @@ pub(crate) struct Surroundings {
     pub(crate) tracer: CycleTracer,
     pub(crate) outside: Outside,
     pub(crate) trouble: watch::Sender<Option<Trouble>>,
-    /// Where the journal lies.
+    /// The directory that contains the journal.
     pub(crate) folder: PathBuf,
     pub(crate) told: mpsc::Sender<ReplicaEvent>,
     pub(crate) stop: watch::Receiver<bool>,
 }
 
-/// What the task listens to.
+/// The channels that the control task receives from.
 pub(super) struct Inputs {
     pub(super) consensus: mpsc::Receiver<Event>,
     pub(super) submissions: Submissions,
@@ -59,7 +60,7 @@ pub(super) struct Inputs {
 }
 
 impl Surroundings {
-    /// Gives each step what it is about, and the task what it listens to.
+    /// Builds the control task and its input channels, giving each component the handles that it needs.
     pub(super) fn hand_out(self, cycle: Cycle, feed: Feed) -> (Control, Inputs) {
         let Self { committee, me, requests, events, consensus, links, monitor, submissions, .. } = self;
         let Self { store, feed: served, published, status, metrics, tracer, outside, told, stop, .. } = self;

@@ -1,4 +1,4 @@
-//! A control task with its real surroundings, but for consensus, which the test plays.
+//! Tests of the control task. Consensus is mocked and all other dependencies are real.
 
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -49,12 +49,13 @@ use quorate_types::{
     Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View,
 };
 
-/// A loaded machine is slow, and nothing here takes long.
+/// The timeout for each wait. The tests are fast, but a loaded machine can be slow.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 const ME: ReplicaIndex = ReplicaIndex::new(0);
 
-/// Each block's state is named, so that it is known when a block was folded and carried out.
+/// Returns a genesis that checkpoints after every block, so a test can detect when a block has been fully
+/// processed.
 fn genesis() -> Genesis {
     let mut parameters = Parameters::for_window(Millis::from_secs(10));
     parameters.checkpoint_interval = 1;
@@ -92,15 +93,16 @@ fn cycle(committee: &Arc<Committee>) -> Cycle {
     Cycle::new(config).expect("the genesis is sound")
 }
 
-/// What a folded block led to.
+/// The consensus requests that resulted from folding one block.
 struct Led {
-    /// The endorsements that were to leave.
+    /// The endorsements that the control task asked to send.
     endorsed: Vec<Endorsement>,
-    /// What the naming of the state says of the newest installed one.
+    /// The height of the newest installed state, according to the checkpoint request.
     installed: Height,
 }
 
-/// The control task of a replica that is its own quorum, and a control cycle beside it that never goes wrong.
+/// A test fixture: the control task of a single-replica cluster, and a reference control cycle that is always
+/// correct.
 struct Rig {
     committee: Arc<Committee>,
     right: Cycle,
@@ -196,7 +198,8 @@ impl Rig {
         self.events.send(event).await.expect("the task runs");
     }
 
-    /// A slot passes: a block with a tick is committed. Gives what it led to, and how many heads the right cycle derived.
+    /// Advances time by one slot and commits a block with a tick. Returns the outcome and the number of heads
+    /// that the reference cycle derived.
     async fn pass_a_slot(&mut self) -> (Led, usize) {
         self.seconds += 10;
         let tick = Tick { replica: ME, signed_at: UnixMillis::new(self.seconds * 1_000) };
@@ -205,7 +208,7 @@ impl Rig {
         (timeout(PATIENCE, self.folded()).await.expect("it folds what is committed"), heads)
     }
 
-    /// A block with this command is committed. Gives how many heads the right cycle derived.
+    /// Commits a block with this command. Returns the number of heads that the reference cycle derived.
     async fn commit(&mut self, command: ControlCommand) -> usize {
         let command = command.encode();
         let payload = Payload::new(vec![Command::new(command.head, command.body).expect("small")]);
@@ -224,7 +227,7 @@ impl Rig {
         heads
     }
 
-    /// Plays the journal's owner until the state of the newest block is named.
+    /// Acts as the consensus task until the control task requests a checkpoint for the newest block.
     async fn folded(&mut self) -> Led {
         let mut endorsed = Vec::new();
         loop {
@@ -250,7 +253,7 @@ impl Rig {
         }
     }
 
-    /// The newest block's checkpoint, with the state that is right.
+    /// Returns a checkpoint for the newest block, with the reference cycle's state.
     fn certified(&self) -> (StableCheckpoint, Snapshot) {
         let snapshot = Snapshot::of(&self.right.snapshot()).expect("small");
         let QuorumCertificate { view, height, block, .. } = self.tip.clone();
@@ -356,7 +359,8 @@ async fn whoever_hears_of_a_request_finds_it_in_the_status() {
     };
     let envelope = request.sign(&operator_keys()[0]).to_json();
     let digest = Digest::of(&request.to_bytes());
-    // The journal's owner is slow: the notes that the stop leads to are not durable before this test says so.
+    // Simulate a slow consensus task: the journal notes caused by the stop are not durable until the test
+    // acknowledges them.
     rig.commit(ControlCommand::OperatorRequest { envelope }).await;
 
     let is_event = |told: &ReplicaEvent| matches!(told, ReplicaEvent::OperatorRequest { .. });
@@ -395,7 +399,7 @@ async fn a_window_that_began_to_close_under_other_policies_is_partial_for_the_so
         }
         monitor.queue(batch, None).is_ok()
     };
-    // The last one finds the queue full.
+    // Queue batches until one is rejected because the queue is full.
     while is_queued() {}
 
     let mut windows = Windows::new(monitor.clone(), genesis.parameters, BEGAN);

@@ -1,6 +1,6 @@
-//! The monitor's part: windows are closed on time, and what was seen in them is handed on.
+//! Closes the monitor's windows on schedule and passes their contents to the control task.
 //!
-//! It neither reports nor decides. Invariant: windows come in order, each once.
+//! This module does not send reports or make decisions. Invariant: windows are returned in order, each once.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -14,9 +14,11 @@ use quorate_types::{UnixMillis, WindowIndex};
 pub(super) struct Windows {
     monitor: MonitorHandle,
     reporting: Reporting,
-    /// Those that the monitor sums up, oldest first. Nothing else waits for it.
+    /// The windows that the monitor is still aggregating, oldest first. Other work does not block on the
+    /// monitor.
     closings: VecDeque<Closing>,
-    /// How many of them began before the policies in force did: which sources those meant by the others is not known any more.
+    /// The number of `closings` that started under earlier policies. The set of sources that those policies
+    /// left unnamed is no longer known.
     by_other_policies: usize,
 }
 
@@ -26,7 +28,7 @@ impl Windows {
         Self { monitor, reporting, closings: VecDeque::new(), by_other_policies: 0 }
     }
 
-    /// Goes on after the newest window that was reported before a restart.
+    /// Resumes after the newest window that was reported before a restart.
     pub(super) fn resume_after(
         &mut self,
         newest: Option<WindowIndex>,
@@ -36,12 +38,12 @@ impl Windows {
         self.reporting = Reporting::resume_after(newest, parameters, now);
     }
 
-    /// Goes on after this window, of which the monitor still has all that came later.
+    /// Continues after `window`. The monitor still holds all data for later windows.
     pub(super) const fn go_on_after(&mut self, window: WindowIndex, parameters: Parameters) {
         self.reporting = Reporting::go_on_after(window, parameters);
     }
 
-    /// Other policies may be in force, which name other sources and series, and other times.
+    /// Applies the policies in force, which may have changed the sources, the series and the timing.
     pub(super) fn follow(&mut self, state: &State) {
         let genesis = state.genesis();
         self.reporting.retime(genesis.parameters);
@@ -50,15 +52,17 @@ impl Windows {
         self.monitor.select(Arc::clone(state.selection()));
     }
 
-    /// Has the windows closed whose grace is over.
+    /// Starts closing the windows whose grace period has passed.
     pub(super) async fn close_due(&mut self, now: UnixMillis) {
         while let Some(window) = self.reporting.due(now) {
             self.closings.extend(self.monitor.begin_close(window).await);
         }
     }
 
-    /// The oldest of these windows once it is closed, and what was seen in it, unless it was closed before; waits for ever while there
-    /// is none. A caller that stops waiting may wait again.
+    /// Waits for the oldest pending window to close and returns its index and contents. The contents are
+    /// `None` if it was already closed.
+    ///
+    /// Never resolves if no window is pending. This method is cancel safe.
     pub(super) async fn next(&mut self) -> (WindowIndex, Option<Closed>) {
         let Some(oldest) = self.closings.front_mut() else { return std::future::pending().await };
         let (window, mut closed) = (oldest.window(), oldest.closed().await.ok());
@@ -71,17 +75,17 @@ impl Windows {
         (window, closed)
     }
 
-    /// What is posted and not reported.
+    /// Returns the series that are received but not included in reports.
     pub(super) fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
         self.monitor.counters().unselected()
     }
 
-    /// Returns what has arrived under each metric name.
+    /// Returns the catalog of received data, by metric name.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
         self.monitor.counters().catalog()
     }
 
-    /// What was taken of each source.
+    /// Returns the ingest counts for each source.
     pub(super) fn sources(&self) -> Tally {
         self.monitor.counters().sources()
     }

@@ -1,6 +1,7 @@
-//! The gauges of conduct, margin and health, as the status has them.
+//! Gauges for conduct, fault tolerance margin and health, read from the status.
 //!
-//! Invariant: a gauge that alerts compare between replicas is there at 0 too, so that a median over all of them means something.
+//! Invariant: a gauge that alerts compare across replicas is exported even when it is 0, so the median over
+//! all replicas is meaningful.
 
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric as _},

@@ -1,4 +1,4 @@
-//! What is scraped, and docs/metrics.md.
+//! Tests of the `/metrics` output and of docs/metrics.md.
 
 mod page;
 
@@ -28,7 +28,7 @@ use quorate_knowledge::{
 use quorate_monitor::{Reason, Tally};
 use quorate_types::{Height, Millis, ReplicaIndex, UnixMillis};
 
-/// Conduct in which r0 shows a pattern, and does not hear r1.
+/// Returns a conduct overview in which r0 has a misbehaviour pattern and receives nothing from r1.
 fn troubled() -> Overview {
     let (r0, r1) = (ReplicaIndex::new(0), ReplicaIndex::new(1));
     let noted = NotedPattern {
@@ -61,7 +61,7 @@ fn troubled() -> Overview {
     }
 }
 
-/// What is scraped after some changes, with a sample at least of every metric.
+/// Applies some changes and returns the `/metrics` output, with at least one sample of every metric.
 async fn scraped() -> String {
     let metrics = Metrics::new();
     for (_, _, family) in metrics.by_kind() {

@@ -1,7 +1,7 @@
-//! The first connection: what is wrong with a database that is wrong for good is said before anything is signed.
+//! The first database connection, which reports permanent database errors before the replica signs anything.
 //!
-//! A database that is merely away does not keep a replica from starting: it is not the record of votes.
-//! Invariant: a journal that holds less than the database proves is never signed with.
+//! A database that is only unreachable does not prevent startup, because votes are recorded in the journal.
+//! Invariant: the replica never signs with a journal that the database proves to be stale.
 
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
@@ -13,60 +13,61 @@ use quorate_runtime::clock::Stopwatch;
 use quorate_store::{ConnectError, StoreIdentity, Writer};
 use quorate_types::{Height, Millis, View};
 
-/// How long a start waits for the database in all: one that hangs, or whose tables take long to be upgraded, is left
-/// to the store's task.
+/// The total time that startup waits for the database. If the database hangs or a schema migration takes
+/// longer, the store task connects later.
 const START_WAIT: Duration = Duration::from_secs(20);
 
-/// How long a start waits for another process to let go of the database: one that was killed is gone from the
-/// server at once, one whose machine vanished half a minute later.
+/// The time that startup waits for another process to release the database. The server drops a killed
+/// process's session immediately, but takes about 30 s if that process's machine disappeared.
 const IN_USE_WAIT: Millis = Millis::from_secs(10);
 
-/// How long between two attempts meanwhile.
+/// The interval between connection attempts while another process holds the database.
 const IN_USE_POLL: Duration = Duration::from_millis(250);
 
-/// What the store's task needs.
+/// The configuration of the store task.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreConfig {
-    /// Where the database is.
+    /// The database's connection URL.
     pub(crate) url: DatabaseUrl,
-    /// Whose database it is.
+    /// The identity of the replica that owns the database.
     pub(crate) identity: StoreIdentity,
-    /// The windows' length.
+    /// The window length.
     pub(crate) window: Millis,
-    /// How many days of windows are kept.
+    /// The retention period for windows, in days.
     pub(crate) keep_days: NonZeroU32,
-    /// The size that its operator allows.
+    /// The database size limit set by the operator, in GB.
     pub(crate) max_gb: Option<NonZeroU32>,
-    /// Where the journal lies, for messages.
+    /// The journal's path, used in error messages.
     pub(crate) journal: PathBuf,
-    /// What the journal held at the start, before this process signed anything.
+    /// The journal's position at startup, before this process signed anything.
     pub(crate) found: JournalMark,
 }
 
-/// Why a replica does not start with its database, or ends because of it.
+/// A database error that prevents a replica from starting or makes it exit.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreStartError {
     /// The URL cannot be used.
     #[error(transparent)]
     Url(ConnectError),
-    /// The database is not this replica's.
+    /// The database does not belong to this replica.
     #[error(transparent)]
     Refused(ConnectError),
-    /// The database proves more than the journal holds.
+    /// The database proves that the journal was lost or is stale.
     #[error(
         "the journal in {} was lost or is an older copy, so this replica does not vote: its database has reached \
          view {database} and height {height}, and the journal view {journal} and height {journal_height}", folder.display()
     )]
     JournalLost {
-        /// The journal's folder.
+        /// The journal's directory.
         folder: PathBuf,
-        /// The newest signed view that the database knows of.
+        /// The newest signed view recorded in the database.
         database: View,
-        /// The newest height that it holds, or the signed one if that is the proof.
+        /// The newest height stored in the database, or its newest signed height if that is what proves the
+        /// journal stale.
         height: Height,
         /// The newest view in which the journal holds a signature.
         journal: View,
-        /// The journal's height of the same kind.
+        /// The journal's counterpart to `height`: its newest committed or signed height.
         journal_height: Height,
     },
 }
@@ -81,12 +82,13 @@ impl StoreConfig {
         Writer::reconnect(self.url.reveal(), self.identity, self.window, &self.process()).await
     }
 
-    /// What a second process is told: whose process has the database.
+    /// Returns the name of this process, which is shown to any other process that tries to use the database.
     fn process(&self) -> String {
         format!("quorate {} (process {})", self.identity.replica, std::process::id())
     }
 
-    /// Compares the journal with what the database knows of this replica.
+    /// Checks that the journal is not older than the position that the database has recorded for this
+    /// replica.
     pub(super) fn check_journal(&self, writer: &Writer) -> Result<(), StoreStartError> {
         let applied = writer.applied();
         let signed = Slot { view: applied.signed_view, height: applied.signed_height };
@@ -110,10 +112,11 @@ impl StoreConfig {
     }
 }
 
-/// Connects once, before anything is signed; `None` when the database is away and may come back.
+/// Makes the first connection, before anything is signed. Returns `None` if the database is temporarily
+/// unavailable.
 ///
 /// # Errors
-/// [`StoreStartError`] when waiting would not help.
+/// Returns [`StoreStartError`] if retrying would not help.
 pub(crate) async fn connect_first(config: &StoreConfig) -> Result<Option<Writer>, StoreStartError> {
     tokio::time::timeout(START_WAIT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
 }
@@ -130,7 +133,8 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<Writer>, 
         };
         match error.trouble() {
             StoreTrouble::InUse if watch.elapsed() < IN_USE_WAIT => tokio::time::sleep(IN_USE_POLL).await,
-            // Two processes with one key would contradict each other, whatever becomes of the database.
+            // `InUse` is fatal, because two processes with the same key would equivocate regardless of the
+            // database.
             StoreTrouble::InUse | StoreTrouble::RefusedIdentity | StoreTrouble::RefusedTables => {
                 return Err(StoreStartError::Refused(error));
             }

@@ -1,8 +1,10 @@
-//! The log folded once more, from the journal, while the store catches up.
+//! Replays the log from the journal while the store catches up.
 //!
-//! It is a control cycle that endorses nothing: only what blocks change is taken from it, and that is what the control loop made of
-//! them. It begins with the newest state that the journal has at or below what is stored. Invariant: it holds at most one piece
-//! of the log that is not folded yet, and what one transaction takes of what is.
+//! The replay uses a separate control cycle that endorses nothing. Only each block's changes are used, and
+//! they equal those that the control loop computed. It starts from the journal's newest state at or below the
+//! stored height.
+//!
+//! Invariant: it holds at most one batch of unfolded blocks and one transaction's worth of folded blocks.
 
 use std::{collections::VecDeque, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
@@ -15,19 +17,19 @@ use quorate_knowledge::fold::RestoreError;
 use quorate_store::StoreBase;
 use quorate_types::Height;
 
-/// Why there is no next block.
+/// The reason why the next block cannot be replayed from the journal.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FollowError {
-    /// Consensus ends, and with it the replica.
+    /// The consensus task has exited, so the replica is stopping.
     #[error("consensus is gone")]
     ConsensusGone,
-    /// The journal holds the next block no more: the log must be taken up anew.
+    /// The next block was pruned from the journal, so the replay must restart from a checkpoint.
     #[error("the journal begins above the next block")]
     Pruned,
-    /// The journal's disk is at fault.
+    /// Reading the journal from disk failed.
     #[error("the journal cannot be read")]
     Journal(#[source] ArchiveError),
-    /// A state of the journal cannot be read.
+    /// A state snapshot in the journal cannot be decoded.
     #[error("the journal's state at height {0} cannot be read")]
     State(Height, #[source] RestoreError),
 }
@@ -43,15 +45,16 @@ impl From<ArchiveError> for FollowError {
     }
 }
 
-/// The journal's owner. It ends when nobody can ask anything of it, and following alone shall not keep it.
+/// A handle to the task that owns the journal. That task exits when all its senders are dropped, so the
+/// sender is weak to avoid keeping it alive.
 #[derive(Clone, Debug)]
 pub(super) struct Journal(pub(super) mpsc::WeakSender<ConsensusRequest>);
 
 impl Journal {
-    /// Tells it that only blocks above this height are still needed.
+    /// Notifies the journal that only blocks above this height are still needed.
     pub(super) async fn keep_above(&self, stored: Height) {
         if let Some(journal) = self.0.upgrade() {
-            // Without its owner the journal is not pruned either.
+            // A failed send is harmless: if the task has exited, nothing prunes the journal.
             let _ = journal.send(ConsensusRequest::KeepAbove(stored)).await;
         }
     }
@@ -75,7 +78,7 @@ impl Journal {
 pub(super) struct Follower {
     cycle: Cycle,
     journal: Journal,
-    /// Blocks that are not folded yet.
+    /// Blocks read from the journal but not yet folded.
     read: VecDeque<Arc<Block>>,
     /// The height of the newest folded block.
     height: Height,
@@ -83,8 +86,10 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Takes the log up, so that the block above a stored height can be reached, or the lowest above it that the journal still
-    /// leads to: then it gives the state below that block, and the heights up to there are missing.
+    /// Starts a replay that reaches the block above `stored`.
+    ///
+    /// If the journal no longer has that block, the replay starts at the earliest available checkpoint, which
+    /// is also returned. The heights up to that checkpoint are missing.
     pub(super) async fn begin(
         config: &CycleConfig,
         journal: &Journal,
@@ -111,7 +116,7 @@ impl Follower {
         Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
     }
 
-    /// As [`Run::after`], of the blocks up to a height, which it folds for this.
+    /// Folds blocks up to the height `through`, and returns the next batch like [`Run::after`].
     pub(super) async fn after(
         &mut self,
         stored: Height,
@@ -123,11 +128,11 @@ impl Follower {
             let folded = match self.next().await {
                 Ok(Some(folded)) => folded,
                 Ok(None) => break,
-                // What is folded is stored first; the next call meets the error again.
+                // Store the folded blocks first. The next call will hit the error again.
                 Err(_) if !self.folded.is_empty() => break,
                 Err(error) => return Err(error),
             };
-            // Those below only lead to the state that the others need.
+            // Blocks that are already stored are folded only to rebuild the state.
             if folded.block.height() > stored {
                 self.folded.push(folded.into());
             }
@@ -135,7 +140,7 @@ impl Follower {
         Ok(self.folded.after(stored, most))
     }
 
-    /// Folds the next committed block; `None` when there is none.
+    /// Folds the next committed block. Returns `None` if there is none.
     async fn next(&mut self) -> Result<Option<Folded>, FollowError> {
         if self.read.is_empty() {
             self.read = self.journal.read_above(self.height).await?;

@@ -1,22 +1,24 @@
-//! The store's side of a replica: what the control loop made of committed blocks is brought into Postgres behind the loop and
-//! never in its way.
+//! Writes the results of folding committed blocks to Postgres, asynchronously and without ever blocking the
+//! control loop.
 //!
-//! - **STORE-1** The control loop alone folds a block while the store keeps up. What changed goes into a queue as one shared value. The
-//!   loop waits for nobody: when the queue has no more room, its oldest blocks leave it.
-//! - **STORE-2** What is stored next is the block above the newest height that Postgres itself says it holds. While the queue has that
-//!   block, it comes from there.
-//! - **STORE-3** Otherwise the store catches up: it reads the journal from the newest state at or below the stored height on and folds the
-//!   blocks in a control cycle of its own, which endorses nothing, until it reaches the queue. So a database that was away for
-//!   a day, was emptied or was restored from a backup is filled in one and the same way, as is one whose replica went on from a
-//!   certified state.
-//! - **STORE-4** Heights that the journal no longer holds either stay missing, and a row says so.
-//! - **STORE-5** One transaction takes all blocks that wait, up to so many rows and bytes. Readers find a prefix of the log at any moment.
-//! - **STORE-6** After a failure a transaction takes one block, and after each success twice as many as before. So a block that cannot be
-//!   stored keeps none below it out, and a slow server gets less at once.
-//! - **STORE-7** What the database lacks of the epoch before comes from that one's journal, which stays until the next epoch ends.
+//! - **STORE-1** While the store keeps up, only the control loop folds a block. The changes are queued as one
+//!   shared value. The loop never waits: when the queue is full, its oldest blocks are dropped.
+//! - **STORE-2** The next block to store is the one above the newest height that Postgres reports. It is
+//!   taken from the queue if the queue has it.
+//! - **STORE-3** Otherwise the store catches up. It reads the journal from the newest state at or below the
+//!   stored height, and folds the blocks in a separate control cycle that endorses nothing, until it reaches
+//!   the queue. The same path fills a database that was down for a day, was emptied or was restored from a
+//!   backup, and one whose replica installed a certified state.
+//! - **STORE-4** Heights that the journal no longer holds stay missing, and a row records the gap.
+//! - **STORE-5** One transaction stores all waiting blocks, up to a row limit and a byte limit. Readers
+//!   always see a prefix of the log.
+//! - **STORE-6** After a failure, a transaction stores one block. The limit doubles after each success. So a
+//!   block that cannot be stored does not hold back earlier blocks, and a slow server gets smaller batches.
+//! - **STORE-7** Missing blocks of the previous epoch are read from that epoch's journal, which is kept until
+//!   the next epoch ends.
 //!
-//! Invariants: blocks are stored in the order of their heights, each once; what is held in memory is bounded, however far the
-//! store is behind.
+//! Invariants: blocks are stored in height order, each once. Memory use is bounded, however far the store
+//! lags.
 
 mod first;
 mod follower;

@@ -1,29 +1,29 @@
-//! Where the store stands, as the board shows it.
+//! The store task's progress, as shown in the status.
 //!
-//! It decides nothing. Invariant: there is a failure exactly while the state is a trouble.
+//! This module makes no decisions. Invariant: `failure` is set if and only if `state` is an error state.
 
 use quorate_api::status::StoreState;
 use quorate_store::LogGap;
 use quorate_types::{Height, UnixMillis};
 
-/// Where the store stands.
+/// The progress and health of the store task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoreProgress {
-    /// The newest height in Postgres; until that is known, what the journal held at the start.
+    /// The newest height stored in Postgres. Until that is known, the journal's height at startup.
     pub(crate) applied: Height,
-    /// Agreed time after it; zero while it is not known.
+    /// The agreed time at the `applied` height, or zero if it is not known yet.
     pub(crate) agreed_time: UnixMillis,
-    /// The newest heights below that it lacks.
+    /// The most recent range of earlier heights that is missing from Postgres.
     pub(crate) gap: Option<LogGap>,
-    /// What it does, or what is wrong.
+    /// The store task's current activity or error state.
     pub(crate) state: StoreState,
-    /// The particulars of what is wrong.
+    /// The error message of the current failure.
     pub(crate) failure: Option<String>,
-    /// How often something was tried again.
+    /// The number of retries so far.
     pub(crate) retries: u64,
-    /// How many days' tables were dropped for their age.
+    /// The number of daily tables dropped after the retention period.
     pub(crate) tables_dropped: u64,
-    /// How often old days could not be dropped.
+    /// The number of failed attempts to drop expired daily tables.
     pub(crate) sweeps_failed: u64,
 }
 

@@ -1,7 +1,7 @@
-//! Folded blocks on their way to Postgres, and the queue of them between the control loop and the store.
+//! The queue of folded blocks between the control loop and the store task.
 //!
-//! It neither folds nor stores, and neither side waits for the other. Invariant: a run has every height from its first to
-//! its last, and a queue's last is the newest that the loop has folded.
+//! This module does not fold or store, and neither side blocks the other. Invariants: a [`Run`] has no gaps
+//! in its heights, and the queue's last block is the newest that the loop has folded.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,20 +16,22 @@ use quorate_knowledge::log::change::{Change, ClosedWindow};
 use quorate_store::{AppliedBlock, BlockHeader};
 use quorate_types::Height;
 
-/// How many bytes of blocks the queue holds, the newest block aside: hours of ordinary ones, or two windows of 10,000 series.
+/// The queue's capacity in bytes, not counting the newest block. It fits hours of typical blocks, or two
+/// windows of 10,000 series.
 pub(super) const QUEUE_BYTES: usize = 64 * 1024 * 1024;
 
-/// How many rows one transaction takes, the first block aside. A row takes up to three statements, so that a database some
-/// milliseconds away has stored them long before the transaction is given up.
+/// The row limit of one transaction, which the first block may exceed. A row needs up to three statements, so
+/// a database with a few milliseconds of latency finishes well before the transaction times out.
 const TRANSACTION_ROWS: usize = 500;
 
-/// How many bytes of blocks one transaction takes, the first block aside: twice as many stand in its statements.
+/// The limit on block bytes in one transaction, which the first block may exceed. The SQL statements are
+/// twice this size.
 pub(super) const TRANSACTION_BYTES: usize = 8 * 1024 * 1024;
 
-/// What the maps of one series take, whose nodes have room for eleven entries each.
+/// The estimated memory use of one series' maps. Each B-tree node allocates space for eleven entries.
 const SERIES_BYTES: usize = 2 * 1024;
 
-/// A folded block that may not be stored yet.
+/// A folded block that is waiting to be stored.
 #[derive(Debug)]
 pub(super) struct Unstored {
     pub(super) block: AppliedBlock,
@@ -41,7 +43,8 @@ impl From<Folded> for Unstored {
     fn from(folded: Folded) -> Self {
         let Folded { block, changes, bundles } = folded;
         let windows = || changes.iter().filter_map(closed);
-        // What other changes say stood in the block's commands.
+        // The data in all other changes comes from the block's commands, so their size serves as the
+        // estimate.
         let said: usize = block.payload().commands().iter().map(Command::size_bytes).sum();
         let bytes = size_of::<Self>()
             + said
@@ -72,7 +75,8 @@ const fn closed(change: &Change) -> Option<&ClosedWindow> {
     if let Change::WindowClosed(closed) = change { Some(closed) } else { None }
 }
 
-/// A head names every target of its shard, which no command says.
+/// Estimates the size of a derived head. It lists every target in its shard, which the size of the commands
+/// does not account for.
 fn head_bytes(change: &Change) -> usize {
     if let Change::HeadDerived(head) = change { head.targets.len() * 2 * size_of::<HeadEntry>() } else { 0 }
 }
@@ -86,10 +90,11 @@ fn window_bytes(closed: &ClosedWindow) -> usize {
     written + closed.series.len() * SERIES_BYTES
 }
 
-/// Folded blocks that follow each other.
+/// A sequence of folded blocks with consecutive heights.
 #[derive(Debug)]
 pub(super) struct Run {
-    /// The height below the first of them, and that of the newest folded block when there is none.
+    /// The height just below the first block. If the sequence is empty, the height of the newest folded
+    /// block.
     below: Height,
     blocks: VecDeque<Arc<Unstored>>,
     rows: usize,
@@ -97,7 +102,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// No blocks yet; the first will be the one above this height.
+    /// Creates an empty sequence whose first block will be the one above `height`.
     pub(super) const fn above(height: Height) -> Self {
         Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0 }
     }
@@ -112,14 +117,14 @@ impl Run {
         self.blocks.is_empty()
     }
 
-    /// Gives up the oldest blocks until the others have so many bytes, or the newest is left.
+    /// Drops the oldest blocks until the rest fit in `bytes` or only the newest remains.
     fn shrink_to(&mut self, bytes: usize) {
         while self.bytes > bytes && self.blocks.len() > 1 {
             self.pop();
         }
     }
 
-    /// Gives up the blocks up to this height.
+    /// Drops the blocks up to and including `height`.
     pub(super) fn drop_through(&mut self, height: Height) {
         while self.blocks.front().is_some_and(|block| block.height() <= height) {
             self.pop();
@@ -134,8 +139,11 @@ impl Run {
         }
     }
 
-    /// STORE-5: what one transaction takes of the blocks above the newest stored height, at most so many; `None` when the first of
-    /// them is not here. The block of that height itself comes with them while it is here: the database compares it with its own.
+    /// Returns the blocks above `stored` for one transaction, at most `most` of them (STORE-5). Returns
+    /// `None` if the first of them is missing.
+    ///
+    /// The block at `stored` is included if it is still present, so that the database can compare it with its
+    /// own copy.
     pub(super) fn after(&self, stored: Height, most: usize) -> Option<Vec<Arc<Unstored>>> {
         if stored < self.below {
             return None;
@@ -149,7 +157,7 @@ impl Run {
         Some(blocks.enumerate().take_while(fits).map(|(_, block)| Arc::clone(block)).collect())
     }
 
-    /// Whether one transaction takes no more than is here.
+    /// Returns whether the sequence has enough rows or bytes to fill a transaction.
     pub(super) fn fills_a_transaction(&self) -> bool {
         self.rows >= TRANSACTION_ROWS || self.bytes >= TRANSACTION_BYTES
     }
@@ -165,7 +173,7 @@ impl Queue {
         (Self(queue.clone()), Queued { queue, seen })
     }
 
-    /// STORE-1: takes the next folded block, with what it changed.
+    /// Appends the next folded block and its changes (STORE-1).
     pub(crate) fn push(&self, folded: Folded) {
         let block = Unstored::from(folded);
         self.0.send_modify(|run| {
@@ -174,7 +182,8 @@ impl Queue {
         });
     }
 
-    /// The loop goes on from a state that it did not fold: the next block is the one above this height.
+    /// Resets the queue after the control loop installs a state that it did not fold. The next block is the
+    /// one above `height`.
     pub(crate) fn begin_above(&self, height: Height) {
         self.0.send_replace(Run::above(height));
     }
@@ -188,28 +197,28 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    /// As [`Run::after`].
+    /// Returns the blocks for the next transaction, like [`Run::after`].
     pub(super) fn after(&mut self, stored: Height, most: usize) -> Option<Vec<Arc<Unstored>>> {
         self.seen.borrow_and_update().after(stored, most)
     }
 
-    /// The queue has all blocks above this height.
+    /// Returns the height above which the queue has every block.
     pub(super) fn below(&self) -> Height {
         self.seen.borrow().below
     }
 
-    /// Makes room: these blocks are stored.
+    /// Drops the blocks up to and including `stored` to free capacity.
     pub(super) fn drop_through(&self, stored: Height) {
         self.queue.send_if_modified(|run| {
             run.drop_through(stored);
-            // It is no news to whoever waits for blocks.
+            // Do not wake the receiver: no block was added.
             false
         });
     }
 
-    /// Waits for the loop to fold a block since the last look.
+    /// Waits until the control loop has folded a block since the queue was last read.
     pub(super) async fn changed(&mut self) {
-        // This end has a sender of its own, so the channel is never closed.
+        // The receiver also holds a sender, so the channel never closes.
         let _ = self.seen.changed().await;
     }
 }

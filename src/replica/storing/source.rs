@@ -1,7 +1,7 @@
-//! Which blocks are stored next: from the queue, or from a journal while the store catches up, and how many (STORE-2 to STORE-7).
+//! Selects the blocks to store next, from the queue or, during catch-up, from a journal (STORE-2 to STORE-7).
 //!
-//! It knows nothing of Postgres but the height that it is told. Invariant: a fold of its own exists only while the queue
-//! begins above the next height.
+//! This module does not access Postgres. The caller passes in the stored height. Invariant: a journal replay
+//! exists only while the queue starts above the next height to store.
 
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -17,34 +17,34 @@ use quorate_types::Height;
 
 const LOG_TARGET: &str = "quorate::replica::storing::source";
 
-/// What comes above a stored height.
+/// The data to store next, above a given stored height.
 #[derive(Debug)]
 pub(super) enum Next {
-    /// These blocks; none when all that is committed is stored.
+    /// The blocks to store. Empty if all committed blocks are stored.
     Blocks(Vec<Arc<Unstored>>),
-    /// Nothing up to this checkpoint, from which the journal goes on.
+    /// The blocks up to this checkpoint are unavailable. The journal continues from it.
     Missing(StoreBase),
 }
 
-/// The epoch before, as far as this replica's journal has it.
+/// Access to the previous epoch's blocks in this replica's journal.
 #[derive(Debug)]
 pub(crate) struct Former {
-    /// This replica's part in it.
+    /// This replica's control cycle configuration in the previous epoch.
     pub(crate) config: CycleConfig,
-    /// Its last height.
+    /// The last height of the previous epoch.
     pub(crate) last: Height,
-    /// Who reads its journal.
+    /// The channel to the task that reads the previous epoch's journal.
     pub(crate) journal: mpsc::Sender<ConsensusRequest>,
 }
 
 pub(super) struct Source {
     queue: Queued,
-    /// None once the database has all that there is of it.
+    /// The previous epoch, or `None` once all its available blocks are stored.
     former: Option<Former>,
     journal: Journal,
     config: CycleConfig,
     follower: Option<Follower>,
-    /// How many blocks the next transaction takes at most (STORE-6).
+    /// The maximum number of blocks in the next transaction (STORE-6).
     most: usize,
 }
 
@@ -58,7 +58,7 @@ impl Source {
         Self { queue, former, journal: Journal(journal), config, follower: None, most: usize::MAX }
     }
 
-    /// What one transaction takes above the newest stored height.
+    /// Returns the data for the next transaction, starting above the newest stored height.
     pub(super) async fn next(&mut self, stored: Height) -> Result<Next, FollowError> {
         // STORE-7
         if self.former.as_ref().is_some_and(|former| stored < former.last) {
@@ -83,7 +83,7 @@ impl Source {
         self.catch_up(stored).await
     }
 
-    /// STORE-3, from the journal of the epoch that the next block is of.
+    /// Replays blocks from the journal of the epoch that contains the next block (STORE-3).
     async fn catch_up(&mut self, stored: Height) -> Result<Next, FollowError> {
         let most = self.most;
         let (config, journal, through) = match &self.former {
@@ -93,7 +93,7 @@ impl Source {
         if let Some(follower) = &mut self.follower {
             match follower.after(stored, through, most).await {
                 Ok(Some(blocks)) => return Ok(Next::Blocks(blocks)),
-                // Postgres holds less than before, or the journal has moved on.
+                // Restart the replay: Postgres holds fewer blocks than before, or the journal was pruned.
                 Ok(None) | Err(FollowError::Pruned) => {}
                 Err(error) => return Err(error),
             }
@@ -107,13 +107,13 @@ impl Source {
         }
     }
 
-    /// A transaction has stored the blocks up to this height (STORE-6).
+    /// Records that blocks up to `height` were stored, and doubles the batch limit (STORE-6).
     pub(super) fn stored(&mut self, height: Height) {
         self.most = self.most.saturating_mul(2);
         self.queue.drop_through(height);
     }
 
-    /// Something failed, maybe because of what the transaction took (STORE-6).
+    /// Resets the batch limit to one block, in case the batch caused the failure (STORE-6).
     pub(super) const fn failed(&mut self) {
         self.most = 1;
     }
@@ -123,7 +123,7 @@ impl Source {
         self.queue.changed().await;
     }
 
-    /// Tells the journal's owner that only blocks above this height are still needed.
+    /// Notifies the journal that only blocks above this height are still needed.
     pub(super) async fn keep_above(&self, stored: Height) {
         self.journal.keep_above(stored).await;
     }

@@ -1,8 +1,8 @@
-//! The task that brings folded blocks into Postgres.
+//! The task that writes folded blocks to Postgres.
 //!
-//! Whatever fails is tried again, over another connection and after a growing pause: no state of a database is
-//! beyond an operator's repair. It folds nothing. Invariant: the block that is stored next is the one above the height that
-//! Postgres itself says it holds.
+//! Every failure is retried on a new connection with increasing backoff, because an operator can repair any
+//! database state. This module does not fold blocks. Invariant: the next block to store is the one above the
+//! height that Postgres reports.
 
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -33,11 +33,11 @@ use quorate_types::{Height, Millis, UnixMillis, View};
 
 const LOG_TARGET: &str = "quorate::replica::storing::task";
 
-/// How many certified heads wait for Postgres: some ten minutes of them. What finds no room is not recorded; the next
-/// head says all that it said, and the feed serves it all the same.
+/// The capacity of the queue of certified heads: about ten minutes' worth. A head that does not fit is not
+/// recorded. The next head supersedes it, and the feed still serves it.
 const HEAD_QUEUE: usize = 64;
 
-/// How soon a connection is tried again.
+/// The backoff settings for reconnecting.
 const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 1,
     first: Millis::new(250),
@@ -45,48 +45,49 @@ const LIMITS: EdgeLimits = EdgeLimits {
     longest_asked: Millis::from_secs(5),
 };
 
-/// How long a database that was emptied under a running replica is left to whoever may restore a backup into it.
+/// The time to wait after the database is emptied under a running replica, so that an operator can restore a
+/// backup into it.
 const RESTORE_WAIT: Millis = Millis::from_secs(30);
 
-/// How long an idle connection goes without a sign of life.
+/// The interval between pings on an idle connection.
 const PING: Duration = Duration::from_secs(5);
 
-/// How often old days are looked for, in agreed time.
+/// The interval between retention sweeps, in agreed time.
 const SWEEP: Millis = Millis::from_secs(3600);
 
-/// The control task's ends.
+/// The channels through which the control task communicates with the store task.
 #[derive(Debug)]
 pub(crate) struct StoreEnds {
-    /// What it folded.
+    /// The queue of folded blocks.
     pub(crate) queue: Queue,
     /// Heads that a quorum certified.
     pub(crate) heads: mpsc::Sender<Box<Certified<Head>>>,
-    /// Where the store stands.
+    /// The store task's progress.
     pub(crate) progress: watch::Receiver<StoreProgress>,
-    /// Whether the database answers.
+    /// The circuit breaker that tracks whether the database is reachable.
     pub(crate) edge: SharedEdge,
 }
 
-/// What the task follows.
+/// The channels through which the store task reads the journal and watches the rest of the replica.
 #[derive(Debug)]
 pub(crate) struct Follows {
-    /// The journal's owner.
+    /// The channel to the task that owns the journal.
     pub(crate) journal: mpsc::WeakSender<ConsensusRequest>,
-    /// Where consensus stands.
+    /// The status of the consensus task.
     pub(crate) consensus: watch::Receiver<ConsensusStatus>,
-    /// What a drill does to this replica.
+    /// The fault that a drill is currently injecting at this replica.
     pub(crate) trouble: watch::Receiver<Option<Trouble>>,
-    /// Whether the replica ends.
+    /// The replica's shutdown signal.
     pub(crate) stop: watch::Receiver<bool>,
 }
 
-/// The task's own state.
+/// The task that writes folded blocks and certified heads to Postgres.
 pub(crate) struct StoreTask {
     config: StoreConfig,
     budget: Budget,
     edge: SharedEdge,
     source: Source,
-    /// Up to which height the journal's owner was told that it is stored.
+    /// The stored height that was last sent to the journal.
     kept_above: Height,
     interval: u64,
     heads: mpsc::Receiver<Box<Certified<Head>>>,
@@ -96,30 +97,31 @@ pub(crate) struct StoreTask {
     stop: watch::Receiver<bool>,
     /// Whether the journal was compared with the database.
     is_checked: bool,
-    /// In which hour of agreed time old days were last looked for.
+    /// The hour of agreed time in which the last retention sweep ran.
     swept: Option<u64>,
     /// Whether this process has stored something.
     has_stored: bool,
-    /// Since when the database is found empty that it was stored in.
+    /// The time since the database was first found empty after this process had written to it.
     emptied: Option<Stopwatch>,
 }
 
-/// What ended a connection's work.
+/// An error that ended the use of a database connection.
 #[derive(Debug)]
 struct Failure {
     trouble: StoreTrouble,
     words: String,
 }
 
-/// Why a connection is used no more.
+/// The reason why a database connection is no longer used.
 enum Ended {
-    /// The replica ends.
+    /// The replica is stopping.
     Stopped,
     Failed(Failure),
 }
 
 impl StoreTask {
-    /// The task, and the ends by which the control task speaks with it. `height` is what the journal held.
+    /// Creates the task and the channels that the control task uses to communicate with it. `height` is the
+    /// journal's height at startup.
     pub(crate) fn new(
         config: StoreConfig,
         cycle: CycleConfig,
@@ -153,11 +155,11 @@ impl StoreTask {
         (task, StoreEnds { queue, heads: head_sender, progress: seen, edge })
     }
 
-    /// Stores what is committed until the replica ends. `first` is a connection that is open already.
+    /// Stores committed blocks until the replica stops. `first` is an already open connection, if any.
     pub(crate) async fn run(mut self, mut first: Option<Writer>) -> Result<(), StoreStartError> {
         let mut stop = self.stop.clone();
         self.is_checked = first.is_some();
-        // Until the database tells what it holds, the journal keeps what it may need.
+        // Prevent journal pruning until the database has reported its height.
         self.source.keep_above(Height::ZERO).await;
         loop {
             let mut attempt = tokio::select! {
@@ -188,7 +190,8 @@ impl StoreTask {
                 }
                 Err(failure) => failure,
             };
-            // A connection that worked has told so; its end is another failure.
+            // If the connection worked, its attempt was already recorded as a success. Record this failure as
+            // a new attempt.
             if let Some(attempt) = attempt.or_else(|| self.edge.begin()) {
                 let longest = Duration::from_millis(LIMITS.longest.as_millis());
                 attempt.failed(&failure.words, (!failure.trouble.passes()).then_some(longest));
@@ -209,7 +212,7 @@ impl StoreTask {
         connected
     }
 
-    /// While a drill stops Postgres, it is as if that did not answer.
+    /// Fails as if Postgres were unreachable while a drill simulates a Postgres outage.
     fn check_drill(&self) -> Result<(), Failure> {
         if matches!(*self.trouble.borrow(), Some(Trouble::StopPostgres {})) {
             return Err(Failure {
@@ -236,7 +239,7 @@ impl StoreTask {
         });
     }
 
-    /// Stores blocks and heads over one connection until it fails or the replica ends.
+    /// Stores blocks and heads over one connection until it fails or the replica stops.
     async fn store(&mut self, writer: &mut Writer, attempt: &mut Option<UnderWay>) -> Result<(), Ended> {
         let mut stop = self.stop.clone();
         writer.set_budget(self.budget);
@@ -265,7 +268,7 @@ impl StoreTask {
                 self.sweep(writer).await?;
                 continue;
             }
-            // Only a connection on which something was done is known to work.
+            // A connection counts as healthy only after an operation has succeeded on it.
             if !lives {
                 writer.ping().await.map_err(|error| Failure::of(error.trouble(), &error))?;
                 lives = true;
@@ -281,7 +284,8 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Goes on from a checkpoint: what the journal no longer holds below it stays missing, and a row says so (STORE-4).
+    /// Skips ahead to a checkpoint. Earlier blocks that the journal no longer holds stay missing, and a row
+    /// records the gap (STORE-4).
     async fn pass_over(&self, writer: &mut Writer, base: &StoreBase) -> Result<(), Failure> {
         let gap = LogGap { first: writer.applied().height.next(), last: base.height };
         let signed = self.note_signed(writer);
@@ -303,7 +307,7 @@ impl StoreTask {
         applied.map_err(|error| Failure::of(error.trouble(), &error))?;
         self.source.stored(writer.applied().height);
         (self.has_stored, self.emptied) = (true, None);
-        // Each transaction counts, so that failures are seen against them.
+        // Record every successful transaction, so that failures can be compared with successes.
         if let Some(attempt) = self.edge.begin() {
             attempt.answered();
         }
@@ -311,14 +315,14 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Passes on what the journal durably holds as signed, and returns its view.
+    /// Passes the journal's newest durably signed view and height to the writer, and returns the view.
     fn note_signed(&self, writer: &mut Writer) -> View {
         let consensus = self.consensus.borrow();
         writer.note_signed(consensus.signed, consensus.signed_height);
         consensus.signed
     }
 
-    /// Shows how far the log is stored.
+    /// Publishes the stored height, its agreed time and any gap.
     fn show(&self, writer: &Writer) {
         let (applied, gap) = (writer.applied(), writer.gap());
         self.progress.send_modify(|progress| {
@@ -327,7 +331,8 @@ impl StoreTask {
         });
     }
 
-    /// Tells the journal's owner what is stored, once a checkpoint: more often would change nothing.
+    /// Sends the stored height to the journal once per checkpoint interval, or immediately if `at_once` is
+    /// set. More frequent updates would not allow more pruning.
     async fn tell_kept(&mut self, writer: &Writer, at_once: bool) {
         let stored = writer.applied().height;
         let passed = |height: Height| height.number() / self.interval;
@@ -352,15 +357,16 @@ impl StoreTask {
         });
     }
 
-    /// Once an hour of agreed time, makes the next day's tables and drops those of days that are too old. A day
-    /// that cannot be dropped keeps no block from being stored.
+    /// Creates the next day's tables and drops expired daily tables, once per hour of agreed time. A failure
+    /// to drop a table does not prevent blocks from being stored.
     async fn sweep(&mut self, writer: &mut Writer) -> Result<(), Failure> {
         let now = writer.applied().agreed_time;
         let hour = now.as_millis() / SWEEP.as_millis();
         if now == UnixMillis::ZERO || self.swept == Some(hour) {
             return Ok(());
         }
-        // Whatever becomes of it, it is tried again in an hour, and blocks come first until then.
+        // Mark this hour as done first, so a failed sweep is retried in an hour and does not delay blocks
+        // until then.
         self.swept = Some(hour);
         let swept = writer.sweep(self.config.keep_days, now).await;
         if self.count_swept(swept)? {
@@ -369,7 +375,7 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Says whether there is more to drop.
+    /// Records the result of a sweep and returns whether more tables remain to be dropped.
     fn count_swept(&self, swept: Result<Swept, ApplyError>) -> Result<bool, Failure> {
         match swept {
             Ok(Swept { dropped, has_more }) => {
@@ -395,7 +401,7 @@ async fn record(writer: &mut Writer, head: &Certified<Head>) -> Result<(), Failu
     let Err(error) = writer.record_certified_head(head).await else { return Ok(()) };
     match error.trouble() {
         Some(trouble) => Err(Failure::of(trouble, &error)),
-        // It is superseded by the next one.
+        // The next head supersedes this one.
         None => {
             tracing::warn!(
                 target: LOG_TARGET, error = %with_causes(&error), "a certified head was not recorded"
@@ -429,6 +435,6 @@ impl Failure {
 }
 
 async fn stopped(stop: &mut watch::Receiver<bool>) {
-    // A sender that is gone means the same.
+    // A dropped sender also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }

@@ -1,4 +1,4 @@
-//! Where blocks come from before they are stored. Postgres is played by a height.
+//! Tests of how blocks are selected for storing. Postgres is simulated by a stored height.
 
 use std::{iter, sync::Arc};
 use tokio::sync::mpsc;
@@ -22,7 +22,7 @@ use quorate_documents::{
 use quorate_store::AppliedBlock;
 use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, SecretKey, View};
 
-/// How many blocks the journal's owner gives at once.
+/// The number of blocks that the mock journal returns per read.
 const PIECE: usize = 3;
 
 fn config() -> CycleConfig {
@@ -42,7 +42,7 @@ fn config() -> CycleConfig {
     CycleConfig { former: Vec::new(), genesis, committee: Arc::new(committee), operators, me, key }
 }
 
-/// Blocks with one command each that is not a command.
+/// Builds a chain of blocks, each with one malformed command.
 fn chain(blocks: u64) -> Vec<Arc<Block>> {
     let mut chain = Vec::new();
     let mut justify = QuorumCertificate::genesis(&config().committee);
@@ -58,7 +58,7 @@ fn chain(blocks: u64) -> Vec<Arc<Block>> {
     chain
 }
 
-/// What the control loop makes of these blocks.
+/// Folds the blocks as the control loop would.
 fn folded(chain: &[Arc<Block>]) -> Vec<Folded> {
     let mut cycle = Cycle::new(config()).expect("the genesis is sound");
     chain.iter().for_each(|block| cycle.commit(block));
@@ -66,8 +66,8 @@ fn folded(chain: &[Arc<Block>]) -> Vec<Folded> {
     iter::from_fn(|| cycle.poll_output()).filter_map(folded).collect()
 }
 
-/// The journal's owner: it gives pieces of the chain, and each height that it was asked for is told. Blocks up to
-/// that of its base are gone.
+/// Spawns a mock journal task that serves the chain in batches and reports each requested height. Blocks up
+/// to `base` are treated as pruned.
 fn owner(
     chain: Vec<Arc<Block>>,
     base: Option<Base>,
@@ -103,7 +103,7 @@ fn owner(
     (requests, told)
 }
 
-/// The state after the first blocks, as a checkpoint that nobody has signed.
+/// Returns an unsigned checkpoint of the state after these blocks.
 fn base(chain: &[Arc<Block>]) -> Base {
     let mut cycle = Cycle::new(config()).expect("the genesis is sound");
     chain.iter().for_each(|block| cycle.commit(block));
@@ -116,14 +116,14 @@ fn base(chain: &[Arc<Block>]) -> Base {
     Base { checkpoint: StableCheckpoint { certificate, qc }, snapshot }
 }
 
-/// The blocks that come next above a stored height.
+/// Returns the next batch of blocks above a stored height.
 async fn next(source: &mut Source, stored: Height) -> Vec<AppliedBlock> {
     let next = source.next(stored).await.expect("the journal answers");
     let Next::Blocks(blocks) = next else { panic!("nothing is missing: {next:?}") };
     blocks.iter().map(|unstored| unstored.block.clone()).collect()
 }
 
-/// Stores all that comes above a height.
+/// Simulates storing all blocks above a height, and returns them.
 async fn store(source: &mut Source, mut stored: Height) -> Vec<AppliedBlock> {
     let mut all = Vec::new();
     loop {
@@ -156,7 +156,7 @@ async fn the_journal_is_read_only_up_to_where_the_queue_begins() {
         assert_eq!((stored.header.digest, &stored.changes), (folded.block.id(), &folded.changes));
     }
 
-    // Postgres was restored from a backup: what was stored is in the queue no more.
+    // Simulate a restore from a backup: the lost blocks are no longer in the queue.
     assert_eq!(heights(&store(&mut source, Height::new(7)).await), [8, 9]);
     let asked: Vec<_> = iter::from_fn(|| told.try_recv().ok()).map(Height::number).collect();
     assert_eq!(asked, [0, 3, 0, 3, 6], "each time from its beginning, and no more of it than is missing");
@@ -169,7 +169,7 @@ async fn the_journal_is_read_only_up_to_where_the_queue_begins() {
 async fn the_journal_is_taken_up_at_a_checkpoint_and_what_is_missing_below_it_is_said() {
     let chain = chain(5);
     let (requests, _told) = owner(chain.clone(), Some(base(&chain[..3])));
-    // What is stored, and whether heights below the checkpoint are missing.
+    // Each case has the stored height and whether heights below the checkpoint are missing.
     for (stored, is_missing) in [(1, true), (3, false), (4, false)] {
         let (queue, queued) = Queue::new();
         queue.begin_above(Height::new(5));
@@ -189,7 +189,8 @@ async fn the_journal_is_taken_up_at_a_checkpoint_and_what_is_missing_below_it_is
 #[tokio::test]
 async fn what_is_missing_of_the_epoch_before_comes_from_its_own_journal() {
     let chain = chain(9);
-    // How much the former journal has of an epoch that ended at 6; above that, blocks are void.
+    // `held` is the number of blocks in the previous epoch's journal. That epoch ended at height 6, so its
+    // later blocks are void.
     for (held, missing) in [(7, None), (4, Some(6))] {
         let (journal, _told) = owner(chain[..held].to_vec(), None);
         let former = Some(Former { config: config(), last: Height::new(6), journal });
@@ -239,7 +240,7 @@ async fn after_a_failure_one_block_is_stored_by_itself_and_then_more_and_more() 
     }
 }
 
-/// These blocks, each with so many bytes beside its changes.
+/// Folds the blocks and pads each with a bundle of `bytes` bytes.
 fn of_bytes(chain: &[Arc<Block>], bytes: usize) -> impl Iterator<Item = Folded> {
     let bundle: Arc<[u8]> = vec![0; bytes].into();
     folded(chain).into_iter().map(move |folded| Folded { bundles: vec![Arc::clone(&bundle)], ..folded })

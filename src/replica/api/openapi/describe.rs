@@ -1,6 +1,6 @@
-//! Puts the API's document together from what the routes say of themselves. It knows none of them.
+//! Builds the OpenAPI document from the descriptions that the routes provide. It has no route-specific code.
 //!
-//! Invariant: the scopes that an operation names are those that the guard asks for at its path.
+//! Invariant: an operation lists exactly the scopes that the authentication middleware requires for its path.
 
 use schemars::{
     JsonSchema, SchemaGenerator,
@@ -10,17 +10,17 @@ use serde_json::{Map, Value, json};
 
 use quorate_api::tokens::scopes_for;
 
-/// What the guard answers at every path that needs a token.
+/// The authentication errors that every token-protected path can return.
 pub(super) const GUARDED: [(u16, &str); 2] =
     [(401, "The token is missing, unknown or expired"), (403, "The token lacks the scope")];
 
-/// The document while it grows.
+/// A builder for the OpenAPI document.
 pub(crate) struct Description {
     schemas: SchemaGenerator,
     paths: Map<String, Value>,
 }
 
-/// One method of one path.
+/// A builder for one OpenAPI operation, which is one HTTP method on one path.
 pub(crate) struct Operation<'a> {
     schemas: &'a mut SchemaGenerator,
     value: &'a mut Value,
@@ -60,7 +60,7 @@ impl Description {
         operation
     }
 
-    /// The whole document.
+    /// Returns the complete OpenAPI document.
     pub(crate) fn finish(mut self) -> Value {
         let mut schemas = self.schemas.take_definitions(true);
         let error = json!({
@@ -93,13 +93,13 @@ impl Description {
 }
 
 impl Operation<'_> {
-    /// Particulars in Markdown.
+    /// Sets the operation's long description, in Markdown.
     pub(crate) fn note(self, text: &str) -> Self {
         self.value["description"] = text.into();
         self
     }
 
-    /// The members of this type as parameters of the query.
+    /// Adds the fields of `T` as query parameters.
     pub(crate) fn query<T: JsonSchema>(mut self) -> Self {
         let mut settings = settings(Contract::Deserialize);
         settings.inline_subschemas = true;
@@ -107,7 +107,7 @@ impl Operation<'_> {
         let required = schema["required"].as_array().cloned().unwrap_or_default();
         for (name, member) in schema["properties"].as_object().expect("parameters have names") {
             let mut member = member.clone();
-            // A parameter that may be left out is never null.
+            // An optional parameter can be omitted but is never null.
             if let Some([kind, _]) = member["type"].as_array().map(Vec::as_slice) {
                 member["type"] = kind.clone();
             }
@@ -117,7 +117,7 @@ impl Operation<'_> {
         self
     }
 
-    /// A part of the path.
+    /// Adds a path parameter of type `T`.
     pub(crate) fn part<T: JsonSchema>(mut self, name: &str, what: &str) -> Self {
         let mut schema = self.schema::<T>();
         schema["description"] = what.into();
@@ -136,18 +136,18 @@ impl Operation<'_> {
         self
     }
 
-    /// Where the schema of this type stands.
+    /// Returns a reference to the schema of `T`.
     pub(super) fn schema<T: JsonSchema>(&mut self) -> Value {
         self.schemas.subschema_for::<T>().to_value()
     }
 
-    /// What is posted.
+    /// Sets the content of the request body.
     pub(super) fn takes(self, content: &Value) -> Self {
         self.value["requestBody"] = json!({"required": true, "content": content});
         self
     }
 
-    /// This type in JSON is posted.
+    /// Sets the request body to `T` as JSON.
     pub(crate) fn takes_json<T: JsonSchema>(mut self, what: &str) -> Self {
         let schema = self.schema::<T>();
         let operation = self.takes(&json!({"application/json": {"schema": schema}}));
@@ -155,21 +155,21 @@ impl Operation<'_> {
         operation
     }
 
-    /// Answers with this type in JSON.
+    /// Adds a response whose body is `T` as JSON.
     pub(crate) fn json<T: JsonSchema>(self, status: u16, what: &str) -> Self {
         self.json_as::<T>("application/json", status, what)
     }
 
-    /// The same under another media type.
+    /// Adds a response whose body is `T` as JSON, with a custom media type.
     pub(crate) fn json_as<T: JsonSchema>(mut self, media_type: &str, status: u16, what: &str) -> Self {
         let schema = self.schema::<T>();
         self.answers(status, what, json!({media_type: {"schema": schema}}))
     }
 
-    /// Answers with this content; with none when it is empty.
+    /// Adds a response with the given content, or without a body if `content` is empty.
     pub(crate) fn answers(self, status: u16, what: &str, content: Value) -> Self {
         let response = &mut self.value["responses"][status.to_string()];
-        // A route's own reason ends the sentence that the guard's began.
+        // If authentication already uses this status, append the route's reason to the existing description.
         let what = match response["description"].as_str() {
             Some(other) if other != what => format!("{other}, or {what}"),
             Some(_) | None => what.to_owned(),
@@ -181,7 +181,7 @@ impl Operation<'_> {
         self
     }
 
-    /// Answers with an error in JSON.
+    /// Adds a JSON error response for each status and description.
     pub(crate) fn refuses(self, refusals: &[(u16, &str)]) -> Self {
         refusals.iter().fold(self, |operation, (status, why)| {
             let schema = json!({"$ref": "#/components/schemas/Error"});

@@ -1,4 +1,4 @@
-//! What the telemetry door's paths take and answer. docs/telemetry.md says how it counts.
+//! OpenAPI descriptions of the telemetry ingest endpoints. docs/telemetry.md explains how points are counted.
 
 use serde_json::{Value, json};
 
@@ -10,10 +10,11 @@ use quorate_ingest::{
 use quorate_runtime::http::server::LINEAGE_PATHS;
 use quorate_types::SourceId;
 
-/// Refusals at each of the paths.
+/// The error responses common to all ingest paths.
 const REFUSALS: [(u16, &str); 1] = [(415, "The media type or the encoding is not supported")];
 
-/// Refusals of metrics, with the status when too much waits; nothing of the body counts then.
+/// Returns the error responses of the metrics endpoints. `full` is the status for a full queue, in which case
+/// no part of the body is counted.
 const fn of_metrics(full: u16) -> [(u16, &'static str); 5] {
     [
         (400, "The body is malformed"),
@@ -67,7 +68,7 @@ fn aliases(paths: &[&str]) -> String {
     format!("Also served at {}.", quoted.join(", "))
 }
 
-/// Both forms of OTLP, each answered in its own.
+/// Describes an OTLP endpoint. It accepts protobuf and JSON, and responds in the encoding of the request.
 fn otlp(operation: Operation<'_>, taken: &str, more: &[(u16, &str)]) {
     let both = |schema: Value| json!({"application/x-protobuf": {}, "application/json": {"schema": schema}});
     let object = json!({"type": "object"});
@@ -152,7 +153,7 @@ fn lineage(operation: Operation<'_>) {
     );
 }
 
-/// Refuses in the form of the request; in plain text where that is not known.
+/// Adds the error responses. They use the encoding of the request, or plain text if that is unknown.
 fn refuse(operation: Operation<'_>, more: &[(u16, &str)], mut form: Value) {
     form["text/plain"] = json!({"schema": {"type": "string"}});
     let all = GUARDED.iter().chain(&REFUSALS).chain(more);

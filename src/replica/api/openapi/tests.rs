@@ -1,4 +1,4 @@
-//! docs/openapi.json says what a replica serves, and nothing else.
+//! Checks that docs/openapi.json describes exactly the routes that a replica serves.
 
 use std::{collections::BTreeSet, fs, path::Path, sync::Arc};
 
@@ -24,10 +24,10 @@ use quorate_documents::fixtures::verified_root;
 use quorate_execute::feed::Feed;
 use quorate_ingest::otlp::{DROPPED_PATHS, METRICS_PATHS};
 
-/// `just references` writes it anew.
+/// The path of the committed OpenAPI document. `just references` regenerates it.
 const FILE: &str = "docs/openapi.json";
 
-/// What all routes say of themselves.
+/// Builds the OpenAPI document from the descriptions of all routes.
 fn described() -> Value {
     let mut document = Description::new();
     let all = [
@@ -69,7 +69,7 @@ fn the_document_is_what_the_routes_and_their_types_say() {
     assert!(committed == described, "{FILE} is out of date: `just references` writes it anew");
 }
 
-/// All that a replica serves.
+/// Builds a router with all routes of a replica.
 fn replica() -> Router {
     let (_, feed) = watch::channel(Arc::new(Feed::new(verified_root(), [])));
     let (agents, _) = api_over(feed);
@@ -87,13 +87,14 @@ fn replica() -> Router {
     routes(door, agents, &Metrics::new(), sources)
 }
 
-/// Every path that a router serves, as it shows them to debuggers: it has no list for others.
+/// Returns every path that a router serves. Parses its `Debug` output, because axum has no API for listing
+/// routes.
 fn paths(router: &Router) -> BTreeSet<String> {
     let shown = format!("{router:?}");
     let routes =
         shown.split("RouteId(").map(|route| route.trim_start_matches(|digit: char| digit.is_ascii_digit()));
     let paths = routes.filter_map(|route| Some(route.strip_prefix("): \"")?.split_once('"')?.0));
-    // The rest is what answers where no route is.
+    // Wildcard paths are the fallback for unmatched requests.
     paths.filter(|path| !path.contains('*')).map(str::to_owned).collect()
 }
 
@@ -102,12 +103,12 @@ async fn every_route_is_described_and_every_described_one_is_served() {
     let router = replica();
     let mut served = BTreeSet::new();
     for path in paths(&router) {
-        // No route takes this method, so the answer names those that it does.
+        // No route accepts PATCH, so the `Allow` header of the response lists the supported methods.
         let uri = path.replace(['{', '}'], "");
         let request = Request::patch(uri).body(Body::empty()).expect("a valid request");
         let response = router.clone().oneshot(request).await.expect("a router does not fail");
         let methods = response.headers()[header::ALLOW].to_str().expect("methods are text").to_lowercase();
-        // Whatever takes GET takes HEAD.
+        // Every route that accepts GET also accepts HEAD.
         let methods = methods.split(',').filter(|method| *method != "head");
         served.extend(methods.map(|method| format!("{method} {path}")));
     }
@@ -117,7 +118,7 @@ async fn every_route_is_described_and_every_described_one_is_served() {
         let methods = operations.as_object().expect("methods have names").keys();
         methods.map(move |method| format!("{method} {path}"))
     });
-    // Other spellings of the same paths, which the document tells of in words.
+    // Aliases of these paths, which the document mentions only in its descriptions.
     let aliases = METRICS_PATHS.iter().chain(&DROPPED_PATHS).map(|path| format!("post {path}"));
     let described: BTreeSet<String> = operations.chain(aliases).collect();
     assert_eq!(served, described);

@@ -1,6 +1,6 @@
-//! docs/metrics.md: every metric of replicas, relays and agents, as they serve them.
+//! Generates and checks docs/metrics.md, which lists every metric that replicas, relays and agents serve.
 //!
-//! Invariant: the page, the dashboards and the manual name no metric that is not served.
+//! Invariant: that page, the dashboards and the manual mention only metrics that are served.
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
 
@@ -15,7 +15,7 @@ use quorate_relay::{Relay, RelayConfig, Replica};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::Millis;
 
-/// `just references` writes it anew.
+/// The path of the generated page. `just references` regenerates it.
 const FILE: &str = "docs/metrics.md";
 
 const INTRODUCTION: &str = "\
@@ -26,10 +26,10 @@ What `/metrics` serves, in the text format of OpenMetrics. [Operations](operatio
 with each process; a replica's include what it replays from its journal.
 ";
 
-/// Rows of the page by the names of their metrics.
+/// The page's table rows, keyed by metric name.
 type Rows = BTreeMap<String, String>;
 
-/// The rows of what was scraped.
+/// Converts `/metrics` output into table rows.
 fn rows(text: &str) -> Rows {
     let of =
         |word: &'static str| text.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));
@@ -104,7 +104,7 @@ async fn the_page_has_every_metric_and_nobody_names_another() {
     for file in manual.filter(|path| path.is_file()).chain([root.join("dashboards/cluster.json")]) {
         let text = fs::read_to_string(&file).expect("it is text");
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        // Tokens begin so, too, and a facet of lineage.
+        // Tokens and one lineage facet also start with `quorate_`.
         let words = words.filter(|word| *word != "quorate_pools");
         for name in words.filter(|word| word.starts_with("quorate_") && !word.ends_with('_')) {
             let name = name.trim_end_matches("_bucket");
