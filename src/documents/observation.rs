@@ -59,7 +59,7 @@ impl fmt::Display for AttributeValue {
 
 /// A series' attributes, sorted by their unique names.
 ///
-/// A replica holds several copies of each of up to 10,000 series keys, so clones share the data. They are
+/// A replica holds several copies of each of some 10,000 series keys, so clones share the data. They are
 /// stored as a list, which takes a fifth of the memory of a map and has the same encoding and order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize)]
 pub struct Attributes(Arc<Sorted>);

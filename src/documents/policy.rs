@@ -53,13 +53,13 @@ pub struct Selector {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Statistic {
-    /// The newest value of a gauge.
+    /// The newest value of a gauge, or of a sum that can decrease.
     Last,
-    /// The smallest value of a gauge.
+    /// The smallest value of a gauge, or of a sum that can decrease.
     Min,
-    /// The largest value of a gauge.
+    /// The largest value of a gauge, or of a sum that can decrease.
     Max,
-    /// The mean of a gauge's values or of a distribution's new values.
+    /// The mean of a gauge, of a sum that can decrease, or of a distribution's new values.
     Mean,
     /// The increase of a counter, or the number of new values in a distribution.
     Increase,
@@ -81,7 +81,7 @@ impl Statistic {
         self.into()
     }
 
-    /// Returns the quantile in thousandths, such as 900 for `P90`, or `None` if the statistic is not a
+    /// Returns the quantile in thousandths, such as 900 for p90, or `None` if the statistic is not a
     /// quantile.
     #[must_use]
     pub const fn quantile(self) -> Option<u64> {

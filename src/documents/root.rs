@@ -405,7 +405,7 @@ pub enum RootError {
     /// A public key in the root is invalid.
     #[error("root: the key of {who}: {error}")]
     Key {
-        /// The name of the owner or operator that the key is listed for.
+        /// The name of the owner or operator that the key is listed for. For a replica, its owner.
         who: String,
         /// The reason that the key is invalid.
         error: KeyError,

@@ -17,7 +17,7 @@
 //! - **OUTLIER-6** A finding lasts until the value is back within half the distance that starts one.
 //!   Otherwise an incident near the threshold would produce many findings, and the detector would learn from
 //!   the values between them.
-//! - **OUTLIER-7** For a count of rare events, which is normally zero and has only had integer values, the
+//! - **OUTLIER-7** For a count of rare events, which is normally zero but has had nonzero integer values, the
 //!   usual distance is at least one event.
 //! - **OUTLIER-8** A value that arrives less than [`BRIEF`] after the previous one starts a finding by itself
 //!   only at [`ALONE`] times the threshold. A smaller outlier needs the next value to be an outlier too. The

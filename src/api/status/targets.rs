@@ -24,7 +24,7 @@ pub struct TargetStatus {
     pub owner: String,
     /// The active operator stops. Empty if the target is not stopped.
     pub stopped_by: Vec<StopStatus>,
-    /// The approvals that the newest plan is waiting for. Absent if it needs none.
+    /// The approvals that the newest plan is waiting for. Absent if it is not waiting for any.
     #[serde(default)]
     pub awaits: Option<AwaitedApprovals>,
     /// The identifiers of the agent keys that are bound to the target.

@@ -25,7 +25,7 @@ pub enum Working {
     Degraded,
     /// The control loop runs, but no series arrive, or too few replicas receive a source.
     Blind,
-    /// No new plans are certified. The plans in force stay in force.
+    /// Nothing new is certified. The plans in force stay in force.
     Holding,
 }
 

@@ -47,7 +47,7 @@ pub enum Trouble {
     StopRelay {},
 }
 
-/// A drill as requested by operators.
+/// A drill that operators have requested.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
@@ -147,7 +147,7 @@ impl fmt::Display for DrillEnd {
 pub struct DrillRecord {
     /// The SHA-256 digest of the operator request that started the drill.
     pub request: Digest,
-    /// The drill as requested.
+    /// The requested drill.
     pub drill: Drill,
     /// The agreed time at which the drill started.
     pub began_ms: UnixMillis,
