@@ -133,7 +133,7 @@ fn a_plant_that_says_nothing_is_waited_for_as_long_as_it_was_told() {
     let output = backtest(DRAIN, "sleep 600", &["--time-out", "50ms"]);
     let complaint = complaint(&output);
     assert_eq!(output.status.code(), Some(1), "{complaint}");
-    assert!(complaint.contains("the plant gave no line 1 within 50 ms (--time-out)"), "{complaint}");
+    assert!(complaint.contains("the plant gave no line 1 within 50 ms (--timeout)"), "{complaint}");
 }
 
 #[test]
