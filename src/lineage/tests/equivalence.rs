@@ -168,6 +168,7 @@ fn restart(replica: &Replica) -> Replica {
     let mut replica = Replica { inbox, tracker };
     replica.tracker.restore_history(history);
     replica.inbox.restore_seen(seen);
+    replica.inbox.follow(&replica.tracker);
     replica
 }
 
