@@ -1,7 +1,8 @@
-//! Which sources posted anything in each open window. A report by a selection says so by a heartbeat for each: otherwise a cluster whose
-//! policies name only rare series could not be told from one that gets no telemetry.
+//! Tracks which sources sent any data in each open window. A report that is filtered by a selection includes
+//! one heartbeat series per such source. Otherwise a cluster whose policies select only rare series would
+//! look like one that receives no telemetry.
 //!
-//! Invariant: a heartbeat takes the place of no series.
+//! Invariant: a heartbeat never displaces another series from the report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use crate::{room::Room, series::MAX_SOURCES};
 use quorate_documents::observation::{Attributes, SeriesKey, SeriesSummary, WindowSummary};
 use quorate_types::{Quantity, SourceId, WindowIndex};
 
-/// The name of that series, a level of 1.
+/// The name of the synthetic heartbeat series, a gauge with the value 1.
 const HEARTBEAT: &str = "quorate.heartbeat";
 
 #[derive(Clone, Debug)]
@@ -20,7 +21,8 @@ impl Alive {
         Self(BTreeMap::new())
     }
 
-    /// A point of this source counts. Sources without a share of their own are noted while there are few.
+    /// Records that a point from this source was accepted. A source without a dedicated partition is recorded
+    /// only while the window has fewer than `MAX_SOURCES` sources.
     pub(crate) fn note(&mut self, window: WindowIndex, source: &str, has_share: impl FnOnce() -> bool) {
         let sources = self.0.entry(window).or_default();
         if !sources.contains(source) && (sources.len() < MAX_SOURCES || has_share()) {
@@ -28,7 +30,7 @@ impl Alive {
         }
     }
 
-    /// Closes a window and those before it, and adds its heartbeats as far as there is room.
+    /// Closes a window and all earlier ones, and adds as many of its heartbeats to the summary as fit.
     pub(crate) fn close(&mut self, window: WindowIndex, summary: &mut WindowSummary, room: Room) {
         let sources = self.0.remove(&window).unwrap_or_default();
         self.0.retain(|open, _| *open > window);

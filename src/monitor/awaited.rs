@@ -1,7 +1,8 @@
 //! Finds the series that are missing from a window only because they export at other times.
 //!
-//! Workers that export less often than once a window rarely do so together. A sum of the window's samples would then cover only some of
-//! them. So the monitor measures each series' export interval, and reports the others as [`Awaited`].
+//! Workers that export less than once per window rarely export at the same time, so a sum over one window's
+//! samples would cover only some of them. The monitor therefore measures each series' export interval and
+//! reports the series without a sample as [`Awaited`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,34 +17,35 @@ use quorate_documents::{
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-/// The resource attribute that turns a series' key into one for its unseen siblings, which the same selectors name.
+/// The resource attribute that marks a key as a placeholder for unseen series that match the same selectors.
 const SIBLINGS: &str = "quorate.siblings";
 
 /// The default `longest_hold`, in windows.
 const SLOW_WINDOWS: u64 = 9;
 
-/// The most metrics whose intervals are saved.
+/// The maximum number of metrics whose export intervals are persisted.
 const MAX_SAVED_INTERVALS: usize = 4_096;
 
-/// Returns the longest export interval that is followed.
+/// Returns the longest export interval that the monitor tracks.
 fn longest_interval(window: Millis) -> Millis {
     window.times(SLOW_WINDOWS).max(Millis::from_secs(90))
 }
 
-/// When a series exports, as of the newest closed window.
+/// The export timing and last value of a series, as of the newest closed window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cadence {
     time: UnixMillis,
-    /// Its last value, or its increase in the last window with samples.
+    /// The series' last value, or its increase in the last window with samples.
     value: Quantity,
-    /// Whether its last sample only set a cumulative baseline, so that its increase is unknown.
+    /// Whether the last sample only set a cumulative baseline, so that the increase is unknown.
     is_partial: bool,
-    /// The last two distances between its windows' newest samples, newest first.
+    /// The last two export intervals, newest first, measured between the newest samples of successive
+    /// windows.
     gaps: [Option<Millis>; 2],
 }
 
 impl Cadence {
-    /// Returns the cadence after a window whose newest sample has this time.
+    /// Returns the updated cadence after a window whose newest sample is at `time`.
     pub(crate) fn after(
         before: Option<Self>,
         time: UnixMillis,
@@ -57,7 +59,7 @@ impl Cadence {
             SeriesSummary::Awaited(_) => (Quantity::ZERO, 0),
         };
         let gap = before.map(|before| time.since(before.time)).filter(|gap| *gap <= longest_interval(window));
-        // Several samples in one window show that the interval is no longer than that.
+        // Several samples in one window show that the interval is at most one window.
         let gap = gap.or((samples > 1).then_some(window));
         Self {
             time,
@@ -71,8 +73,9 @@ impl Cadence {
         self.gaps.into_iter().flatten().min()
     }
 
-    /// Returns what it counts as in a later window that ends at `end`. Until it has an interval of its own, its next sample may come at
-    /// any time up to `limit`, because it may be slower than its siblings.
+    /// Returns how to report the series in a later window that ends at `end`, or `None` if it is no longer
+    /// awaited. Until its interval has been measured, its next sample may arrive at any time up to `limit`,
+    /// because it may export less often than the metric's other series.
     fn awaited(
         &self,
         kind: MetricKind,
@@ -101,28 +104,31 @@ impl Cadence {
     }
 }
 
-/// Since when the monitor has received everything. A series whose export was lost is unknown until its next one.
+/// Tracks since when the monitor has received data without loss. A series whose export was lost is unknown
+/// until its next export.
 #[derive(Clone, Debug)]
 pub(crate) struct Rounds {
     all: UnixMillis,
-    /// For the sources without a quota of their own.
+    /// The time of the newest loss among the sources without a dedicated quota.
     others: UnixMillis,
-    /// Only the sources with a recent loss of their own.
+    /// The time of the newest loss per source, only for sources that lost data recently.
     sources: BTreeMap<SourceId, UnixMillis>,
-    /// That of the newest closed window.
+    /// The selection of the newest closed window.
     selection: Option<Arc<SeriesSelection>>,
-    /// Recent changes: since when, the selectors that were added, and the selection before.
+    /// Recent selection changes, each with its time, the added selectors and the previous selection.
     added: Vec<(UnixMillis, Arc<SeriesSelection>, Arc<SeriesSelection>)>,
-    /// The intervals from before the start, until a source's series have had time to show their own.
+    /// The export intervals saved before the last restart. They apply until a source's intervals have been
+    /// measured again.
     inherited: Option<ExportIntervals>,
-    /// The intervals as of the newest closed window, if they are not saved yet.
+    /// The export intervals as of the newest closed window, if they have not been saved yet.
     measured: Option<ExportIntervals>,
 }
 
-/// The longest export interval of each metric that has one above a window, by source and name.
+/// The longest export interval of each metric, by source and name. Only intervals longer than a window are
+/// included.
 pub(crate) type ExportIntervals = BTreeMap<SourceId, BTreeMap<String, Millis>>;
 
-/// The series of one metric that had a sample in a window, and the others.
+/// The series of one metric, split by whether they had a sample in the window.
 #[derive(Debug, Default)]
 struct Metric<'a> {
     /// The longest export interval among the series with a sample.
@@ -150,7 +156,8 @@ impl Rounds {
         }
     }
 
-    /// Takes the intervals and selectors that were saved before the start, and saves what has changed since.
+    /// Loads the intervals and selectors that were saved before the restart, and saves later changes to
+    /// `origins`.
     pub(crate) fn exchange_intervals(&mut self, origins: &mut Origins) {
         self.inherited.get_or_insert_with(|| origins.intervals().clone());
         self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
@@ -164,7 +171,7 @@ impl Rounds {
         origins.record_settled_selectors(selection.selectors().iter().filter(is_settled));
     }
 
-    /// Records the selection of a window that closes.
+    /// Records the selection of the window being closed.
     pub(crate) fn note_selection(
         &mut self,
         selection: &Arc<SeriesSelection>,
@@ -229,7 +236,8 @@ impl Rounds {
         let sampled = metrics.iter().filter(|(_, metric)| !metric.sampled.is_empty());
         let pooled: BTreeSet<&str> =
             sampled.map(|((_, name), _)| *name).filter(|name| is_pooled(name)).collect();
-        // A series that was read before says nothing about the interval of those that were not, in any source.
+        // A series that was already selected does not reveal the export interval of newly selected ones, in
+        // any source.
         let widened_by = |(_, added, before): &(_, Arc<SeriesSelection>, Arc<SeriesSelection>)| {
             let known = metrics.values().flat_map(Metric::keys);
             known.filter(|key| added.names(key) && before.names(key)).map(|key| key.name.as_str()).collect()
@@ -240,7 +248,7 @@ impl Rounds {
         {
             let (mut interval, lost) = (metric.interval, self.newest_loss(source, has_quota(source)));
             for (entry, cadence) in &metric.others {
-                // Also an overdue series counts here, because its export may be what was lost.
+                // Overdue series count here too, because the lost data may have been their export.
                 let may_be_slow = cadence.time < lost;
                 interval = interval.max(cadence.shortest().or(may_be_slow.then(|| longest_interval(length))));
                 if let Some(state) =
@@ -249,7 +257,7 @@ impl Rounds {
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }
             }
-            // A sixteenth is left for the jitter of the exporter's timer.
+            // Allow 1/16 of the interval for jitter in the exporter's timer.
             let is_within =
                 |since: UnixMillis, interval: Millis| end.since(since).times(16) < interval.times(15);
             let interval = interval.unwrap_or(longest_interval(length));
@@ -257,8 +265,8 @@ impl Rounds {
             if is_within(lost, inherited.map_or(interval, |inherited| interval.max(*inherited))) {
                 awaited.extend([unseen(source, name)]);
             }
-            // A new selector may name siblings that have not exported since, and that are slower than any known series.
-            // Only what it names becomes a bound.
+            // A new selector may match series that have not exported since it was added and that are slower
+            // than any known series. Only the values that it matches become lower bounds.
             for ((since, added, _), widened) in self.added.iter().zip(&widened) {
                 let is_wider = widened.contains(name);
                 let wait = if is_wider { longest_interval(length) } else { length.times(SLOW_WINDOWS) };
@@ -273,7 +281,7 @@ impl Rounds {
     }
 }
 
-/// Returns the inherited intervals, raised to those that were measured.
+/// Returns the saved export intervals, each raised to the measured interval if that is longer.
 fn slow_intervals(
     mut intervals: ExportIntervals,
     metrics: &BTreeMap<(&SourceId, &str), Metric<'_>>,
@@ -292,13 +300,14 @@ fn slow_intervals(
     intervals
 }
 
-/// Returns one entry for each metric among these series, which stands for all of them where a report has no space.
+/// Returns one placeholder entry per metric, to replace these series when the report has no capacity for all
+/// of them.
 pub(crate) fn condensed(awaited: &Kinds) -> Kinds {
     let metrics: BTreeSet<_> = awaited.keys().map(|(key, _)| (&key.source, key.name.as_str())).collect();
     metrics.into_iter().map(|(source, name)| unseen(source, name)).collect()
 }
 
-/// Returns the entry that makes a series' value a lower bound.
+/// Returns the report entry that marks a series' value as a lower bound.
 pub(crate) fn lower_bound(key: SeriesKey) -> ((SeriesKey, MetricKind), SeriesSummary) {
     unseen_like(key, SIBLINGS)
 }

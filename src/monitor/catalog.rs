@@ -1,6 +1,7 @@
-//! What arrived under each metric name, so that the status can explain why a policy reads nothing. It decides nothing.
+//! Records what arrived under each metric name, so that the status can explain why a policy has no data. It
+//! is used only for diagnostics.
 //!
-//! Invariant: its size is bounded, and one source cannot fill it.
+//! Invariant: the catalog's size is bounded, and one source cannot fill it.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +12,27 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, SourceId};
 
-/// The memory for one source's metrics: about 3,000 of them.
+/// The memory limit for one source's metrics, enough for about 3,000 metrics.
 const MAX_BYTES: usize = 512 * 1_024;
 
-/// The same for the metrics that policies read of a source that they name. A template can read one for each target.
+/// The higher memory limit for metrics that policies read from a named source. A template can read one metric
+/// per target.
 const MAX_READ_BYTES: usize = 16 * MAX_BYTES;
 
-/// What an entry takes beside its name and bounds.
+/// The size of an entry, excluding its name and bucket bounds.
 const ENTRY_BYTES: usize = 128;
 
-/// The most bounds that are kept of one histogram.
+/// The maximum number of bucket bounds stored per histogram.
 const MAX_BOUNDS: usize = 256;
 
-/// What arrived under one metric name.
+/// The catalog entry for one metric name.
 #[derive(Clone, Debug, Default)]
 struct Metric {
-    /// The type of its newest series. `None` while every point was refused.
+    /// The type of the metric's newest series, or `None` if every point so far was refused.
     kind: Option<MetricKind>,
     /// A histogram's explicit bounds.
     bounds: Vec<f64>,
-    /// Why its points were refused, while none was accepted.
+    /// The reason why the metric's points were refused. Set only until a point is accepted.
     refused: Option<Reason>,
     is_read: bool,
 }
@@ -59,7 +61,8 @@ impl Catalog {
         self.version
     }
 
-    /// Changes a metric's entry, which is added if there is space. `is_read` says that a policy names the metric and its source.
+    /// Updates a metric's entry, creating it if there is capacity. `is_read` is true if a policy names the
+    /// metric and its source.
     fn update(&mut self, id: &SourceId, name: &str, is_read: bool, change: impl FnOnce(&mut Metric)) {
         if !self.sources.contains_key(id) && (is_read || self.sources.len() < 2 * MAX_SOURCES) {
             self.sources.insert(id.clone(), Source::default());
@@ -96,7 +99,7 @@ impl Catalog {
         let Some(metric) = metrics.get_mut(name) else { return };
         let bounds = &bounds[..bounds.len().min(MAX_BOUNDS)];
         let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
-        // Twice the limit, so that the entries that filled it can still get their bounds.
+        // Allow twice the limit, so that the entries that reached it can still store their bounds.
         if !is_same && *bytes < 2 * if metric.is_read { MAX_READ_BYTES } else { MAX_BYTES } {
             *bytes = *bytes + size_of_val(bounds) - size_of_val(&metric.bounds[..]);
             metric.bounds = bounds.to_vec();
@@ -126,7 +129,7 @@ impl Catalog {
         }
     }
 
-    /// Explains what arrived in place of an indicator that has never had a value.
+    /// Explains why an indicator has never had a value, based on what did arrive.
     #[must_use]
     pub fn explain(&self, indicator: &Indicator) -> Arrival {
         let (name, statistic) = (indicator.selector.name.escape_debug(), indicator.statistic.as_str());
@@ -173,18 +176,19 @@ impl Catalog {
     }
 }
 
-/// What arrived of an indicator that has never had a value.
+/// The diagnosis for an indicator that has never had a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// No metric of that name.
+    /// No metric with that name has arrived.
     Nothing,
-    /// The metric, in a form that the policy can read once a matching series has a value.
+    /// The metric arrives in a form that the policy can read, but no matching series has a value yet.
     Pending(String),
-    /// Something that the policy can never read.
+    /// The metric arrives in a form that the policy can never read.
     Unusable(String),
 }
 
-/// Explains why buckets with these bounds cannot decide a policy's threshold on a quantile, and names the bounds that can.
+/// Explains why buckets with these bounds cannot decide a policy's quantile threshold, and suggests the
+/// nearest bounds. Returns `None` if there is no such problem.
 #[must_use]
 pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<String> {
     let Condition::Threshold { side, enter, leave, .. } = policy.condition else { return None };
@@ -219,7 +223,7 @@ pub fn undecidable(policy: &Policy, rules: Rules, bounds: &[f64]) -> Option<Stri
 }
 
 impl MetricKind {
-    /// Returns the statistics that policies can read of such a metric.
+    /// Returns the statistics that a policy can read from a metric of this kind.
     #[must_use]
     pub const fn statistics(self) -> &'static [Statistic] {
         use Statistic::{Increase, Last, Max, Mean, Min, P50, P90, P99};

@@ -1,6 +1,8 @@
-//! Decides for each window and source whether the replica can show that it lost nothing. Only then is a lack of samples silence.
+//! Decides, for each window and source, whether the replica can show that it lost no data. Only then does a
+//! source without samples count as silent.
 //!
-//! Invariant: a loss is forgotten only when every window that it touches is closed. At worst it is widened.
+//! Invariant: a loss is discarded only after every window that it overlaps has closed. At worst its time
+//! range is widened.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,41 +14,44 @@ use crate::{
 use quorate_documents::rules::Rules;
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
-/// The most sources without a quota of their own whose losses are kept by name. Clients can invent any number.
+/// The maximum number of sources without a dedicated quota whose losses are tracked by name. Clients can make
+/// up any number of source names.
 const MAX_NAMES: usize = 2_048;
 
-/// For how many windows repeated losses stay in the status: 90 s by default, which is longer than the usual export interval.
+/// The number of windows for which repeated losses stay in the status. This is 90 s by default, longer than
+/// the usual export interval.
 const REPEAT_WINDOWS: u64 = 9;
 
-/// Whose samples were lost.
+/// The sources that a loss applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scope {
-    /// Those of any source.
+    /// All sources.
     All,
-    /// Those of any source without a quota of its own.
+    /// All sources without a dedicated quota.
     Others,
-    /// Those of one source.
+    /// A single source.
     Source(SourceId),
 }
 
-/// Why a source's silence is unknown.
+/// The data loss that prevents the replica from concluding that a source is silent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Incomplete {
     /// The cause in the newest window with a loss.
     pub cause: Loss,
     /// The start of the first window with a loss.
     pub since: UnixMillis,
-    /// The relay that has not confirmed delivery, if that is the cause and nothing arrives from it.
+    /// The relay that has not confirmed delivery. Set only if that is the cause and nothing is being received
+    /// from the relay.
     pub relay: Option<String>,
 }
 
-/// A run of windows with losses, each close to the one before.
+/// A streak of windows with losses, with only short gaps between them.
 #[derive(Clone, Debug)]
 struct Run {
     incomplete: Incomplete,
     first: WindowIndex,
     last: WindowIndex,
-    /// Whether the losses returned after a window without any.
+    /// Whether the losses recurred after a window without any.
     has_returned: bool,
 }
 
@@ -81,9 +86,9 @@ impl Coverage {
         if is_kept { scope } else { Scope::Others }
     }
 
-    /// Records a loss in every window from the one of `from` to the one of `to`.
+    /// Records a loss in every window that overlaps the range from `from` to `to`.
     pub(crate) fn record(&mut self, scope: Scope, loss: Loss, from: UnixMillis, to: UnixMillis) {
-        // Whole windows, so that the losses in one window are one gap.
+        // Round to whole windows, so that all losses in one window form a single gap.
         let [from, to] = [from, to].map(|time| WindowIndex::containing(time, self.window).start(self.window));
         self.losses.entry(scope).or_default().entry(loss).or_default().note(from, to);
     }
@@ -92,7 +97,7 @@ impl Coverage {
         self.relays.insert(source, relay);
     }
 
-    /// Gives a source that gets its own quota the losses that may have been its own.
+    /// Copies the shared losses to a source that gets a dedicated quota, because they may have affected it.
     pub(crate) fn split(&mut self, source: &SourceId) {
         let shared = self.losses.get(&Scope::Others).cloned().unwrap_or_default();
         for (loss, gaps) in shared {
@@ -100,7 +105,7 @@ impl Coverage {
         }
     }
 
-    /// Returns what the report of a window must state, and forgets that window's losses.
+    /// Returns the losses that the window's report must declare, and discards them.
     pub(crate) fn close(&mut self, window: WindowIndex, has_quota: impl Fn(&SourceId) -> bool) -> Unseen {
         let (start, close) = (window.start(self.window), window.close(self.window));
         if self.listening_since > start {
@@ -158,17 +163,18 @@ impl Coverage {
         }
     }
 
-    /// Returns whether a relay of the source has not confirmed this closed window.
+    /// Returns whether one of the source's relays failed to confirm this closed window.
     pub(crate) fn waited_for_relay(&self, source: &SourceId, window: WindowIndex) -> bool {
         self.runs
             .get(source)
             .is_some_and(|run| run.last == window && run.incomplete.cause == Loss::RelayUnconfirmed)
     }
 
-    /// Returns why a source's silence is unknown, if it lost samples in this closed window, or repeatedly just before it.
+    /// Returns the source's data loss, if it lost samples in this closed window or repeatedly just before it.
     pub(crate) fn incomplete(&self, source: &SourceId, window: WindowIndex) -> Option<Incomplete> {
         let is_shown = |run: &&Run| {
-            // One late export can touch two windows. A relay that is back has recovered, unless it refuses every export.
+            // One late export can affect two windows. A relay that is back up counts as recovered, unless it
+            // refuses every export.
             let is_repeated = if run.incomplete.cause.recurs_with_exports() {
                 run.last > run.first.next()
             } else {

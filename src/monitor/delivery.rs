@@ -1,10 +1,12 @@
-//! Decides what a relay's [`Heartbeat`] confirms: for each source, the period for which a replica has everything that clients sent.
+//! Computes what a relay's [`Heartbeat`] confirms: for each source, the period for which a replica has
+//! received everything that clients sent.
 //!
-//! Bodies are forwarded concurrently, so a time counts as delivered only once every earlier body has been answered. The period starts
-//! again whenever a request is refused or dropped. `S` identifies the sender under whose name a body waits in the relay's queue, and
-//! its default value stands for all senders that share one queue.
+//! Request bodies are forwarded concurrently, so a time counts as delivered only once the replica has
+//! responded to every earlier body. The period restarts whenever a request is refused or dropped. `S`
+//! identifies the sender under which a body is queued in the relay. Its default value represents all senders
+//! that share one queue.
 //!
-//! Invariant: no heartbeat covers a body that the replica has not answered.
+//! Invariant: a heartbeat never covers a body that the replica has not responded to.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,21 +17,22 @@ use crate::{
 };
 use quorate_types::{SourceId, UnixMillis};
 
-/// The most senders that are remembered for one source. A source with more waits for all senders.
+/// The maximum number of senders tracked per source. A source with more is confirmed only as far as all
+/// senders are.
 const MAX_SENDERS: usize = 64;
 
-/// How many past times are remembered, each with the newest durable body: about a minute of heartbeats.
+/// The number of (time, newest durable body) pairs to keep, which covers about a minute of heartbeats.
 const MAX_MARKS: usize = 128;
 
-/// What clients have sent to a relay, and what it has lost, by source.
+/// The sources that clients have sent through a relay, with the time of each source's last lost request.
 #[derive(Debug, Default)]
 pub struct Carried<S> {
     sources: BTreeMap<SourceId, Source<S>>,
-    /// When a request of unknown sources was last lost.
+    /// The time of the last lost request whose sources are unknown.
     missed_at: UnixMillis,
-    /// When a request was last lost of a source that heartbeats do not list.
+    /// The time of the last lost request from a source that heartbeats do not list.
     unlisted_missed_at: UnixMillis,
-    /// If the relay reads a topic: everything that was in it at this time is in the queue.
+    /// For a relay that reads a topic, the time up to which all of the topic's records are in the queue.
     read_until: Option<UnixMillis>,
 }
 
@@ -41,7 +44,7 @@ struct Source<S> {
 }
 
 impl<S: Clone + Default + Ord> Carried<S> {
-    /// Records that a source is in use. Returns `None` if a heartbeat has no space to list it.
+    /// Records that a source is in use. Returns `None` if a heartbeat has no capacity to list it.
     fn carry(&mut self, source: &str, now: UnixMillis) -> Option<&mut Source<S>> {
         if !self.sources.contains_key(source) && self.sources.len() < MAX_CARRIED {
             let new = Source { missed_at: self.unlisted_missed_at, ..Source::default() };
@@ -52,7 +55,7 @@ impl<S: Clone + Default + Ord> Carried<S> {
         Some(source)
     }
 
-    /// Records that a sender gave the relay a batch.
+    /// Records that the relay received a batch from a sender.
     pub fn note(&mut self, batch: &Batch, sender: &S, now: UnixMillis) {
         for source in batch.source_runs() {
             if let Some(source) = self.carry(source, now)
@@ -64,14 +67,15 @@ impl<S: Clone + Default + Ord> Carried<S> {
         }
     }
 
-    /// Records the loss of a request from a client that has sent these sources, and whose token permits those.
+    /// Records a lost request from a client that has previously sent the sources in `sent` and whose token
+    /// allows the sources in `permitted`.
     pub fn miss_sources(
         &mut self,
         sent: &BTreeSet<SourceId>,
         permitted: Option<&BTreeSet<SourceId>>,
         now: UnixMillis,
     ) {
-        // A source that has never used this relay must not start to wait for it.
+        // A source that has never used this relay must not start to depend on its confirmation.
         for source in permitted.into_iter().flatten() {
             self.sources.get_mut(source).into_iter().for_each(|known| known.missed_at = now);
         }
@@ -83,7 +87,8 @@ impl<S: Clone + Default + Ord> Carried<S> {
         }
     }
 
-    /// Records the loss of a request that can only have held this source. The source does not start to wait for this relay.
+    /// Records a lost request that can only have contained this source. This does not make the source depend
+    /// on this relay's confirmation.
     pub fn miss_source(&mut self, source: &SourceId, now: UnixMillis) {
         match self.sources.get_mut(source) {
             Some(known) => known.missed_at = now,
@@ -91,7 +96,7 @@ impl<S: Clone + Default + Ord> Carried<S> {
         }
     }
 
-    /// Records that a request of this sender was lost, or one of any sender.
+    /// Records a lost request from this sender, or from an unknown sender if `sender` is `None`.
     pub fn miss(&mut self, sender: Option<&S>, now: UnixMillis) {
         let Some(sender) = sender else {
             self.missed_at = now;
@@ -107,41 +112,43 @@ impl<S: Clone + Default + Ord> Carried<S> {
     }
 }
 
-/// How far a replica is with the bodies of one sender.
+/// The progress of delivering one sender's request bodies to a replica.
 #[derive(Clone, Debug)]
 pub struct Progress<S> {
-    /// The sender.
+    /// The sender whose bodies are being delivered.
     pub sender: S,
-    /// The number of its first body that the replica has not answered, or one past the newest durable body.
+    /// The sequence number of the first body that the replica has not responded to, or one past the newest
+    /// durable body.
     pub next: u64,
-    /// How many of its bodies the replica will never get, since the relay started.
+    /// The number of this sender's bodies that were lost for this replica since the relay started.
     pub lost: u64,
 }
 
-/// What a relay has delivered to one replica.
+/// Tracks what a relay has delivered to one replica.
 #[derive(Debug)]
 pub struct Delivery<S> {
     started_at: UnixMillis,
-    /// The time of the previous heartbeat, and the end of the last long pause between two.
+    /// The time of the previous heartbeat. `resumed_at` is the end of the last long gap between two
+    /// heartbeats.
     beat_at: UnixMillis,
     resumed_at: UnixMillis,
-    /// Past times, each with the newest body that was durable then.
+    /// Past times, each with the sequence number of the newest body that was durable at that time.
     marks: VecDeque<(UnixMillis, u64)>,
     senders: BTreeMap<S, Period>,
     read_until: Option<UnixMillis>,
 }
 
-/// A period for which everything of a sender was delivered.
+/// A period for which all of a sender's bodies were delivered.
 #[derive(Clone, Copy, Debug)]
 struct Period {
     since: UnixMillis,
     until: UnixMillis,
-    /// How many bodies had been lost when it began.
+    /// The number of bodies that had been lost when the period started.
     lost: u64,
 }
 
 impl<S: Default + Ord> Delivery<S> {
-    /// Creates the state of a relay that started at this time. It confirms nothing earlier.
+    /// Creates the tracker for a relay that started at `started_at`. It never confirms an earlier time.
     #[must_use]
     pub const fn new(started_at: UnixMillis) -> Self {
         Self {
@@ -154,12 +161,14 @@ impl<S: Default + Ord> Delivery<S> {
         }
     }
 
-    /// Copies how far the topic was read. Call it before reading the queue's progress, so that all that was read is durable by then.
+    /// Copies the topic's read position. Call it before reading the queue's progress, so that everything read
+    /// from the topic is durable by then.
     pub const fn note_topic(&mut self, carried: &Carried<S>) {
         self.read_until = carried.read_until;
     }
 
-    /// Returns the next heartbeat. Every body that arrived before `at` has a number up to `durable`.
+    /// Returns the next heartbeat. Every body that arrived before `at` must have a sequence number of at most
+    /// `durable`.
     pub fn heartbeat(
         &mut self,
         relay: &str,
@@ -168,7 +177,8 @@ impl<S: Default + Ord> Delivery<S> {
         progress: Vec<Progress<S>>,
         carried: &mut Carried<S>,
     ) -> Heartbeat {
-        // Exporters may have given up while the relay was suspended. A clock that was set back must not postpone confirmation.
+        // Exporters may have timed out while the relay was suspended. A clock that was set back must not
+        // delay confirmation.
         let was_suspended = at.since(std::mem::replace(&mut self.beat_at, at)) > EXPORT_TIMEOUT;
         self.resumed_at = if was_suspended { at } else { self.resumed_at.min(at) };
         let complete = self.read_until.map_or(at, |until| until.min(at));
@@ -204,7 +214,8 @@ impl<S: Default + Ord> Delivery<S> {
         }
     }
 
-    /// Returns the periods of a source's senders. A source with none, or with too many to remember, may wait under any name.
+    /// Returns the delivered periods of a source's senders. If the source has no senders, or too many to
+    /// track, its bodies may be queued under any sender, so all periods are returned.
     fn periods<'a>(&'a self, source: &'a Source<S>) -> Vec<&'a Period> {
         if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
             return self.senders.values().collect();

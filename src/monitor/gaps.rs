@@ -1,12 +1,14 @@
-//! Spans of time of which samples may have been missed. It does not know whose. Invariant: a span that was noted is forgotten
-//! only once every window that it touches is closed; at worst it has grown.
+//! Time ranges in which samples may have been lost. The caller tracks which sources they apply to.
+//!
+//! Invariant: a recorded range is discarded only after every window that it overlaps has closed. At worst it
+//! is widened.
 
 use quorate_types::UnixMillis;
 
-/// How many gaps are remembered; more of them within one deadline are one long gap.
+/// The maximum number of gaps stored. Further gaps are merged into the last one.
 const MAX_GAPS: usize = 64;
 
-/// Spans from a first to a last time.
+/// A list of inclusive time ranges.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gaps(Vec<(UnixMillis, UnixMillis)>);
 
@@ -15,7 +17,7 @@ impl Gaps {
         self.0.iter().copied()
     }
 
-    /// Notes that samples with times from `from` to `to` may have been missed.
+    /// Records that samples with timestamps from `from` to `to` may have been lost.
     pub(crate) fn note(&mut self, from: UnixMillis, to: UnixMillis) {
         let full = self.0.len() >= MAX_GAPS;
         match self.0.last_mut() {
@@ -27,12 +29,12 @@ impl Gaps {
         }
     }
 
-    /// Whether one touches the span from `start` to just before `close`.
+    /// Returns whether any gap overlaps the half-open range from `start` to `close`.
     pub(crate) fn touch(&self, start: UnixMillis, close: UnixMillis) -> bool {
         self.0.iter().any(|(from, to)| *from < close && *to >= start)
     }
 
-    /// Forgets those that ended before this time.
+    /// Discards the gaps that ended before `time`.
     pub(crate) fn forget_before(&mut self, time: UnixMillis) {
         self.0.retain(|(_, to)| *to >= time);
     }

@@ -1,4 +1,4 @@
-//! The heartbeat by which a relay confirms what it has delivered to a replica, and the replica's response.
+//! The heartbeat with which a relay confirms what it has delivered to a replica, and the replica's response.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -6,56 +6,58 @@ use std::collections::BTreeMap;
 use crate::quota::OverQuotas;
 use quorate_types::{Millis, SourceId};
 
-/// For how long a relay lists a source in its heartbeats after the source's last request.
+/// How long a relay keeps listing a source in its heartbeats after the source's last request.
 pub const CARRIED: Millis = Millis::from_secs(3_600);
 
-/// The most sources that a heartbeat lists, and the most that a replica tracks beside those that policies name.
+/// The maximum number of sources in a heartbeat. A replica also tracks at most this many sources in addition
+/// to those that policies name.
 pub const MAX_CARRIED: usize = 1_024;
 
-/// The most bytes of a relay's identifier.
+/// The maximum length of a relay's identifier, in bytes.
 pub const MAX_RELAY_BYTES: usize = 64;
 
-/// A relay's heartbeat. It gives times as how long ago they were, so that its clock does not matter.
+/// A relay's heartbeat. All times are relative to when it was sent, so the relay's clock offset does not
+/// matter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Heartbeat {
-    /// Which relay it is; a restart changes nothing.
+    /// The relay's identifier, which is stable across restarts.
     pub relay: String,
-    /// What holds for all sources that are not named here.
+    /// The delivered period for all sources that are not listed in `sources`.
     #[serde(flatten)]
     pub delivered: Delivered,
-    /// The sources of which it was given something within the last hour.
+    /// The sources from which the relay received data within the last hour.
     pub sources: BTreeMap<SourceId, CarriedSource>,
 }
 
-/// A source that a relay carries.
+/// The delivery status of one source that sends through a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CarriedSource {
-    /// How many milliseconds ago something of it came last.
+    /// Milliseconds since the relay last received data from this source.
     pub carried_ms: u64,
-    /// What of it was delivered.
+    /// The period for which all of this source's data was delivered.
     #[serde(flatten)]
     pub delivered: Delivered,
 }
 
-/// A span of time of which everything that came was delivered.
+/// A period for which the relay delivered everything that it received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Delivered {
-    /// How many milliseconds ago it began.
+    /// The start of the period, in milliseconds before the heartbeat.
     pub since_ms: u64,
-    /// How many milliseconds ago it ended.
+    /// The end of the period, in milliseconds before the heartbeat.
     pub until_ms: u64,
 }
 
-/// The answer to a heartbeat.
+/// A replica's response to a relay's heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct HeartbeatAnswer {
-    /// After how many milliseconds the next one is wanted.
+    /// The delay until the relay should send its next heartbeat, in milliseconds.
     pub again_in_ms: u64,
-    /// Those of its sources that reached a quota lately: the relay tells their exporters.
+    /// The relay's sources that recently reached a quota. The relay passes this on to their exporters.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub over_quota: OverQuotas,
 }

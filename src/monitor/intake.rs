@@ -1,8 +1,8 @@
-//! [`Monitor`]: samples in, closed windows out. It owns the series, the streams and the open windows of one
-//! replica; it reads no clock and sends nothing.
+//! The [`Monitor`], which ingests samples and produces window summaries. It owns one replica's series,
+//! streams and open windows. It does not read a clock or send anything.
 //!
-//! Invariant: windows close in order, and the same accepted samples give a byte-identical summary, in
-//! whatever order and batches they came.
+//! Invariant: windows close in order, and the same accepted samples give a byte-identical summary in any
+//! order and batching.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,44 +37,46 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Millis, SourceId, UnixMillis, WindowIndex};
 
-/// How many samples of a level or of a cumulative stream are kept in a window: the newest ones. An engine
-/// that exports every second fills a sixth of it in ten seconds; of a stream that only rises, the newest
-/// sample alone tells the whole rise.
+/// The number of samples kept per window for each gauge or cumulative stream. The newest are kept. An engine
+/// that exports every second uses a sixth of this in a 10 s window. For a monotonic stream, the newest sample
+/// alone determines the whole increase.
 pub const SAMPLES_PER_STREAM: usize = 64;
 
-/// The most bytes of a summary's series: what a report may have, which consensus carries in one command together with its
-/// signed header.
+/// The maximum encoded size of a summary's series. The report and its signed header must fit into one
+/// consensus command.
 pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 
-/// How old a working relay's newest confirmation can be: the pause between heartbeats, their timeout, and bodies in flight.
+/// The maximum age of a healthy relay's newest confirmation. It allows for the heartbeat interval, the
+/// heartbeat timeout and bodies in flight.
 const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
-/// The shortest pause of the process that counts as not listening, if half a window is shorter. Requests outlast a shorter one.
+/// The lower limit on the process stall that counts as not listening, which is otherwise half a window.
+/// Requests survive a shorter stall.
 const SHORTEST_STALL: Millis = Millis::from_secs(2);
 
 /// How long OpenTelemetry exporters wait for a response by default.
 pub(crate) const EXPORT_TIMEOUT: Millis = Millis::from_secs(10);
 
-/// What a monitor is built with.
+/// The configuration of a [`Monitor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonitorParameters {
-    /// The rules in force.
+    /// The rules version in effect.
     pub rules: Rules,
-    /// A window's length.
+    /// The length of a window.
     pub window: Millis,
-    /// How far ahead of the monitor's clock a sample's time may lie.
+    /// How far a sample's timestamp may be ahead of the monitor's clock.
     pub ahead: Millis,
-    /// The most series that a summary may carry.
+    /// The maximum number of series in a summary.
     pub series_limit: usize,
-    /// How many samples of a level or of a cumulative stream are kept in a window.
+    /// The number of samples kept per window for each gauge or cumulative stream.
     pub samples_per_stream: usize,
-    /// What each source may have of the monitor's memory.
+    /// The memory quotas of each source.
     pub share: ShareLimits,
 }
 
 impl MonitorParameters {
-    /// The monitor's part of the cluster's parameters. A clock may be two windows fast: agreed time does not
-    /// move further in one step either.
+    /// Derives the monitor's configuration from the cluster's parameters. A sender's clock may be up to two
+    /// windows fast, which is also the largest step that agreed time can take.
     #[must_use]
     pub const fn of(rules: Rules, parameters: &Parameters) -> Self {
         Self {
@@ -88,21 +90,22 @@ impl MonitorParameters {
     }
 }
 
-/// What became of a batch.
+/// The result of ingesting a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ingested {
-    /// How many points count, resends among them.
+    /// The number of accepted points, including duplicates.
     pub accepted: u64,
-    /// How many were refused, in decoding and here, and why.
+    /// The number of points refused by the decoder or the monitor, by reason.
     pub rejected: Refused,
-    /// The first of them for each reason.
+    /// The first refused point for each reason.
     pub examples: Examples,
-    /// Those of its sources that reached a quota lately. The door adds them, also when it does not wait for the monitor.
+    /// The batch's sources that recently reached a quota. The ingest endpoint fills this in, even when it
+    /// does not wait for the monitor.
     pub over_quota: OverQuotas,
 }
 
 impl Ingested {
-    /// What is known of a batch before it is counted.
+    /// Returns the result of decoding alone, before the monitor has ingested the batch.
     #[must_use]
     pub fn as_decoded(batch: &Batch) -> Self {
         Self {
@@ -113,7 +116,8 @@ impl Ingested {
         }
     }
 
-    /// Whether nothing counts because of how it is named, which the next request will do as well.
+    /// Returns whether every point was refused for an invalid metric name, source or attribute. The next
+    /// request will then fail in the same way.
     #[must_use]
     pub fn is_misnamed(&self) -> bool {
         let is_name =
@@ -121,7 +125,8 @@ impl Ingested {
         self.accepted == 0 && !self.rejected.is_empty() && self.rejected.keys().all(is_name)
     }
 
-    /// How many points do not count for which reasons, with an example of each; nothing when all do.
+    /// Describes the refused points, with a count and an example per reason. Returns `None` if all points
+    /// were accepted.
     #[must_use]
     pub fn refused_in_words(&self) -> Option<String> {
         let example = |reason: &Reason| self.examples.get(reason).map(|example| example.text.as_str());
@@ -129,62 +134,64 @@ impl Ingested {
     }
 }
 
-/// A window that takes no more samples.
+/// The summary of a closed window, which accepts no more samples.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Closed {
-    /// Which one.
+    /// The index of the window.
     pub window: WindowIndex,
-    /// What was seen in it.
+    /// The summary of the samples received in the window.
     pub summary: WindowSummary,
-    /// What the monitor may have missed of it.
+    /// The sources whose samples the monitor may have missed in this window.
     pub unseen: Unseen,
-    /// How many series are not in the summary: those that it has no room for, and those whose identity also came
-    /// with another kind.
+    /// The number of series omitted from the summary, because they did not fit or because the same identity
+    /// also arrived with another metric kind.
     pub left_out: usize,
 }
 
-/// Of which sources a monitor may have missed samples.
+/// The sources whose samples a monitor may have missed in a window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unseen {
-    /// Of any.
+    /// Whether samples of any source may have been missed.
     pub anything: bool,
-    /// Of these, which have a share of their own.
+    /// The sources with a dedicated quota whose samples may have been missed.
     pub sources: BTreeSet<SourceId>,
-    /// Of those without their own.
+    /// Whether samples of the sources without a dedicated quota may have been missed.
     pub others: bool,
-    /// The sources whose samples count, but whose silence is unproven: some points were lost, or a relay has not confirmed them.
+    /// The sources whose samples are valid but that cannot be considered silent, because some points were
+    /// lost or a relay has not confirmed delivery.
     pub unheard: BTreeSet<SourceId>,
-    /// The same for sources that no policy names and that are too many to list.
+    /// Whether `unheard` also applies to sources that no policy names and that are too many to list.
     pub unheard_others: bool,
-    /// The selection outside of which it did not look, if there is one.
+    /// The digest of the selection that filtered the window, if any. Series outside it were ignored.
     pub selection: Option<Digest>,
 }
 
 impl Unseen {
-    /// Samples of any source.
+    /// Returns a value meaning that samples of any source may have been missed.
     #[must_use]
     pub fn of_any() -> Self {
         Self { anything: true, ..Self::default() }
     }
 
-    /// Whether it is nothing of what was selected.
+    /// Returns whether no samples of the selected series were missed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self { selection: self.selection, ..Self::default() }
     }
 }
 
-/// A window that was closed before.
+/// The error returned when closing a window that is already closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("window {window} is closed already; the oldest open one is {oldest_open}")]
 pub struct AlreadyClosed {
-    /// The window that was asked for.
+    /// The window that the caller tried to close.
     pub window: WindowIndex,
-    /// The oldest window that may be closed.
+    /// The oldest window that is still open.
     pub oldest_open: WindowIndex,
 }
 
-/// How far a refused time is from the clock, where that is why.
+/// Describes how far a late or future timestamp is from the replica's clock. Returns an empty string for
+/// other reasons.
 fn off(time: UnixMillis, reason: Reason, now: UnixMillis) -> String {
     let seconds = |span: Millis| span.as_millis().div_ceil(1_000);
     if reason == Reason::Late {
@@ -196,18 +203,18 @@ fn off(time: UnixMillis, reason: Reason, now: UnixMillis) -> String {
     }
 }
 
-/// One replica's monitor.
+/// Groups one replica's samples into series and windows, and summarizes each window.
 #[derive(Clone, Debug)]
 pub struct Monitor {
     parameters: MonitorParameters,
     oldest_open: WindowIndex,
-    /// When the process last showed that it was running.
+    /// The time of the last call to [`Self::note_running`].
     running_at: Option<UnixMillis>,
-    /// Those of the sources that policies or tokens name.
+    /// The dedicated partitions of the sources that policies or tokens name.
     own: BTreeMap<SourceId, Share>,
-    /// That of all others.
+    /// The partition shared by all other sources.
     others: Share,
-    /// The sources that policies name: their series come first in a report.
+    /// The sources that policies name. Their series have priority in a report.
     first: BTreeSet<SourceId>,
     tally: Tally,
     selecting: Selecting,
@@ -221,10 +228,10 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// A monitor that begins to listen at `started_at`.
+    /// Creates a monitor that starts listening at `started_at`.
     ///
     /// # Panics
-    /// When the window's length is zero; parameters are checked before they reach a monitor.
+    /// Panics if the window length is zero. Parameters are validated before they reach a monitor.
     #[must_use]
     pub const fn new(parameters: MonitorParameters, started_at: UnixMillis) -> Self {
         Self {
@@ -253,8 +260,8 @@ impl Monitor {
         self
     }
 
-    /// Takes up the sources that the policies in force name. Each has a share of its own from now on, and its series come first in
-    /// reports; under rules 1 those of all sources take turns.
+    /// Sets the sources that the current policies name. Each gets a dedicated partition, and its series have
+    /// priority in reports. Under rules 1, all sources have equal priority.
     pub fn name_sources(&mut self, sources: BTreeSet<SourceId>) {
         for source in &sources {
             self.keep_share(source);
@@ -264,14 +271,15 @@ impl Monitor {
         }
     }
 
-    /// Takes up the selection in force. Until there is one, and under rules 1, all series are reported.
+    /// Sets the current selection. Until one is set, and under rules 1, all series are reported.
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.follow(selection) {
             self.own.values_mut().chain([&mut self.others]).for_each(|share| share.unselected.unsettle());
         }
     }
 
-    /// Keeps a share for a source that nobody can have invented, from now on; whether that is new.
+    /// Creates a dedicated partition for a source whose name is trusted, not made up by a client. Returns
+    /// whether the partition is new.
     pub fn keep_share(&mut self, source: &SourceId) -> bool {
         let is_new = !self.own.contains_key(source);
         if is_new {
@@ -282,8 +290,8 @@ impl Monitor {
         is_new
     }
 
-    /// Takes the points of a batch into their windows. A refused point never stops another. A data point of
-    /// several parts counts when all of them do.
+    /// Adds the points of a batch to their windows. A refused point does not affect the others. A data point
+    /// with several parts is counted as accepted only if all of its parts are.
     pub fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> Ingested {
         let mut ingested = Ingested { accepted: 0, ..Ingested::as_decoded(batch) };
         for (source, refused) in batch.refused_by_source() {
@@ -293,7 +301,7 @@ impl Monitor {
         }
         self.note_refused_metrics(batch, now);
         let mut points = batch.points().peekable();
-        // Most requests are of one source, which is looked up once.
+        // Most requests contain a single source, so look it up only once.
         let (mut source, mut accepted) = ("", 0);
         while let Some(point) = points.next() {
             if !point.is_of(source) {
@@ -310,7 +318,8 @@ impl Monitor {
                     accepted += 1;
                 }
                 Err(reason) => {
-                    // A source has counts of its own once a point of it counts.
+                    // Flush the count first, because a source gets its own counters only once one of its
+                    // points is accepted.
                     self.tell_accepted(source, std::mem::take(&mut accepted));
                     *ingested.rejected.entry(reason).or_default() += 1;
                     let key = point.series_key();
@@ -335,7 +344,8 @@ impl Monitor {
         ingested
     }
 
-    /// Records the points that the decoder refused. Their own times are not known, so they mark the window of their arrival.
+    /// Records the points that the decoder refused. Their timestamps are unknown, so the loss is recorded in
+    /// the window in which they arrived.
     fn note_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
         for (source, metrics) in &batch.lost {
             for (name, reason) in metrics {
@@ -350,7 +360,8 @@ impl Monitor {
         }
     }
 
-    /// Records a point that the monitor refused. If its own window is not open, it marks the window of its arrival.
+    /// Records a point that the monitor refused. If the point's window is not open, the loss is recorded in
+    /// the window in which it arrived.
     fn note_refused_point(&mut self, key: &SeriesKey, time: UnixMillis, reason: Reason, now: UnixMillis) {
         let is_read = self.selecting.names(key);
         self.catalog.add_refusal(
@@ -367,7 +378,7 @@ impl Monitor {
         }
     }
 
-    /// So many points of a source count.
+    /// Adds `points` to a source's count of accepted points.
     fn tell_accepted(&mut self, source: &str, points: u64) {
         if points > 0 {
             let has_series = self.own.get(source).unwrap_or(&self.others).series_of(source) > 0;
@@ -376,7 +387,7 @@ impl Monitor {
     }
 
     fn refuse(&mut self, source: Option<&SourceId>, reason: Reason, points: u64) {
-        // What policies or tokens name is told apart even when nothing of it counts.
+        // A source that a policy or token names gets its own counters even if none of its points is accepted.
         if let Some(named) = source.filter(|source| self.own.contains_key(*source)) {
             self.tally.tell_apart(named);
         }
@@ -423,13 +434,14 @@ impl Monitor {
         taken
     }
 
-    /// The newest time that a sample may have now.
+    /// Returns the latest sample timestamp that is accepted at `now`.
     #[must_use]
     pub const fn newest_taken(&self, now: UnixMillis) -> UnixMillis {
         now.plus(self.parameters.ahead)
     }
 
-    /// Records that samples of a source may have been lost, in the windows from the one of `from` to the one of `to`.
+    /// Records that samples of a source may have been lost in every window that overlaps the range from
+    /// `from` to `to`.
     pub fn note_loss(&mut self, source: &SourceId, loss: Loss, from: UnixMillis, to: UnixMillis) {
         let scope = self.coverage.scope_of(source, self.own.contains_key(source));
         self.coverage.record(scope, loss, from, to);
@@ -444,13 +456,13 @@ impl Monitor {
 
     /// Records that the process is running. Call it at least once a second, and before closing a window.
     ///
-    /// A process that was suspended has not listened, and senders may have given up meanwhile.
+    /// A suspended process does not receive requests, and senders may have timed out in the meantime.
     pub fn note_running(&mut self, now: UnixMillis) {
         let MonitorParameters { rules, window, .. } = self.parameters;
         let before = self.running_at.replace(now).unwrap_or(now);
         let is_stall =
             now.since(before) > Millis::new(window.as_millis() / 2).clamp(SHORTEST_STALL, EXPORT_TIMEOUT);
-        // Under rules 1 the mark would void whole reports.
+        // Under rules 1, recording this loss would invalidate whole reports.
         if is_stall && rules.reports_name_missed_sources() {
             self.coverage.record(Scope::All, Loss::NotListening, before.minus(window), now);
         }
@@ -467,8 +479,8 @@ impl Monitor {
     pub fn note_relays(&mut self, window: WindowIndex, origins: &mut Origins, now: UnixMillis) {
         self.rounds.exchange_intervals(origins);
         let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
-        // A window's samples still reach a relay during the grace period, so the relay must not have failed then either.
-        // The second half of a long grace period is left to relays that are slow.
+        // A window's samples still reach a relay during the grace period, so the relay must not have failed
+        // then either. The second half of a long grace period is exempt, to allow for slow relays.
         let age = HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
         let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
         for (source, relay) in origins.unconfirmed(start, until) {
@@ -479,32 +491,34 @@ impl Monitor {
         }
     }
 
-    /// Notes that samples of any source with times from `from` to `to` may have been missed.
+    /// Records that samples of any source with timestamps from `from` to `to` may have been lost to overload.
     pub fn note_gap(&mut self, from: UnixMillis, to: UnixMillis) {
         self.coverage.record(Scope::All, Loss::Overloaded, from, to);
     }
 
-    /// The same of one source; without a share of its own, of all that have none.
+    /// Records that samples of one source may have been lost to overload. If the source has no dedicated
+    /// partition, the loss applies to all such sources.
     pub fn note_gap_of(&mut self, source: &SourceId, from: UnixMillis, to: UnixMillis) {
         self.note_loss(source, Loss::Overloaded, from, to);
     }
 
-    /// The same of the sources that have none.
+    /// Records that samples of the sources without a dedicated partition may have been lost to overload.
     pub fn note_gap_of_others(&mut self, from: UnixMillis, to: UnixMillis) {
         self.coverage.record(Scope::Others, Loss::Overloaded, from, to);
     }
 
-    /// Closes a window, and those before it that are still open.
+    /// Closes a window and any earlier open windows, and returns the window's summary.
     ///
     /// # Errors
-    /// [`AlreadyClosed`] when it was closed before, or passed before the monitor began.
+    /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
         let mut kinds = self.close_shares(window)?;
         let selection = self.selecting.close(window);
         let (mut heartbeats, mut awaited) = (Kinds::new(), Kinds::new());
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
-            // What only another window wants has only some of its samples here, and others at each replica.
+            // A series that only another window selects has incomplete samples here, and they differ between
+            // replicas.
             kinds.retain(|(key, _), _| selection.has(key));
             heartbeats.extend(kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.names(key)));
             self.rounds.note_selection(selection, window, self.parameters.window);
@@ -535,7 +549,8 @@ impl Monitor {
         Ok(Closed { window, summary, unseen: Unseen { selection, ..unseen }, left_out })
     }
 
-    /// Marks the value of a series as a lower bound in the next window that closes. Only rules 3 can report that.
+    /// Marks the value of a series as a lower bound in the next window that closes. Only rules 3 can report
+    /// lower bounds.
     pub fn note_lower_bound(&mut self, series: SeriesKey) {
         self.lower_bounds.push(series);
     }
@@ -555,7 +570,7 @@ impl Monitor {
         if !awaited.is_empty() {
             self.add_awaited(&mut summary, awaited, room, start);
         }
-        // Heartbeats that no policy reads get only the space that is left, and lose nothing without it.
+        // Heartbeats that no policy reads use only the remaining capacity. Omitting them is not a loss.
         if !heartbeats.is_empty() {
             let (mut heartbeats, _) = room.after(&summary).share(heartbeats, &self.first, rules);
             summary.series.append(&mut heartbeats.series);
@@ -571,7 +586,8 @@ impl Monitor {
         (summary, left_out.values().sum())
     }
 
-    /// Fills a report with samples. A source that overflows it cannot take the space for the series that other sources await.
+    /// Fills a report with samples. A source that overflows the report cannot use the capacity needed for
+    /// other sources' awaited series.
     fn share_report(
         &self,
         named: Kinds,
@@ -590,7 +606,8 @@ impl Monitor {
         if shared.1.keys().eq(left_out.keys()) { shared } else { (summary, left_out) }
     }
 
-    /// Adds the awaited series in the space that the samples have left. A source for which that is too little gets one entry per metric.
+    /// Adds the awaited series in the report's remaining capacity. A source whose series do not fit gets one
+    /// entry per metric instead.
     fn add_awaited(
         &mut self,
         summary: &mut WindowSummary,
@@ -627,10 +644,10 @@ impl Monitor {
         }
     }
 
-    /// As [`Self::close`], with each series' kind, for those who look at a recording.
+    /// Like [`Self::close`], but returns each series with its metric kind, for inspecting a recording.
     ///
     /// # Errors
-    /// [`AlreadyClosed`] when it was closed before, or passed before the monitor began.
+    /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<Kinds, AlreadyClosed> {
         let kinds = self.close_shares(window)?;
         self.coverage.forget_before(window.close(self.parameters.window));
@@ -660,54 +677,54 @@ impl Monitor {
         Ok(kinds.into_iter().collect())
     }
 
-    /// Returns what has arrived under each metric name.
+    /// Returns the catalog of received metrics.
     #[must_use]
     pub const fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
-    /// By which rules it counts.
+    /// Returns the rules version that the monitor uses.
     #[must_use]
     pub const fn rules(&self) -> Rules {
         self.parameters.rules
     }
 
-    /// A window's length.
+    /// Returns the length of a window.
     #[must_use]
     pub const fn window(&self) -> Millis {
         self.parameters.window
     }
 
-    /// The oldest window that may be closed.
+    /// Returns the oldest window that is still open.
     #[must_use]
     pub const fn oldest_open(&self) -> WindowIndex {
         self.oldest_open
     }
 
-    /// What each source sent, as of the newest closed window in the number of its series.
+    /// Returns the ingest statistics of each source. The series counts are as of the newest closed window.
     #[must_use]
     pub const fn sources(&self) -> &Tally {
         &self.tally
     }
 
-    /// The sources that reached a quota lately.
+    /// Returns the sources that recently reached a quota.
     #[must_use]
     pub fn over_quota(&self) -> OverQuotas {
         self.quotas.reached()
     }
 
-    /// The series of the last hour that no policy or target names.
+    /// Returns the series received in the last hour that no policy or target selects.
     pub fn unselected(&self) -> impl Iterator<Item = &UnselectedSeries> {
         self.shares().flat_map(|share| share.unselected.iter())
     }
 
-    /// How many series it knows.
+    /// Returns the number of tracked series.
     #[must_use]
     pub fn series_count(&self) -> usize {
         self.shares().map(Share::series_count).sum()
     }
 
-    /// How many cumulative streams it knows the last value of.
+    /// Returns the number of cumulative streams whose last value is stored.
     #[must_use]
     pub fn stream_count(&self) -> usize {
         self.shares().map(Share::stream_count).sum()
@@ -718,7 +735,8 @@ impl Monitor {
     }
 }
 
-/// How many series of each source a report leaves out because their identity has another kind too, which is no matter of room.
+/// Counts, per source, the series that a report omits because the same identity also has another metric kind.
+/// These are not omitted for lack of capacity.
 fn second_kinds(kinds: &Kinds) -> BTreeMap<SourceId, usize> {
     let mut counts = BTreeMap::new();
     let pairs = kinds.keys().zip(kinds.keys().skip(1));

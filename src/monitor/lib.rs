@@ -1,17 +1,21 @@
-//! Monitor: samples become series, and series become summaries of windows.
+//! The monitor stage: groups telemetry samples into series and summarizes them per window.
 //!
-//! [`Monitor::ingest`] sorts a [`Batch`] of points into series and windows, and [`Monitor::close`] sums up a window for the replica's
-//! report. The same samples, in any order and batching, give byte-identical summaries. `quorate-ingest` receives and decodes requests.
+//! [`Monitor::ingest`] assigns a [`Batch`] of points to series and windows, and [`Monitor::close`] summarizes
+//! a window for the replica's report. The same samples give byte-identical summaries in any order and
+//! batching. `quorate-ingest` receives and decodes requests.
 //!
-//! Each source that policies or tokens name has a `share` of its own, and all others have one together: what one posts changes
-//! nothing of what another gives. From rules 2 on a share keeps samples only of the series that policies and targets name
-//! (`selecting`), and lists the others (`unselected`).
+//! Each source that a policy or token names has a dedicated partition with its own quotas, and all other
+//! sources use one shared partition. Data sent to one partition never affects another. From rules 2 on, a
+//! partition stores samples only for the series that policies and targets select (`selection_tracker`), and
+//! only lists the rest (`unselected`).
 //!
-//! A lack of samples is silence only if nothing was lost: `coverage` decides that, from the kinds of `loss`. A series that exports in
-//! other windows is not missing either: `awaited` lists those.
+//! A source without samples counts as silent only if no data was lost. `coverage` decides that from the
+//! causes defined in `loss`. A series that exports in other windows is not missing either: `awaited` lists
+//! such series.
 //!
-//! The counting rule is in `streams`, what is not part of a series' identity in `series`, and both in words
-//! in `docs/telemetry.md`. Nothing here decides anything about what it sees.
+//! `streams` defines how counters are counted, and `series` defines which attributes are excluded from a
+//! series' identity. `docs/telemetry.md` explains both. This crate only summarizes data and makes no control
+//! decisions.
 
 mod alive;
 mod awaited;
@@ -47,7 +51,6 @@ pub use intake::{
 };
 pub use loss::Loss;
 pub use origins::{Client, Origins};
-// The name by which released programs know it.
 pub use point::{
     Amount, Batch, Example, Examples, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, Measure, MetricKind,
     Point, Refused, RefusedBySource, Sample, Temporality, UnixNanos,

@@ -1,29 +1,31 @@
-//! Every way in which a replica can lose a point that a source sent, and what each means for a report.
+//! The ways in which a replica can lose a point that a source sent, and how each affects a report.
 
 use strum::IntoStaticStr;
 
 use crate::reason::Reason;
 use quorate_documents::rules::Rules;
 
-/// Why a replica may lack samples of a source. Later variants are the more specific explanation.
+/// The reason why a replica may be missing samples of a source. Later variants are more specific and take
+/// precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Loss {
-    /// The replica was not listening for the whole window.
+    /// The replica was not listening during part of the window.
     NotListening,
-    /// A counter's sample only set its baseline. Rules 3 mark the series instead of its source.
+    /// A counter's sample only set its baseline. Rules 3 mark only the series as incomplete, not the whole
+    /// source.
     NoBaseline,
     /// Lineage events may be missing.
     MissingEvents,
     /// A point arrived after its window had closed.
     Late,
-    /// A point's time was too far ahead.
+    /// A point's timestamp was too far in the future.
     Future,
     /// A point could not be counted, for instance because its value was not a number.
     InvalidPoint,
     /// A request was refused, or its body could not be read.
     RefusedBody,
-    /// One series arrived with two types, and a report holds only one.
+    /// One series arrived with two metric types, and a report can contain only one.
     TwoTypes,
     /// The report had no space for a series.
     ReportFull,
@@ -37,12 +39,12 @@ pub enum Loss {
     RelayUnconfirmed,
 }
 
-/// How a report states a loss.
+/// How a loss is declared in a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// As missed samples. Before rules 3, the report then does not count for the source at all.
+    /// Samples were missed. Before rules 3, the report is then ignored for that source.
     Missed,
-    /// As unproven silence. The samples that arrived still count.
+    /// The source cannot be considered silent, but the samples that arrived are still used.
     Unproven,
 }
 
@@ -75,7 +77,8 @@ impl Loss {
         }
     }
 
-    /// Returns how a report states this loss. Rules 1 can only void a whole report, so they leave most losses unmarked.
+    /// Returns how a report declares this loss. Rules 1 can only invalidate a whole report, so they leave
+    /// most losses undeclared.
     pub(crate) fn mark(self, rules: Rules) -> Option<Mark> {
         match self {
             Self::NotListening | Self::Overloaded => Some(Mark::Missed),
@@ -93,18 +96,19 @@ impl Loss {
         }
     }
 
-    /// Returns whether it is noticed only when the source exports, so that a window without it proves no recovery.
+    /// Returns whether this loss is detected only when the source exports. If so, a window without the loss
+    /// does not prove recovery.
     pub(crate) const fn recurs_with_exports(self) -> bool {
         !matches!(self, Self::NotListening | Self::NoBaseline | Self::MissingEvents | Self::RelayUnconfirmed)
     }
 
-    /// Returns its name in the status and as a metric's label.
+    /// Returns the name used in the status and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// Returns the cause and the next step, for people.
+    /// Returns a human-readable description of the cause and how to fix it.
     #[must_use]
     pub const fn advice(self) -> &'static str {
         match self {

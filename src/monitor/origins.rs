@@ -1,8 +1,8 @@
-//! How each source's telemetry arrives: through which relays, and from which clients. Without this, a source whose relay is down, or
-//! whose requests are unreadable, looks like one that has stopped.
+//! Tracks the relays and clients through which each source's telemetry arrives. Without this, a source whose
+//! relay is down or whose requests are unreadable would look like one that has stopped.
 //!
-//! Invariant: a relay is forgotten only when the source has moved to another route, or on an operator's request. Time alone and
-//! restarts forget nothing.
+//! Invariant: a relay is removed only when the source has moved to another route or an operator requests it.
+//! Neither a timeout nor a restart removes it.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,59 +14,61 @@ use crate::{
 use quorate_documents::policy::Selector;
 use quorate_types::{Digest, Millis, SourceId, UnixMillis};
 
-/// What a saved copy starts with. A digest of the rest follows.
+/// The prefix of the saved state. It is followed by a digest of the remaining bytes.
 const MAGIC: &[u8] = b"quorate origins 1\n";
 
-/// The route of requests that no relay forwarded.
+/// The route name for requests that did not pass through a relay.
 const DIRECT: &str = "";
 
-/// The route that stands for relays which the replica could not record. It never confirms anything.
+/// The placeholder route for relays that the replica could not record. It never confirms delivery.
 const UNKNOWN_RELAY: &str = "unknown";
 
-/// The most routes of one source.
+/// The maximum number of routes per source.
 const MAX_ROUTES: usize = 64;
 
-/// The most pairs of a client and a source. Beyond it, the client that has been idle longest is dropped.
+/// The maximum number of (client, source) pairs. Above it, the client that has been idle longest is evicted.
 const MAX_CLIENT_SOURCES: usize = 16_384;
 
-/// How long a new route may run beside the one that it replaces. Routes that overlap for longer carry different parts of the source.
+/// How long a new route may overlap with the one that it replaces. Routes that overlap for longer are assumed
+/// to carry different parts of the source.
 const OVERLAP: Millis = Millis::from_secs(60);
 
-/// How long after a relay's last heartbeat its own requests can still arrive.
+/// How long a relay's in-flight requests can still arrive after its last heartbeat.
 const IN_FLIGHT: Millis = Millis::from_secs(5);
 
-/// A source that only arrived directly is dropped after so long without a request.
+/// The idle timeout for a source that has only arrived directly.
 const IDLE: Millis = Millis::from_secs(300);
 
-/// How far a saved copy's times may lag.
+/// How far the timestamps in the saved state may lag behind.
 const SAVE_EVERY_MS: u64 = 30_000;
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum Client {
-    /// A relay, by its identifier.
+    /// A relay, with its identifier.
     Relay(String),
-    /// Any other client, by its token's name or else its IP address.
+    /// Any other client, identified by its token's name or, without one, by its IP address.
     Direct(String),
 }
 
 impl Client {
-    /// Returns whether it is a relay. A relay knows whose request was lost, and withholds its confirmation of only those sources.
+    /// Returns whether the client is a relay. A relay tracks which sources a lost request belonged to, and
+    /// withholds confirmation only for those.
     #[must_use]
     pub const fn is_relay(&self) -> bool {
         matches!(self, Self::Relay(_))
     }
 }
 
-/// One way by which a source arrives. All times are by this replica's clock.
+/// One route by which a source's data arrives. All times use this replica's clock.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Route {
-    /// When the source first and last used it.
+    /// The time when the source first used this route. `last` is the most recent use.
     first: UnixMillis,
     last: UnixMillis,
-    /// When the relay last sent anything.
+    /// The time when anything was last received from the relay.
     seen: UnixMillis,
-    /// When the source first used each other route, apart from a handover to this one.
+    /// The time when the source first used each other route, excluding use during a handover to this route.
     others: BTreeMap<String, UnixMillis>,
     /// The period for which the relay has confirmed delivery. After a restart it must confirm again.
     #[borsh(skip)]
@@ -74,7 +76,7 @@ struct Route {
 }
 
 impl Route {
-    /// Returns whether the source had moved from this route to the other one by the time `start`.
+    /// Returns whether the source had moved from this route to `other` by the time `start`.
     fn is_replaced_by(&self, name: &str, other: &Self, start: UnixMillis) -> bool {
         let is_new =
             self.others.get(name).is_some_and(|first| *first <= start && first.plus(OVERLAP) >= self.last);
@@ -93,11 +95,13 @@ struct Sent {
 pub struct Origins {
     routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
     clients: BTreeMap<Client, Sent>,
-    /// After a restart, a slow worker is missing from sums until its next export.
+    /// The export intervals, persisted because a slow worker is missing from sums after a restart until its
+    /// next export.
     intervals: ExportIntervals,
-    /// The selectors whose slow workers have had time to export. After a restart, any other one counts as just added.
+    /// The selectors that have been active long enough for slow workers to export. After a restart, any other
+    /// selector is treated as newly added.
     settled: Option<Vec<Selector>>,
-    /// Whether a saved copy was unreadable, so that any source may have a relay.
+    /// Whether the saved state was unreadable, in which case any source may have a relay.
     #[borsh(skip)]
     is_damaged: bool,
     #[borsh(skip)]
@@ -105,14 +109,14 @@ pub struct Origins {
 }
 
 impl Origins {
-    /// Reads a saved copy, or returns `None` if it is damaged.
+    /// Restores the saved state, or returns `None` if it is corrupt.
     #[must_use]
     pub fn restore(bytes: &[u8]) -> Option<Self> {
         let (digest, body) = bytes.strip_prefix(MAGIC)?.split_first_chunk::<32>()?;
         (Digest::of(body).as_bytes() == digest).then(|| borsh::from_slice(body).ok())?
     }
 
-    /// Returns the replacement for a saved copy that cannot be read. See [`Self::expect`].
+    /// Returns the state to use when the saved state cannot be read. See [`Self::expect`].
     #[must_use]
     pub fn damaged() -> Self {
         Self { is_damaged: true, ..Self::default() }
@@ -124,10 +128,10 @@ impl Origins {
         self.is_unsaved
     }
 
-    /// Returns the bytes that [`Self::restore`] reads.
+    /// Serializes the state for [`Self::restore`] and marks it as saved.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory cannot fail.
     pub fn save(&mut self) -> Vec<u8> {
         self.is_unsaved = false;
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
@@ -138,7 +142,7 @@ impl Origins {
         &self.intervals
     }
 
-    /// Replaces the export intervals, unless they differ only by the jitter of a timer.
+    /// Replaces the export intervals, unless they differ only by timer jitter.
     pub(crate) fn record_intervals(&mut self, measured: ExportIntervals) {
         fn entries(intervals: &ExportIntervals) -> impl Iterator<Item = ((&SourceId, &String), u64)> {
             intervals.iter().flat_map(|(source, metrics)| {
@@ -167,7 +171,8 @@ impl Origins {
         }
     }
 
-    /// Takes note of a source that policies name. If the saved copy was damaged, it stays unconfirmed until it arrives.
+    /// Registers a source that a policy names. If the saved state was corrupt, the source stays unconfirmed
+    /// until its data arrives.
     pub fn expect(&mut self, source: &SourceId) {
         if self.is_damaged && !self.routes.contains_key(source) {
             self.routes.insert(source.clone(), [(UNKNOWN_RELAY.to_owned(), Route::default())].into());
@@ -175,13 +180,14 @@ impl Origins {
         }
     }
 
-    /// Records that a client sent a source, and by which route. `is_named` says whether policies name it.
+    /// Records that a client sent data for a source, and by which route. `is_named` is true if a policy names
+    /// the source.
     pub fn record_request(&mut self, client: &Client, source: &str, is_named: bool, now: UnixMillis) {
         self.record_client(client, source, now);
         self.record_route(client, source, is_named, now);
     }
 
-    /// Records only the route, for a client whose token names its sources.
+    /// Records only the route. Use it for a client whose token lists its sources.
     pub fn record_route(&mut self, client: &Client, source: &str, is_named: bool, now: UnixMillis) {
         let route = match client {
             Client::Relay(relay) => relay,
@@ -190,7 +196,7 @@ impl Origins {
         self.use_route(source, route, is_named, now, now);
     }
 
-    /// Records that a client sent a source, without its route.
+    /// Records that a client sent data for a source, without recording the route.
     pub fn record_client(&mut self, client: &Client, source: &str, now: UnixMillis) {
         if let Some(sent) = self.clients.get_mut(client) {
             sent.last = now;
@@ -215,7 +221,8 @@ impl Origins {
         self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
     }
 
-    /// Returns the sources that an unreadable request may hold: those that its token permits, or else those that its client sent before.
+    /// Returns the sources that an unreadable request may contain: those that its token permits or, without
+    /// such a list, those that its client sent before.
     #[must_use]
     pub fn suspects(&self, client: &Client, permitted: Option<&BTreeSet<SourceId>>) -> BTreeSet<SourceId> {
         permitted.cloned().unwrap_or_else(|| self.sources_of(client))
@@ -259,7 +266,7 @@ impl Origins {
         for (source, carried) in heartbeat.sources.iter().filter(|(source, _)| is_permitted(source)) {
             self.use_route(source.as_str(), &heartbeat.relay, is_named(source), ago(carried.carried_ms), now);
         }
-        // A relay that has restarted no longer lists the sources that it carried before.
+        // A restarted relay no longer lists the sources that it forwarded before the restart.
         for (source, routes) in self.routes.iter_mut().filter(|(source, _)| is_permitted(source)) {
             if let Some(route) = routes.get_mut(&heartbeat.relay) {
                 let delivered = heartbeat.sources.get(source).map_or(heartbeat.delivered, |it| it.delivered);
@@ -268,7 +275,8 @@ impl Origins {
         }
     }
 
-    /// Stops waiting for a relay, for the sources that the operator's token permits. Returns those that it carried.
+    /// Stops waiting for a relay's confirmation, for the sources that the operator's token permits. Returns
+    /// the sources that used the relay.
     pub fn forget_relay(&mut self, relay: &str, permitted: Option<&BTreeSet<SourceId>>) -> Vec<SourceId> {
         let is_permitted = |source: &SourceId| permitted.is_none_or(|permitted| permitted.contains(source));
         let routes = self.routes.iter_mut().filter(|(source, _)| is_permitted(source));
@@ -284,7 +292,7 @@ impl Origins {
         relays.map(|(_, route)| route.confirmed).reduce(|all, one| (all.0.max(one.0), all.1.min(one.1)))
     }
 
-    /// Returns whether one of a source's relays has sent anything since this time.
+    /// Returns whether anything was received from this relay of the source since `since`.
     pub(crate) fn has_heard_from(&self, source: &SourceId, relay: &str, since: UnixMillis) -> bool {
         self.routes.get(source).and_then(|routes| routes.get(relay)).is_some_and(|route| route.seen >= since)
     }
@@ -308,7 +316,7 @@ impl Origins {
                 }
             }
         }
-        // Sources that only ever arrived directly, and have stopped, give up their space.
+        // Evict idle sources that have only ever arrived directly.
         self.routes.retain(|_, routes| {
             routes.iter().any(|(name, route)| name != DIRECT || close.since(route.last) <= IDLE)
         });

@@ -1,8 +1,11 @@
-//! A decoded data point and a batch of them: what a telemetry format is turned into before it is counted.
+//! Decoded data points and batches: the common form into which every telemetry format is decoded before
+//! ingestion.
 //!
-//! A batch is flat: the identities of its points' series stand one after another in one buffer, as the
-//! canonical bytes of their [`SeriesKey`], so that counting a point of a known series allocates nothing.
-//! Nothing here knows a wire format. Invariant: every identity in a batch decodes to its series key.
+//! A batch is flat. The identities of its points' series are stored back to back in one buffer, as the
+//! canonical bytes of their [`SeriesKey`], so ingesting a point of a known series does not allocate. This
+//! module is independent of any wire format.
+//!
+//! Invariant: every identity in a batch decodes to its series key.
 
 use borsh::BorshDeserialize;
 use std::{
@@ -19,12 +22,12 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, SourceId, UnixMillis};
 
-/// A point in time as OTLP writes it: nanoseconds since 1970-01-01 UTC.
+/// An OTLP timestamp: nanoseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnixNanos(u64);
 
 impl UnixNanos {
-    /// 1970-01-01 UTC; OTLP's word for "unknown".
+    /// 1970-01-01 UTC, which OTLP uses to mean "unknown".
     pub const ZERO: Self = Self(0);
 
     /// Wraps nanoseconds since 1970-01-01 UTC.
@@ -33,95 +36,97 @@ impl UnixNanos {
         Self(nanos)
     }
 
-    /// Nanoseconds since 1970-01-01 UTC.
+    /// Returns the nanoseconds since 1970-01-01 UTC.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The millisecond that holds this point.
+    /// Truncates the timestamp to milliseconds.
     #[must_use]
     pub const fn to_millis(self) -> UnixMillis {
         UnixMillis::new(self.0 / 1_000_000)
     }
 
-    /// The first nanosecond of a millisecond; saturates in the year 2554.
+    /// Converts a timestamp from milliseconds. Saturates in the year 2554.
     #[must_use]
     pub const fn from_millis(time: UnixMillis) -> Self {
         Self(time.as_millis().saturating_mul(1_000_000))
     }
 }
 
-/// What kind of metric a point belongs to. Points of one identity and different kinds are different series.
+/// The kind of metric that a point belongs to. Points with the same identity but different kinds belong to
+/// different series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum MetricKind {
     /// A value at a point in time.
     Gauge = 0,
-    /// A sum that may fall: a level, like a gauge.
+    /// A non-monotonic sum, which is treated like a gauge.
     Sum = 1,
-    /// A sum that only rises.
+    /// A monotonic sum (a counter).
     RisingSum = 2,
     /// A histogram with explicit bounds.
     Histogram = 3,
     /// A histogram with exponential buckets.
     ExponentialHistogram = 4,
-    /// How many values a summary holds, and their sum; its quantiles are gauges.
+    /// The count and sum of a summary metric. Its quantiles are ingested as gauges.
     Summary = 5,
 }
 
-/// The most points of one request: ten times the series that a source may have.
+/// The maximum number of points per request: ten times a source's series quota.
 pub const MAX_POINTS: usize = 100_000;
 
-/// The most memory that the points of one request take. A request may repeat the attributes of its resource in
-/// each of its points, so that a small body can describe a large one.
+/// The maximum memory for the decoded points of one request. Resource attributes are repeated in each decoded
+/// point, so a small body can expand into a large batch.
 pub const MAX_BATCH_BYTES: usize = 32 * 1024 * 1024;
 
-/// The source of all lineage events, whichever engine posts them: races cross engines.
+/// The source name of all lineage events. All engines use the same one, because races can span engines.
 pub const LINEAGE_SOURCE: &str = "lineage";
 
 const BUCKET_BYTES: usize = 16;
 
-/// The most sources that refusals in one request are told apart by.
+/// The maximum number of sources per request whose refused points are counted separately.
 const MAX_REFUSED_SOURCES: usize = 64;
 
-/// The most metrics of a source whose refused points are recorded by name in one request.
+/// The maximum number of metrics per source and request whose refused points are recorded by name.
 const MAX_LOST_METRICS: usize = 256;
 
-/// The name that stands for any metric of a source. No metric has it.
+/// The wildcard name that matches any metric of a source. It is not a valid metric name.
 pub(crate) const ANY_METRIC: &str = "";
 
-/// How an increase is told.
+/// The period that a point's increase covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Temporality {
-    /// Since the previous point.
+    /// The increase since the previous point.
     Delta,
-    /// Since the stream's start. Forked processes go on from one start, each with values of its own, so a lower value
-    /// says nothing.
+    /// The total since the stream's start. Forked processes share a start time but have separate values, so a
+    /// lower value does not indicate a reset.
     Cumulative,
-    /// Since the stream's start, told by one process alone: where the value falls, it began again at zero.
+    /// The total since the stream's start, reported by a single process. A lower value indicates a reset to
+    /// zero.
     Restarting,
 }
 
-/// How much there is of what only grows.
+/// The value of a counter or histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Amount {
-    /// A rising sum's value, or how many values a histogram holds.
+    /// A counter's value, or the number of observations in a histogram.
     pub value: Quantity,
-    /// The sum of a histogram's values; zero for a rising sum.
+    /// The sum of a histogram's observations, or zero for a counter.
     pub sum: Quantity,
-    /// Where a histogram's values lie, as far as it says.
+    /// The histogram's buckets, if it has any.
     pub buckets: Option<Arc<Buckets>>,
 }
 
 impl Amount {
-    /// An amount of what has no buckets.
+    /// Creates an amount without buckets.
     #[must_use]
     pub const fn new(value: Quantity, sum: Quantity) -> Self {
         Self { value, sum, buckets: None }
     }
 
-    /// All parts added up.
+    /// Adds two amounts component by component.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let buckets = match (&self.buckets, &other.buckets) {
@@ -131,8 +136,8 @@ impl Amount {
         Self { value: self.value.plus(other.value), sum: self.sum.plus(other.sum), buckets }
     }
 
-    /// By how much each part rose since `earlier`; a part that fell did not rise. Where the new values lie is
-    /// not known when their number fell, or when it was not said before.
+    /// Returns the increase of each component since `earlier`, or zero for a component that decreased. The
+    /// result has no buckets if the count decreased, or if `earlier` had observations but no buckets.
     #[must_use]
     pub fn risen_since(&self, earlier: &Self) -> Self {
         let rise = |now: Quantity, then: Quantity| now.minus(then).max(Quantity::ZERO);
@@ -144,7 +149,7 @@ impl Amount {
         Self { value: rise(self.value, earlier.value), sum: rise(self.sum, earlier.sum), buckets }
     }
 
-    /// Returns a copy whose buckets have the form that these rules count.
+    /// Returns a copy with the buckets in the representation that `rules` use.
     pub(crate) fn under(&self, rules: Rules) -> Self {
         let buckets = match &self.buckets {
             Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
@@ -155,106 +160,106 @@ impl Amount {
         Self { buckets, ..*self }
     }
 
-    /// How many buckets it holds.
+    /// Returns the number of buckets.
     #[must_use]
     pub fn bucket_count(&self) -> usize {
         self.buckets.as_ref().map_or(0, |buckets| buckets.bucket_count())
     }
 }
 
-/// What a point says.
+/// The value of a data point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Measure {
     /// A value at a point in time.
     Level(Quantity),
-    /// How much of something that only grows.
+    /// The value of a counter or histogram, with its temporality.
     Growth(Temporality, Amount),
-    /// The series has no value any more.
+    /// A marker that the series has ended and no longer has a value.
     Ended,
 }
 
 /// A data point, without its series.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// What kind of metric it belongs to.
+    /// The kind of metric that the sample belongs to.
     pub kind: MetricKind,
-    /// Where its stream or its interval began; zero when the client does not say.
+    /// The start time of the sample's stream or interval, or zero if the client did not send one.
     pub start: UnixNanos,
-    /// When it was measured.
+    /// The time of the measurement.
     pub time: UnixNanos,
-    /// What it says.
+    /// The measured value.
     pub measure: Measure,
 }
 
-/// A data point of a batch, with its series' identity.
+/// A data point in a batch, with the identity of its series.
 #[derive(Clone, Debug)]
 pub struct Point<'a> {
-    /// The identity: canonical bytes of the [`SeriesKey`].
+    /// The series' identity: the canonical bytes of its [`SeriesKey`].
     pub identity: &'a [u8],
-    /// A hash of the identity and the kind, the same in every process of one binary.
+    /// A hash of the identity and the kind. It is the same in every process that runs the same binary.
     pub fingerprint: u64,
-    /// What was measured.
+    /// The point's timestamps and value.
     pub sample: &'a Sample,
-    /// Whether it is a further part of the data point before it: one of a summary's quantiles.
+    /// Whether this is an additional part of the previous data point, such as one of a summary's quantiles.
     pub continues: bool,
 }
 
 impl<'a> Point<'a> {
-    /// The name of its source.
+    /// Returns the name of the point's source.
     #[must_use]
     pub fn source(&self) -> &'a str {
         self.source_bytes().and_then(|source| std::str::from_utf8(source).ok()).unwrap_or_default()
     }
 
-    /// Returns its metric's name, which follows the source in the identity.
+    /// Returns the point's metric name, which follows the source in the identity.
     pub(crate) fn name(&self) -> &'a str {
         let rest = self.identity.get(size_of::<u32>() + self.source().len()..).unwrap_or_default();
         leading_text(rest).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default()
     }
 
-    /// Whether its source has this name.
+    /// Returns whether the point belongs to this source.
     pub(crate) fn is_of(&self, source: &str) -> bool {
         self.source_bytes() == Some(source.as_bytes())
     }
 
-    /// A series' canonical bytes begin with its source: a length and a text.
+    /// Returns the source name, which is the first length-prefixed field of the identity.
     fn source_bytes(&self) -> Option<&'a [u8]> {
         leading_text(self.identity)
     }
 
-    /// The series that the identity stands for.
+    /// Decodes the identity into a series key.
     ///
     /// # Panics
-    /// Never: a batch holds only identities that were encoded from a series key.
+    /// Never panics, because a batch contains only identities that were encoded from a series key.
     #[must_use]
     pub fn series_key(&self) -> SeriesKey {
         SeriesKey::try_from_slice(self.identity).expect("a batch holds the canonical bytes of series keys")
     }
 }
 
-/// Returns the text at the start of canonical bytes, after its length.
+/// Returns the length-prefixed string at the start of `bytes`.
 fn leading_text(bytes: &[u8]) -> Option<&[u8]> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
 
-/// How many points were refused, by reason.
+/// The number of refused points, by reason.
 pub type Refused = BTreeMap<Reason, u64>;
 
-/// Refused points by the source that sent them; without a source where it has no valid name, or where there are
-/// too many sources to tell them apart.
+/// The number of refused points, by source. The key is `None` for invalid source names and for sources beyond
+/// the per-request limit.
 pub type RefusedBySource = BTreeMap<Option<SourceId>, Refused>;
 
-/// A refused point, for whoever looks for it.
+/// An example of a refused point, to help an operator find it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Example {
-    /// Its source, if that has a valid name.
+    /// The point's source, if its name is valid.
     pub source: Option<SourceId>,
-    /// Its metric, its source and the rule that it breaks.
+    /// A description with the point's metric, its source and the rule that it violates.
     pub text: String,
 }
 
-/// The first refused point of each reason.
+/// The first refused point for each reason.
 pub type Examples = BTreeMap<Reason, Example>;
 
 #[derive(Clone, Debug)]
@@ -265,7 +270,7 @@ struct Entry {
     continues: bool,
 }
 
-/// The points of one request, and how many of its points were refused while it was decoded.
+/// The decoded points of one request, with counts of the points that the decoder refused.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     identities: Vec<u8>,
@@ -274,25 +279,26 @@ pub struct Batch {
     refused: Refused,
     refused_by_source: RefusedBySource,
     examples: Examples,
-    /// The metrics of which points were refused, with the last reason.
+    /// The metrics with refused points, by source, each with a refusal reason.
     pub(crate) lost: BTreeMap<SourceId, BTreeMap<String, Reason>>,
-    /// Whether a point was refused whose source is not known.
+    /// Whether a point with an unknown source was refused.
     has_unattributed_loss: bool,
     /// The explicit bounds of each histogram, by the index of its first point.
     bounds: Vec<(usize, Vec<f64>)>,
-    /// Of which metrics the request says whether they only rise.
+    /// The metrics whose type the request declares, each with whether it is monotonic.
     #[doc(hidden)]
     pub metric_types: Vec<(String, bool)>,
-    /// The events of a request of lineage, which has no points.
+    /// The events of a lineage request. Such a request has no points.
     #[cfg(feature = "lineage")]
     #[doc(hidden)]
     pub events: Vec<quorate_lineage::Event>,
-    /// The reason to respond with 400, if the request is one invalid lineage event. Its placeholder still counts.
+    /// The reason to respond with 400, if the request is a single invalid lineage event. A placeholder for
+    /// the event is still ingested.
     #[doc(hidden)]
     pub invalid_event: Option<String>,
 }
 
-/// How much a batch held at some time.
+/// A saved position in a batch, for rolling back later additions.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
     entries: usize,
@@ -301,21 +307,21 @@ pub struct Mark {
 }
 
 impl Batch {
-    /// An empty batch with room for a body of so many bytes. An identity takes about as many bytes as its
-    /// point; a point of a counter takes some 150.
+    /// Creates an empty batch with capacity for a request body of `bytes` bytes. An identity is about as
+    /// large as its encoded point, and a counter point is about 150 bytes.
     #[doc(hidden)]
     pub fn for_body(bytes: usize) -> Self {
         let points = bytes / 128;
         Self { identities: Vec::with_capacity(bytes), entries: Vec::with_capacity(points), ..Self::default() }
     }
 
-    /// Whether another point would be one too many, or one too large.
+    /// Returns whether the batch has reached its point limit or its memory limit.
     #[doc(hidden)]
     pub const fn is_full(&self) -> bool {
         self.entries.len() >= MAX_POINTS || self.used_bytes() >= MAX_BATCH_BYTES
     }
 
-    /// Where it stands, to go back to.
+    /// Returns the current position, for a later rollback.
     #[doc(hidden)]
     pub const fn mark(&self) -> Mark {
         Mark {
@@ -325,7 +331,7 @@ impl Batch {
         }
     }
 
-    /// Takes out what was added since `mark`.
+    /// Removes everything that was added since `mark`.
     #[doc(hidden)]
     pub fn go_back(&mut self, mark: Mark) {
         self.entries.truncate(mark.entries);
@@ -333,7 +339,8 @@ impl Batch {
         self.bucket_count = mark.bucket_count;
     }
 
-    /// Adds a point of the series whose canonical bytes these are. The caller answers for the bytes.
+    /// Adds a point whose series is given as canonical bytes. The caller must ensure that the bytes are a
+    /// valid series key.
     #[doc(hidden)]
     pub fn push_encoded(&mut self, identity: &[u8], sample: Sample, continues: bool) {
         if let Measure::Growth(_, amount) = &sample.measure {
@@ -351,13 +358,13 @@ impl Batch {
     /// Adds a point.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory cannot fail.
     pub fn push(&mut self, series: &SeriesKey, sample: Sample) {
         let identity = borsh::to_vec(series).expect("writing to memory does not fail");
         self.push_encoded(&identity, sample, false);
     }
 
-    /// Counts points that are not in the batch, whose they are, and why. The text names one of them.
+    /// Counts refused points by source and reason. `text` describes one of them as an example.
     pub fn refuse(
         &mut self,
         source: Option<&SourceId>,
@@ -368,7 +375,8 @@ impl Batch {
         self.refuse_metric(source, None, reason, points, text);
     }
 
-    /// Like [`Self::refuse`], with the metric's name if it is known. Refusals of a metric that no policy reads lose nothing.
+    /// Like [`Self::refuse`], with the metric's name if it is known. Refused points of a metric that no
+    /// policy reads do not count as a loss.
     #[doc(hidden)]
     pub fn refuse_metric(
         &mut self,
@@ -403,13 +411,14 @@ impl Batch {
         }
     }
 
-    /// Returns whether a point was refused whose source is not known. Only the client can say whose it was.
+    /// Returns whether a point with an unknown source was refused. The loss can then be attributed only
+    /// through the client that sent it.
     #[must_use]
     pub const fn has_unattributed_loss(&self) -> bool {
         self.has_unattributed_loss
     }
 
-    /// Keeps its refusals from making any source's silence unknown.
+    /// Prevents the batch's refused points from being recorded as a loss for their sources.
     pub fn ignore_losses(&mut self) {
         self.lost.clear();
     }
@@ -421,7 +430,7 @@ impl Batch {
         self.bounds.extend(self.entries.len().checked_sub(1).map(|newest| (newest, bounds)));
     }
 
-    /// Returns the first point of each histogram that has explicit bounds, with them.
+    /// Returns the first point and the bucket bounds of each histogram with explicit bounds.
     pub(crate) fn bounds(&self) -> impl Iterator<Item = (Point<'_>, &[f64])> {
         self.bounds
             .iter()
@@ -438,12 +447,12 @@ impl Batch {
         }
     }
 
-    /// Its points, in the order of the request.
+    /// Returns the points in request order.
     pub fn points(&self) -> impl Iterator<Item = Point<'_>> {
         self.entries.iter().map(|entry| self.point(entry))
     }
 
-    /// Returns the sources of its points and events, once for each run of points of one source.
+    /// Returns the sources of the points and events, without consecutive duplicates.
     pub fn source_runs(&self) -> impl Iterator<Item = &str> {
         let mut last = "";
         let firsts = self.points().filter_map(move |point| {
@@ -455,7 +464,7 @@ impl Batch {
         firsts.chain((self.event_count() > 0).then_some(LINEAGE_SOURCE))
     }
 
-    /// The source of each of its points and events.
+    /// Returns the source of each point and event.
     pub fn sources(&self) -> impl Iterator<Item = &str> {
         self.points()
             .map(|point| point.source())
@@ -469,7 +478,8 @@ impl Batch {
         0
     }
 
-    /// Returns the first source that is none of these. Refused points count too, because they make their source unknown.
+    /// Returns the first source that is not in `than`. Refused points are included, because they record a
+    /// loss for their source.
     #[must_use]
     pub fn other_source(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
         self.source_runs()
@@ -477,19 +487,20 @@ impl Batch {
             .find(|source| !than.contains(*source))
     }
 
-    /// How many points were refused while the request was decoded.
+    /// Returns the number of points that the decoder refused, by reason.
     #[must_use]
     pub const fn refused(&self) -> &Refused {
         &self.refused
     }
 
-    /// The same, by source.
+    /// Returns the number of points that the decoder refused, by source and reason.
     #[must_use]
     pub const fn refused_by_source(&self) -> &RefusedBySource {
         &self.refused_by_source
     }
 
-    /// Adds a likely cause to the examples of points without a time or a value. `find` is called only if there are any.
+    /// Adds a likely cause to the examples of points without a timestamp or a value. `find` is called only if
+    /// there are any.
     pub fn explain_missing_fields(&mut self, find: impl Fn() -> Option<String>) {
         let missing =
             self.examples.iter_mut().filter(|(reason, _)| matches!(reason, Reason::NoTime | Reason::NoValue));
@@ -498,13 +509,13 @@ impl Batch {
         }
     }
 
-    /// The first refused point of each reason.
+    /// Returns the first refused point for each reason.
     #[must_use]
     pub const fn examples(&self) -> &Examples {
         &self.examples
     }
 
-    /// How many data points and events it holds.
+    /// Returns the number of data points and events.
     #[must_use]
     pub fn len(&self) -> usize {
         let points = self.entries.iter().filter(|entry| !entry.continues).count();
@@ -514,7 +525,7 @@ impl Batch {
         points
     }
 
-    /// Whether it holds none.
+    /// Returns whether the batch has no points and no events.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.event_count() == 0
@@ -524,7 +535,7 @@ impl Batch {
         self.identities.len() + self.entries.len() * size_of::<Entry>() + self.bucket_count * BUCKET_BYTES
     }
 
-    /// How much memory it takes, in bytes.
+    /// Returns the batch's memory usage in bytes.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         self.identities.capacity()

@@ -1,7 +1,9 @@
-//! Which sources reached a quota lately, for their exporters and for the status.
+//! Tracks which sources recently reached a quota, for their exporters and for the status.
 //!
-//! Most of it shows only when a window closes, after the request was answered, so it is told with later answers. It limits nothing
-//! itself. Invariant: the sources kept are bounded, whatever names clients invent.
+//! Most quota losses are detected only when a window closes, after the response was sent, so they are
+//! reported in later responses. This module does not enforce any quota.
+//!
+//! Invariant: the number of tracked sources is bounded, whatever names clients make up.
 
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
@@ -13,20 +15,21 @@ use crate::{
 };
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// For how long it is told: longer than any usual export interval, so that the exporter's next request hears of it.
+/// How long a quota loss is reported. This exceeds any usual export interval, so the response to the
+/// exporter's next request includes it.
 const TOLD_FOR: Millis = Millis::from_secs(300);
 
-/// What a source lost in the newest window in which it reached a quota.
+/// The data that a source lost in the newest window in which it reached a quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OverQuota {
-    /// Data points of series beyond the most that a source may have.
+    /// Data points refused because the source exceeded its series quota.
     pub too_many_series: u64,
-    /// Data points for which its share of memory had no room.
+    /// Data points refused because the source exceeded its memory quota.
     pub without_room: u64,
-    /// Series for which the report had no room.
+    /// Series that did not fit into the report.
     pub left_out: u64,
-    /// Cumulative streams whose last value was forgotten.
+    /// Cumulative streams whose last value was evicted.
     pub forgotten: u64,
 }
 
@@ -57,11 +60,11 @@ impl fmt::Display for OverQuota {
     }
 }
 
-/// The sources that reached a quota lately.
+/// The sources that recently reached a quota, with what each lost.
 pub type OverQuotas = BTreeMap<SourceId, OverQuota>;
 
 impl Batch {
-    /// Those of these sources that have points in it.
+    /// Returns the entries of `all` whose sources have points in this batch.
     #[must_use]
     pub fn over_quota(&self, all: &OverQuotas) -> OverQuotas {
         if all.is_empty() {
@@ -74,9 +77,9 @@ impl Batch {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Quotas {
-    /// Since the newest window closed.
+    /// The quota losses since the newest window closed.
     lost: OverQuotas,
-    /// With the close of the window.
+    /// Each source's most recent quota losses, with the end time of their window.
     reached: BTreeMap<SourceId, (OverQuota, UnixMillis)>,
 }
 
@@ -85,19 +88,20 @@ impl Quotas {
         Self { lost: BTreeMap::new(), reached: BTreeMap::new() }
     }
 
-    /// What a source with series or a name of its own has lost since the newest window closed.
+    /// Returns a source's quota losses since the newest window closed. Intended for sources that have series
+    /// or that a policy or token names.
     pub(crate) fn of(&mut self, source: &SourceId) -> &mut OverQuota {
         self.lost.entry(source.clone()).or_default()
     }
 
-    /// Whether there is room for a source that anybody may have invented.
+    /// Returns whether there is capacity to track a source whose name a client may have made up.
     pub(crate) fn has_room_for(&self, source: &SourceId) -> bool {
         self.lost.len() + self.reached.len() < MAX_SOURCES
             || self.lost.contains_key(source)
             || self.reached.contains_key(source)
     }
 
-    /// A window has closed at this time.
+    /// Publishes the losses of the window that ended at `close`, and expires old entries.
     pub(crate) fn close(&mut self, close: UnixMillis) {
         let lost =
             std::mem::take(&mut self.lost).into_iter().filter(|(_, lost)| *lost != OverQuota::default());

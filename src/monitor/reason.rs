@@ -1,72 +1,72 @@
-//! Why a data point is refused. A refusal is counted and told to the client; it is never an error of the
-//! whole request, and it never stops the other points.
+//! The reasons for refusing a data point. A refusal is counted and reported to the client. It never fails the
+//! whole request or affects the other points.
 
 use std::{collections::BTreeMap, fmt};
 use strum::{EnumMessage, IntoStaticStr, VariantArray};
 
-/// Why a data point is refused. The comments are told to clients, as the rule that a point breaks.
+/// The reason why a data point is refused. The variants' doc comments are sent to clients as the explanation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, EnumMessage, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum Reason {
-    /// It has no time.
+    /// The point has no timestamp.
     NoTime,
-    /// Its stream or interval starts after its own time.
+    /// The point's start time is later than its timestamp.
     StartAfterTime,
-    /// It has no value, or one of a wrong type.
+    /// The point has no value, or its value has the wrong type.
     NoValue,
-    /// Its value is infinite or not a number.
+    /// The value is infinite or not a number.
     NotFinite,
-    /// Its value is larger than any quantity.
+    /// The value is outside the supported range.
     OutOfRange,
-    /// A sum that only rises, or a count, is below zero.
+    /// A monotonic sum or a count is negative.
     Negative,
-    /// Its metric says neither delta nor cumulative.
+    /// The metric's temporality is neither delta nor cumulative.
     NoTemporality,
-    /// It is the change of a sum that may fall: the level itself is not known.
+    /// The point is a delta of a non-monotonic sum, so the absolute value is unknown.
     ChangeOfLevel,
-    /// Its histogram holds values but not their sum.
+    /// The histogram has observations but no sum.
     NoSum,
-    /// Its histogram has buckets that no histogram has: their number, their bounds or their places.
+    /// The histogram's bucket count, bounds or indexes are invalid.
     BadBuckets,
-    /// Its metric is of a kind that is not known.
+    /// The metric type is unknown.
     UnknownKind,
-    /// Its metric has no name, or one of more than 1024 bytes.
+    /// The metric name is empty or longer than 1024 bytes.
     BadName,
-    /// Its source must have a name of 1 to 128 characters of a-z A-Z 0-9 . _ - / :.
+    /// The source must have a name of 1 to 128 characters of a-z A-Z 0-9 . _ - / :.
     BadSource,
-    /// It or its resource has an attribute without a name, twice, or not in UTF-8.
+    /// The point or its resource has an attribute that is unnamed, duplicated or not UTF-8.
     BadAttribute,
-    /// It or its resource has too many attributes.
+    /// The point or its resource has too many attributes.
     TooManyAttributes,
-    /// Its names and attributes are too large, or nested too deeply.
+    /// The point's names and attributes are too large or nested too deeply.
     IdentityTooLarge,
-    /// Its request has more points, or larger ones, than one request may have.
+    /// The request exceeds the limit on the number or total size of points.
     TooManyPoints,
-    /// Its window is closed already, or began before the monitor did.
+    /// The point's window is already closed or predates this replica's start.
     Late,
-    /// Its time lies more than two windows ahead.
+    /// The timestamp is more than two windows in the future.
     Future,
-    /// So many windows wait to be closed that its own cannot be opened yet.
+    /// Too many windows are waiting to close, so the point's window cannot be opened yet.
     NotOpenYet,
-    /// Its source is one too many.
+    /// The limit on sources that no policy or token names has been reached.
     TooManySources,
-    /// Its series is one too many for its source.
+    /// The source has reached its series quota.
     TooManySeries,
-    /// The open windows hold as many samples as they may.
+    /// The open windows have reached their sample quota.
     TooManySamples,
 }
 
 impl Reason {
-    /// Every reason, in the order of their declaration.
+    /// All reasons, in declaration order.
     pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("as many");
 
-    /// The reason in words, as it stands in answers and as a label of metrics.
+    /// Returns the name used in responses and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 
-    /// The rule that a point breaks, as it is told of a metric and its source.
+    /// Formats the violated rule for a given metric and source.
     #[must_use]
     pub fn example(self, metric: &str, source: &str) -> String {
         let rule = self.get_documentation().unwrap_or_default().trim_end_matches('.');
@@ -75,7 +75,7 @@ impl Reason {
     }
 }
 
-/// How many points do not count for which reasons, with an example of each that has one.
+/// Formats the number of refused points per reason, each with its example if there is one.
 pub(crate) fn refused_in_words<'a>(
     refused: &BTreeMap<Reason, u64>,
     example: impl Fn(&Reason) -> Option<&'a str>,

@@ -1,9 +1,12 @@
-//! Which series a report carries when it has no room for all of them.
+//! Chooses the series to include in a report when not all of them fit.
 //!
-//! Sources that policies name come first, because anybody can invent others, for which an eighth is kept. Among each kind they take
-//! turns by the part of the report that their series need, so that none crowds another out: one that needs less than its share keeps
-//! all of its series. Within a source the order of the keys decides, which is the same at every replica and in every window.
-//! Invariant: what is left out is counted.
+//! Sources that policies name have priority, because any client can make up other sources. One eighth of the
+//! report is reserved for the other sources. Within each group, capacity is divided fairly by how much of the
+//! report each source's series need, so no source can starve another: a source that needs less than its fair
+//! share keeps all of its series. Within a source, series are taken in key order, which is the same on every
+//! replica and in every window.
+//!
+//! Invariant: every omitted series is counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +17,11 @@ use quorate_documents::{
 };
 use quorate_types::SourceId;
 
-/// The part of a report that the sources which no policy names may always have: policies can read series of whatever source.
+/// The fraction (1/N) of a report reserved for sources that no policy names. Policies can still read their
+/// series through selectors without a source.
 const KEPT_FOR_OTHERS: usize = 8;
 
-/// What a report has room for.
+/// The capacity of a report, in series and bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Room {
     pub(crate) series: usize,
@@ -25,9 +29,9 @@ pub(crate) struct Room {
 }
 
 struct Waiting {
-    /// Whether no policy names its source.
+    /// Whether the series belongs to a source that no policy names.
     is_other: bool,
-    /// What part of the report the series of its source need up to this one: its place in the line.
+    /// The sort key: how much of the report the source's series need, up to and including this one.
     turn: u128,
     bytes: usize,
     key: SeriesKey,
@@ -35,7 +39,7 @@ struct Waiting {
 }
 
 impl Room {
-    /// Returns the space that a summary leaves.
+    /// Returns the capacity that remains after `summary`.
     pub(crate) fn after(self, summary: &WindowSummary) -> Self {
         let bytes = borsh::object_length(summary).unwrap_or(self.bytes);
         Self {
@@ -44,8 +48,8 @@ impl Room {
         }
     }
 
-    /// The place in the line of the last of a source's series that need so much. Rules 1 go by their bytes alone, so many small series
-    /// may leave no place for a large one.
+    /// Returns the sort key of a series whose source needs `needed` up to and including it. Rules 1 consider
+    /// only bytes, so many small series can displace a large one.
     fn turn(self, needed: Self, rules: Rules) -> u128 {
         let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
         if rules.report_quotas_count_series() {
@@ -55,8 +59,8 @@ impl Room {
         }
     }
 
-    /// The series that find room, those of the sources in `first` before all others, and how many of each source find none. Of
-    /// two kinds under one identity the first has the place.
+    /// Returns the series that fit and the number of omitted series per source. The sources in `first` have
+    /// priority. If one identity has two metric kinds, only the first is included.
     pub(crate) fn share(
         self,
         kinds: Kinds,
@@ -133,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_source_with_many_series_leaves_their_place_to_the_others() {
-        // Their names have one length, so that each series needs the same.
+        // All names have the same length, so every series has the same size.
         let kinds = || series("a", 100).chain(series("b", 10)).chain(series("c", 60)).collect();
         let one = borsh::object_length(&series("a", 1).map(|((key, _), summary)| (key, summary)).next())
             .expect("it can be written")

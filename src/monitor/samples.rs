@@ -1,13 +1,13 @@
-//! The samples of one stream in one window, as a set: the same samples in any order, any batching and any
-//! number of resends give the same set. It holds the newest ones up to a limit, which is a function of the
-//! set alone, so that the limit does not bring the order of arrival back.
+//! The samples of one stream in one window, stored as a set. The same samples give the same set regardless of
+//! order, batching and duplicates. The set keeps the newest samples up to a limit, so what it keeps does not
+//! depend on arrival order either.
 
 use std::collections::VecDeque;
 
 use crate::point::{Amount, UnixNanos};
 use quorate_types::Quantity;
 
-/// How much memory a sample takes, in the size of one without buckets.
+/// The memory usage of a sample, in units of one sample without buckets.
 pub(crate) trait Weigh {
     fn weight(&self) -> usize;
 }
@@ -20,7 +20,7 @@ impl Weigh for Quantity {
 
 impl Weigh for Amount {
     fn weight(&self) -> usize {
-        // A bucket takes 16 bytes, a sample without any takes 64.
+        // A bucket takes 16 bytes, and a sample without buckets takes 64.
         1 + self.bucket_count().div_ceil(4)
     }
 }
@@ -31,8 +31,8 @@ impl Weigh for (UnixNanos, Amount) {
     }
 }
 
-/// Distinct samples in the order of their time, then of their value. Adding at either end is cheap: a client may well send the newest
-/// first.
+/// A set of samples, sorted by time and then by value. Inserting at either end is cheap, because a client may
+/// send the newest sample first.
 #[derive(Clone, Debug)]
 pub(crate) struct Samples<V> {
     newest: VecDeque<(UnixNanos, V)>,
@@ -45,8 +45,8 @@ impl<V> Default for Samples<V> {
 }
 
 impl<V: Clone + Ord + Weigh> Samples<V> {
-    /// Adds a sample, and says by how much the set's weight changed: by nothing when it was there before, or is
-    /// older than all of a full set.
+    /// Adds a sample and returns the change in the set's memory weight. Returns 0 if the sample is a
+    /// duplicate, or if the set is full and the sample is older than all others.
     pub(crate) fn add(&mut self, time: UnixNanos, value: V, limit: usize) -> isize {
         let sample = (time, value);
         let place = match self.newest.back() {
@@ -75,7 +75,8 @@ impl<V: Clone + Ord + Weigh> Samples<V> {
 }
 
 impl Samples<Amount> {
-    /// One value for each time, oldest first: of two with the same time the larger one.
+    /// Returns one value per timestamp, oldest first. If two samples have the same timestamp, the larger
+    /// value is used.
     pub(crate) fn by_time(&self) -> impl Iterator<Item = (UnixNanos, &Amount)> + Clone {
         let next = self.newest.iter().skip(1).map(|(time, _)| Some(*time)).chain([None]);
         self.newest

@@ -1,7 +1,9 @@
-//! By which selection each open window is made, while policies change.
+//! Tracks which selection applies to each open window while policies change.
 //!
-//! A window can be reported by any selection until a point of it is passed over. From then on it keeps the one that was in force then.
-//! Invariant: every series of a window's selection is wanted until that window closes.
+//! A window can be reported under any selection until one of its points is skipped. From then on it is pinned
+//! to the selection that was current at that time.
+//!
+//! Invariant: samples of every series in a window's selection are stored until that window closes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,10 +13,10 @@ use quorate_types::{SourceId, WindowIndex};
 
 #[derive(Clone, Debug)]
 pub(crate) struct Selecting {
-    /// Without one, all series are wanted.
+    /// The current selection. If it is `None`, all series are stored.
     in_force: Option<Arc<SeriesSelection>>,
     of_windows: BTreeMap<WindowIndex, Arc<SeriesSelection>>,
-    /// Whether series may be kept that nobody wants any more.
+    /// Whether some stored series may no longer be in any selection.
     has_leftovers: bool,
 }
 
@@ -23,7 +25,7 @@ impl Selecting {
         Self { in_force: None, of_windows: BTreeMap::new(), has_leftovers: false }
     }
 
-    /// Puts a selection in force; whether it is another one.
+    /// Sets the current selection. Returns whether it changed.
     pub(crate) fn follow(&mut self, selection: Arc<SeriesSelection>) -> bool {
         let differs = !self.is_in_force(&selection);
         self.in_force = Some(selection);
@@ -31,7 +33,7 @@ impl Selecting {
         differs
     }
 
-    /// Whether there is a selection at all.
+    /// Returns whether a selection has been set.
     pub(crate) const fn selects(&self) -> bool {
         self.in_force.is_some()
     }
@@ -64,11 +66,11 @@ impl Selecting {
 
     /// Returns whether a policy or target names no source, and so reads all of them.
     pub(crate) fn reads_any_source(&self) -> bool {
-        // Such selectors sort first.
+        // Selectors without a source sort first.
         self.any(|selection| selection.selectors().first().is_some_and(|selector| selector.source.is_none()))
     }
 
-    /// Samples of this window are not kept.
+    /// Records that samples of this window were skipped, which pins the window to the current selection.
     pub(crate) fn pass_over(&mut self, window: WindowIndex) {
         if let Some(in_force) = &self.in_force {
             self.of_windows.entry(window).or_insert_with(|| Arc::clone(in_force));
@@ -79,14 +81,15 @@ impl Selecting {
         self.of_windows.get(&window).or(self.in_force.as_ref())
     }
 
-    /// Closes a window and those before it; its selection.
+    /// Closes a window and all earlier ones, and returns the window's selection.
     pub(crate) fn close(&mut self, window: WindowIndex) -> Option<Arc<SeriesSelection>> {
         let selection = self.of(window).cloned();
         self.of_windows.retain(|open, _| *open > window);
         selection
     }
 
-    /// Whether to look for series that are not wanted any more; whoever is told so does it.
+    /// Returns whether the caller must now drop series that are no longer selected. The flag stays set while
+    /// a window is pinned to an older selection.
     pub(crate) fn take_leftovers(&mut self) -> bool {
         let will_have_more = self.earlier().next().is_some();
         std::mem::replace(&mut self.has_leftovers, will_have_more)

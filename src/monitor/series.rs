@@ -1,8 +1,10 @@
-//! Which series there are: the identity of each, and the bounds on how many a source may have.
+//! The series index: the identity of each series, and the limits on how many series a source may have.
 //!
-//! A series is known by the canonical bytes of its [`SeriesKey`] and by its kind. What names a process or a
-//! run is not part of it ([`names_a_process`]): an engine that starts a process for every task would make a
-//! new series for every task. Invariant: two live entries never have the same identity and kind.
+//! A series is identified by the canonical bytes of its [`SeriesKey`] and by its kind. Attributes that
+//! identify a process or a run are excluded ([`names_a_process`]). Otherwise an engine that starts a process
+//! per task would create a new series per task.
+//!
+//! Invariant: two live entries never have the same identity and kind.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,24 +17,26 @@ use quorate_documents::observation::{SeriesKey, SeriesSummary};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// The most sources without a share of their own that one monitor keeps apart: a handful is usual, and each may hold ten thousand series.
+/// The maximum number of sources in the shared partition. A handful is typical, and each may have 10,000
+/// series.
 pub const MAX_SOURCES: usize = 64;
 
-/// The most series that a source may have: what one report can carry.
+/// The maximum number of series per source, which equals the capacity of one report.
 pub const MAX_SERIES_PER_SOURCE: usize = 10_000;
 
-/// The most bytes of a series' identity.
+/// The maximum size of a series' identity, in bytes.
 pub const MAX_IDENTITY_BYTES: usize = 4 * 1_024;
 
-/// The most bytes that the identities in a share have together. One source cannot reach it; those without a share of their own have it
-/// together.
+/// The maximum total size of the identities in a partition. A single source cannot reach it, so it only
+/// limits the shared partition.
 const MAX_IDENTITIES_BYTES: usize = MAX_SERIES_PER_SOURCE * MAX_IDENTITY_BYTES;
 
-/// A series without samples for so long makes room for others: long enough for any export interval in use.
+/// How long a series may have no samples before it is evicted. This exceeds any export interval in practical
+/// use.
 pub const SERIES_IDLE: Millis = Millis::from_secs(3600);
 
-/// Resource attributes that name a process, a container or a run, and so are not part of a series' identity.
-/// A name that ends with a dot stands for all names that begin with it.
+/// Resource attributes that identify a process, a container or a run, and are therefore excluded from a
+/// series' identity. A name that ends with a dot is a prefix.
 pub const PROCESS_ATTRIBUTES: [&str; 14] = [
     "service.instance.id",
     "process.",
@@ -50,7 +54,7 @@ pub const PROCESS_ATTRIBUTES: [&str; 14] = [
     "airflow.task_instance.",
 ];
 
-/// Whether a resource attribute names a process, a container or a run.
+/// Returns whether a resource attribute identifies a process, a container or a run.
 #[must_use]
 pub fn names_a_process(attribute: &str) -> bool {
     PROCESS_ATTRIBUTES
@@ -58,11 +62,11 @@ pub fn names_a_process(attribute: &str) -> bool {
         .any(|name| if name.ends_with('.') { attribute.starts_with(name) } else { attribute == *name })
 }
 
-/// A series' place in the index. It says nothing outside the one monitor that gave it.
+/// A series' slot in the index. It is valid only within the monitor that assigned it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SeriesId(u32);
 
-/// What the index knows of a series.
+/// The index's record of one series.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Arc<SeriesKey>,
@@ -70,18 +74,19 @@ pub(crate) struct Entry {
     pub(crate) identity: Box<[u8]>,
     pub(crate) fingerprint: u64,
     pub(crate) last_sample: UnixMillis,
-    /// Streams of the series that started no later than this may have been forgotten.
+    /// Streams of this series that started at or before this time may have been evicted.
     pub(crate) forgotten: UnixNanos,
-    /// Boxed, because each point looks up its entry and only a closing window needs this.
+    /// The series' export timing. Boxed, because every point looks up its entry but this is needed only when
+    /// a window closes.
     pub(crate) cadence: Option<Box<Cadence>>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Source {
     series: usize,
-    /// How many of them are named like a heartbeat.
+    /// The number of the source's series that are named like a heartbeat.
     heartbeats: usize,
-    /// Streams that started no later than this may belong to a series that was dropped.
+    /// Streams that started at or before this time may belong to an evicted series.
     forgotten: UnixNanos,
 }
 
@@ -92,11 +97,11 @@ pub(crate) struct SeriesIndex {
     entries: Vec<Option<Entry>>,
     free: Vec<SeriesId>,
     sources: BTreeMap<SourceId, Source>,
-    /// The newest such mark of all sources that have no series any more.
+    /// The latest `forgotten` time among all sources that no longer have any series.
     forgotten: UnixNanos,
-    /// How many bytes the identities of all series have.
+    /// The total size of all series' identities, in bytes.
     identities: usize,
-    /// The most series of one source.
+    /// The maximum number of series per source.
     pub(crate) quota: usize,
 }
 
@@ -113,7 +118,8 @@ impl SeriesIndex {
         }
     }
 
-    /// Takes out a source, with the new place of each of its series. Nothing is forgotten by that.
+    /// Moves a source into a new index without losing any state. Returns that index and a map from old to new
+    /// series IDs.
     pub(crate) fn split(&mut self, source: &SourceId) -> (Self, BTreeMap<SeriesId, SeriesId>) {
         let (mut own, mut moved) = (Self::new(), BTreeMap::new());
         (own.forgotten, own.quota) = (self.forgotten, self.quota);
@@ -131,7 +137,7 @@ impl SeriesIndex {
         (own, moved)
     }
 
-    /// The place of the point's series, if it is known.
+    /// Returns the ID of the point's series if it is in the index, and updates its last sample time.
     pub(crate) fn find(&mut self, point: &Point<'_>) -> Option<SeriesId> {
         let time = point.sample.time.to_millis();
         let candidates = self.by_fingerprint.get(&point.fingerprint).map_or(&[][..], Vec::as_slice);
@@ -147,7 +153,7 @@ impl SeriesIndex {
         None
     }
 
-    /// Gives the point's series a place.
+    /// Adds the point's series to the index and returns its ID.
     pub(crate) fn add(&mut self, point: &Point<'_>, key: SeriesKey) -> Result<SeriesId, Reason> {
         if self.identities + point.identity.len() > MAX_IDENTITIES_BYTES {
             return Err(Reason::TooManySources);
@@ -176,7 +182,7 @@ impl SeriesIndex {
         }))
     }
 
-    /// Gives an entry a place.
+    /// Stores an entry in a free slot and returns its ID.
     fn put(&mut self, entry: Entry) -> SeriesId {
         let id = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
@@ -189,7 +195,7 @@ impl SeriesIndex {
         id
     }
 
-    /// Takes the entry at a place away.
+    /// Removes and returns the entry with this ID.
     fn take_out(&mut self, id: SeriesId) -> Option<Entry> {
         let entry = self.entries.get_mut(id.0 as usize).and_then(Option::take)?;
         self.free.push(id);
@@ -203,7 +209,7 @@ impl SeriesIndex {
         Some(entry)
     }
 
-    /// What is known of a series that a window or a stream holds.
+    /// Returns the entry of the series with this ID.
     pub(crate) fn entry(&self, id: SeriesId) -> Option<&Entry> {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
     }
@@ -213,7 +219,8 @@ impl SeriesIndex {
         self.entries.iter().flatten()
     }
 
-    /// Records a series' summary of a closed window, with the time of its newest sample there.
+    /// Updates a series' cadence from its summary of a closed window and the time of its newest sample in
+    /// that window.
     pub(crate) fn note_export(
         &mut self,
         id: SeriesId,
@@ -227,7 +234,7 @@ impl SeriesIndex {
         }
     }
 
-    /// How many series a source has.
+    /// Returns the number of series that a source has.
     pub(crate) fn series_of(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.series)
     }
@@ -237,7 +244,7 @@ impl SeriesIndex {
         self.sources.get(source).map_or(0, |source| source.heartbeats)
     }
 
-    /// The newest start of a stream of this series that may have been seen and forgotten.
+    /// Returns the latest start time of a stream of this series that may have been seen and then evicted.
     pub(crate) fn forgotten(&self, id: SeriesId) -> UnixNanos {
         self.entry(id).map_or(UnixNanos::ZERO, |entry| {
             let source = self.sources.get(&entry.key.source).map_or(UnixNanos::ZERO, |s| s.forgotten);
@@ -245,20 +252,20 @@ impl SeriesIndex {
         })
     }
 
-    /// Notes that a stream of this series is no longer kept.
+    /// Records that a stream of this series was evicted.
     pub(crate) fn forget_stream(&mut self, id: SeriesId, start: UnixNanos) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
             entry.forgotten = entry.forgotten.max(start);
         }
     }
 
-    /// The series of which this holds.
+    /// Returns the IDs of the series that match the predicate.
     pub(crate) fn those(&self, holds: impl Fn(&Entry) -> bool) -> Vec<SeriesId> {
         let places = (0..).map(SeriesId).zip(&self.entries);
         places.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
     }
 
-    /// Drops a series, of whose streams the newest started at `newest_start`.
+    /// Removes a series. `newest_start` is the start time of its newest stream.
     pub(crate) fn drop_series(&mut self, id: SeriesId, newest_start: UnixNanos) {
         let Some(entry) = self.take_out(id) else { return };
         if let Some(source) = self.sources.get_mut(&entry.key.source) {
@@ -272,7 +279,7 @@ impl SeriesIndex {
         }
     }
 
-    /// How many series there are.
+    /// Returns the number of series.
     pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }

@@ -1,7 +1,9 @@
-//! A share: all that the monitor keeps of one source, or of all sources that have no share of their own.
+//! A partition holds the monitor's state for one source, or for all sources that have no dedicated partition.
 //!
-//! Each share has limits of its own, on series, on remembered streams and on the samples of open windows. Whoever posts more loses
-//! its own oldest streams and newest samples. Invariant: nothing that is posted to one share changes what another one gives.
+//! Each partition has separate quotas for series, stored streams and samples in open windows. A source that
+//! exceeds them loses its own oldest streams and newest samples.
+//!
+//! Invariant: data sent to one partition never changes the output of another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +22,14 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
-/// The most series of a source that are kept only because their names end in `heartbeat`. They must not use up its quota.
+/// The maximum number of series per source that are stored only because their names end in `heartbeat`. This
+/// keeps them from exhausting the source's quota.
 const MAX_HEARTBEATS: usize = 64;
 
-/// Every series of a closed window with its kind.
+/// The summaries of a closed window, by series key and metric kind.
 pub(crate) type Kinds = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
 
-/// What is kept of one source, or of several.
+/// The monitor's state for one source, or for several sources that share quotas.
 #[derive(Clone, Debug)]
 pub(crate) struct Share {
     index: SeriesIndex,
@@ -36,7 +39,8 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// That of all sources without their own, for a monitor that began to listen then.
+    /// Creates the partition shared by all sources without a dedicated one, for a monitor that started at
+    /// `started_at`.
     pub(crate) const fn of_others(rules: Rules, limits: ShareLimits, started_at: UnixMillis) -> Self {
         Self {
             index: SeriesIndex::new(),
@@ -50,7 +54,7 @@ impl Share {
         self.index.quota = series;
     }
 
-    /// Takes out what is known of a source, which has a share of its own from now on.
+    /// Moves a source's state into a new dedicated partition.
     pub(crate) fn split(&mut self, limits: ShareLimits, source: &SourceId) -> Self {
         let (index, moved) = self.index.split(source);
         Self {
@@ -61,7 +65,7 @@ impl Share {
         }
     }
 
-    /// Takes a point of this source into its window, or passes over it if nobody wants its series.
+    /// Adds a point to its window, or skips it if its series is not selected.
     pub(crate) fn take(
         &mut self,
         point: &Point<'_>,
@@ -78,7 +82,8 @@ impl Share {
         Ok(())
     }
 
-    /// The place of the point's series, if that is wanted.
+    /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not
+    /// selected.
     fn place(
         &mut self,
         point: &Point<'_>,
@@ -109,7 +114,7 @@ impl Share {
         Ok(Some(series))
     }
 
-    /// Series that nobody wants any more give up their samples and their part of the quota.
+    /// Drops the series that are no longer selected, which frees their samples and their quota.
     pub(crate) fn drop_leftovers(&mut self, selecting: &mut Selecting) {
         let leftovers = self.index.those(|entry| !selecting.wants(&entry.key));
         self.windows.drop_series(&leftovers).into_iter().for_each(|window| selecting.pass_over(window));
@@ -128,8 +133,8 @@ impl Share {
         }
     }
 
-    /// Closes a window, and those before it that are still open, into `kinds`. Gives how many streams of each source were forgotten for
-    /// want of room.
+    /// Closes a window and any earlier open windows, and appends the window's summaries to `kinds`. Returns
+    /// the number of streams per source that were evicted to stay within the quota.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,
@@ -172,13 +177,13 @@ impl Share {
         closed
     }
 
-    /// Returns the series that it keeps samples of.
+    /// Returns the series whose samples are stored.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.index.entries()
     }
 
-    /// Levels that ended and did not come back make room at once. What counts up keeps its place, because its
-    /// streams may go on.
+    /// Immediately drops the gauges that ended and did not resume. Counters and histograms stay in the index,
+    /// because their streams may continue.
     fn drop_ended(&mut self, ended: &BTreeMap<SeriesId, UnixNanos>) {
         for (series, time) in ended {
             let gone = |entry: &Entry| {
@@ -201,17 +206,17 @@ impl Share {
         self.streams.evict(&mut self.index)
     }
 
-    /// How many series a source has, selected or not.
+    /// Returns the number of series that a source has, selected or not.
     pub(crate) fn series_of(&self, source: &str) -> usize {
         self.index.series_of(source) + self.unselected.series_of(source)
     }
 
-    /// How many series there are.
+    /// Returns the number of series, selected or not.
     pub(crate) fn series_count(&self) -> usize {
         self.index.len() + self.unselected.len()
     }
 
-    /// How many cumulative streams it knows the last value of.
+    /// Returns the number of cumulative streams whose last value is stored.
     pub(crate) fn stream_count(&self) -> usize {
         self.streams.len()
     }

@@ -1,22 +1,26 @@
-//! Cumulative streams: how much each rose from window to window.
+//! Computes the increase of each cumulative stream from window to window.
 //!
-//! The counting rule:
+//! The counting rules:
 //!
-//! 1. A stream is a series and a start time. Clients of one series that started at different times are
-//!    different streams, whose rises add up: a process that lives for one task posts its counters once.
-//! 2. A stream that is seen for the first time rose by its whole value, if it started no earlier than the
-//!    monitor did; otherwise, or when its start is unknown, the first value is only where counting begins: by how much it
-//!    rose in that window nobody knows.
-//! 3. From then on it rises by max(0, value - last value), in the order of the points' own times; of points
-//!    with equal times the largest counts, so a resend adds nothing.
-//! 4. A stream that one process alone tells may begin again at zero, and then rises by its whole value. Under rules 1 it did wherever
-//!    it falls. Since rules 2 it did where at most half is left and the window has no value as high as before. Where nine tenths are
-//!    left it did not: two servers that scrape one target tell its values out of turn. In between, and where it is soon as high
-//!    again, nobody knows, and counting begins anew in the next window.
-//! 5. A rise belongs to the window of the later point.
+//! 1. A stream is identified by a series and a start time. Clients of one series that started at different
+//!    times are different streams, and their increases are summed. This handles a process that runs one task
+//!    and sends its counters once.
+//! 2. A new stream's first value counts in full if the stream started no earlier than the monitor. Otherwise,
+//!    or if its start time is unknown, the first value only sets a baseline, and the increase in that window
+//!    is unknown.
+//! 3. After that, each point adds max(0, value - last value), in timestamp order. Among points with the same
+//!    timestamp the largest is used, so a duplicate adds nothing.
+//! 4. A stream reported by a single process may reset to zero, and its new value then counts in full. Under
+//!    rules 1, every decrease is a reset. From rules 2 on, a decrease is a reset if the value falls to half
+//!    or less and does not regain its previous level within the window. It is not a reset if at least 90%
+//!    remains, because two servers that scrape one target can report its values out of order. In all other
+//!    cases the increase is unknown, and counting resumes in the next window.
+//! 5. An increase belongs to the window of the later point.
 //!
-//! The rule is evaluated when a window closes, over the set of its samples, so it does not depend on the
-//! order in which they came. Invariant: a stream that was forgotten is never counted from zero again.
+//! The rules are evaluated over the set of a window's samples when it closes, so the result does not depend
+//! on arrival order.
+//!
+//! Invariant: an evicted stream is never counted from zero again.
 
 use std::collections::BTreeMap;
 
@@ -28,15 +32,16 @@ use crate::{
 use quorate_documents::rules::Rules;
 use quorate_types::{Quantity, SourceId, UnixMillis};
 
-/// The most cumulative streams of a share whose last value is kept. Past it the ones that were silent for longest are
-/// forgotten; those that were for [`crate::SERIES_IDLE`] are in any case. A process for every task, ten streams each and twenty tasks a second fill it in eight minutes.
+/// The maximum number of cumulative streams per partition whose last value is stored. Above it, the streams
+/// that have been idle longest are evicted. Streams idle for [`crate::SERIES_IDLE`] are always evicted. With
+/// one process per task, 10 streams per process and 20 tasks per second, the limit is reached in 8 minutes.
 pub const MAX_STREAMS: usize = 100_000;
 
-/// And the most buckets of histograms in those last values, for each stream that there may be: 32 MB in all. Past it they are forgotten
-/// likewise.
+/// The budget of stored histogram buckets per allowed stream, 32 MB in total. Above it, the streams that have
+/// been idle longest are evicted.
 const BUCKETS_A_STREAM: usize = 20;
 
-/// A series and the start of one of its streams.
+/// The identifier of a stream: its series and its start time.
 pub(crate) type StreamKey = (SeriesId, UnixNanos);
 
 #[derive(Clone, Debug)]
@@ -45,18 +50,18 @@ struct Position {
     time: UnixNanos,
 }
 
-/// What a window has of a cumulative stream.
+/// The samples of a cumulative stream in one window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamSamples {
     pub(crate) samples: Samples<Amount>,
-    /// Whether a value that falls began again at zero.
+    /// Whether a decrease can indicate a reset to zero.
     pub(crate) restarts: bool,
 }
 
-/// What it means that a stream falls which one process alone tells.
+/// The interpretation of a decrease in a stream that a single process reports.
 enum Fall {
     BeganAgain,
-    /// Another one scraped before and is heard later.
+    /// Another scraper read the value earlier, but its sample is ordered later.
     OutOfTurn,
     Unclear,
 }
@@ -75,14 +80,14 @@ impl Fall {
     }
 }
 
-/// The last value of every cumulative stream of a share, as of the newest closed window.
+/// The last value of every cumulative stream in a partition, as of the newest closed window.
 #[derive(Clone, Debug)]
 pub(crate) struct Streams {
     rules: Rules,
     positions: BTreeMap<StreamKey, Position>,
-    /// How many buckets all positions hold.
+    /// The total number of buckets in `positions`.
     buckets: usize,
-    /// The most streams that are kept.
+    /// The maximum number of streams stored.
     most: usize,
     started_at: UnixNanos,
 }
@@ -92,7 +97,7 @@ impl Streams {
         Self { rules, positions: BTreeMap::new(), buckets: 0, most, started_at }
     }
 
-    /// Takes out the streams of series that have other places now.
+    /// Moves the streams of the series in `moved` into a new collection, under their new IDs.
     pub(crate) fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
         let mut own = Self::new(self.rules, self.most, self.started_at);
         let keys: Vec<StreamKey> =
@@ -106,8 +111,8 @@ impl Streams {
         own
     }
 
-    /// Returns how much the stream rose in the next window to close, if that is known, and whether that is its whole rise.
-    /// It is not if the first sample only set the baseline.
+    /// Returns the stream's increase in the window being closed, if known, and whether that increase is
+    /// complete. It is incomplete if the first sample only set the baseline.
     pub(crate) fn advance(
         &mut self,
         key: StreamKey,
@@ -151,7 +156,8 @@ impl Streams {
         (risen, is_whole)
     }
 
-    /// Forgets the streams that were silent since before a time: tasks come and go while their series stays.
+    /// Evicts the streams without samples since `since`. Streams of short-lived tasks must expire even while
+    /// their series stays active.
     pub(crate) fn forget_idle(&mut self, index: &mut SeriesIndex, since: UnixMillis) {
         let buckets = &mut self.buckets;
         self.positions.retain(|(series, start), position| {
@@ -164,8 +170,8 @@ impl Streams {
         });
     }
 
-    /// Forgets streams down to the limits: of whichever source has most, the ones that were silent for longest. Gives how many of
-    /// each.
+    /// Evicts streams until the limits are met, starting with the longest-idle streams of the source that has
+    /// the most. Returns the number of evicted streams per source.
     pub(crate) fn evict(&mut self, index: &mut SeriesIndex) -> BTreeMap<SourceId, u64> {
         let mut forgotten = BTreeMap::new();
         let (most, most_buckets) = (self.most, self.most.saturating_mul(BUCKETS_A_STREAM));
@@ -188,9 +194,10 @@ impl Streams {
         forgotten
     }
 
-    /// Every stream with how many buckets it holds. Sources take turns by how much they keep, each with its newest first.
+    /// Returns every stream with its bucket count, highest retention priority first. Sources are interleaved
+    /// by memory use, each with its newest streams first.
     fn in_turn(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
-        // Series are told apart by their keys here: their places in the index depend on who came first.
+        // Compare series by key, because their IDs depend on arrival order.
         let name = |series| index.entry(series).map(|entry| (&*entry.key, entry.kind));
         let source = |series| index.entry(series).map(|entry| &entry.key.source);
         let mut newest_first: Vec<(&StreamKey, &Position)> = self.positions.iter().collect();
@@ -219,7 +226,7 @@ impl Streams {
         Some(position)
     }
 
-    /// Forgets all streams of a series; the newest start among them, or zero when there is none.
+    /// Removes all streams of a series. Returns their latest start time, or zero if there were none.
     pub(crate) fn drop_series(&mut self, series: SeriesId) -> UnixNanos {
         let range = (series, UnixNanos::ZERO)..=(series, UnixNanos::new(u64::MAX));
         let starts: Vec<UnixNanos> = self.positions.range(range).map(|((_, start), _)| *start).collect();

@@ -1,7 +1,9 @@
-//! What each source sent: how many of its points count, how many do not, and why.
+//! Ingest statistics per source: how many points were accepted, how many were refused, and why.
 //!
-//! Only sources with series, or that policies or tokens name, have counts of their own, so that nobody fills the table with names;
-//! what others sent is counted together. Invariant: there are no more counts than such sources, and one.
+//! Only sources that have series, or that a policy or token names, get their own counters, so a client cannot
+//! fill the table with made-up names. All other sources are counted together.
+//!
+//! Invariant: there is at most one entry per such source, plus one for the rest.
 
 use std::collections::BTreeMap;
 
@@ -13,52 +15,53 @@ use crate::{
 };
 use quorate_types::SourceId;
 
-/// What became of a source's points since it was first seen.
+/// The ingest statistics of a source since it was first seen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceCounts {
-    /// How many series it has.
+    /// The number of series that the source has.
     pub series: usize,
-    /// How many of them no policy or target names.
+    /// The number of the source's series that no policy or target selects.
     pub unselected: usize,
-    /// The quota that it reached lately.
+    /// The source's losses, if it recently reached a quota.
     pub over_quota: Option<OverQuota>,
-    /// Points that count, resends among them.
+    /// The number of accepted points, including duplicates.
     pub accepted: u64,
-    /// Points that do not, and why.
+    /// The number of refused points, by reason.
     pub refused: Refused,
-    /// The latest that was told of each reason.
+    /// The most recent example of a refused point for each reason.
     pub examples: BTreeMap<Reason, String>,
-    /// How many of its series the newest report has no room for.
+    /// The number of the source's series that did not fit into the newest report.
     pub left_out: usize,
-    /// Cumulative streams that were forgotten because the source has more than its share: how much they rise is not known when they
-    /// come back.
+    /// The number of cumulative streams evicted because the source exceeded its quota. If such a stream sends
+    /// again, its increase is unknown.
     pub forgotten: u64,
-    /// Whether the newest report does not say that it is silent, because a relay that carries it is away or behind.
+    /// Whether the newest report cannot treat the source as silent, because one of its relays is down or
+    /// lagging.
     pub unheard: bool,
-    /// Why its silence is unknown, if it is.
+    /// The data loss, if any, that prevents the replica from concluding that the source is silent.
     pub incomplete: Option<Incomplete>,
 }
 
 impl SourceCounts {
-    /// How many points do not count.
+    /// Returns the total number of refused points.
     #[must_use]
     pub fn refused_points(&self) -> u64 {
         self.refused.values().sum()
     }
 
-    /// Why they do not, with an example of each reason.
+    /// Describes the refused points, with a count and an example per reason.
     #[must_use]
     pub fn refused_in_words(&self) -> String {
         refused_in_words(&self.refused, |reason| self.examples.get(reason).map(String::as_str))
     }
 }
 
-/// Counts by source.
+/// The ingest statistics of all sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Of each source that has series, or is named.
+    /// The statistics of each source that has series or that a policy or token names.
     pub by_source: BTreeMap<SourceId, SourceCounts>,
-    /// Of all others together.
+    /// The combined statistics of all other sources.
     pub others: SourceCounts,
 }
 
@@ -79,7 +82,7 @@ impl Tally {
         Self { by_source: BTreeMap::new(), others: counts }
     }
 
-    /// So many points of a source count.
+    /// Adds `points` to a source's count of accepted points.
     pub(crate) fn accept(&mut self, source: &str, has_series: bool, points: u64) {
         if has_series
             && !self.by_source.contains_key(source)
@@ -90,7 +93,7 @@ impl Tally {
         self.by_source.get_mut(source).unwrap_or(&mut self.others).accepted += points;
     }
 
-    /// From now on this source has counts of its own.
+    /// Gives a source its own counters.
     pub(crate) fn tell_apart(&mut self, source: &SourceId) {
         if !self.by_source.contains_key(source) {
             self.by_source.insert(source.clone(), SourceCounts::default());
@@ -101,7 +104,7 @@ impl Tally {
         *self.of(source).refused.entry(reason).or_default() += points;
     }
 
-    /// Takes up an example of refused points.
+    /// Stores an example of a refused point.
     pub(crate) fn explain(&mut self, source: Option<&SourceId>, reason: Reason, example: &str) {
         self.of(source).examples.insert(reason, example.to_owned());
     }
@@ -110,14 +113,14 @@ impl Tally {
         source.and_then(|source| self.by_source.get_mut(source)).unwrap_or(&mut self.others)
     }
 
-    /// Takes up how many series of each source the newest report leaves out.
+    /// Records how many series of each source the newest report omits.
     pub(crate) fn leave_out(&mut self, left_out: &BTreeMap<SourceId, usize>) {
         for (source, counts) in &mut self.by_source {
             counts.left_out = left_out.get(source).copied().unwrap_or_default();
         }
     }
 
-    /// Counts streams that were forgotten for want of room.
+    /// Counts the streams that were evicted to stay within the quota.
     pub(crate) fn forget(&mut self, forgotten: &BTreeMap<SourceId, u64>) {
         for (source, streams) in forgotten {
             if let Some(counts) = self.by_source.get_mut(source) {
@@ -126,7 +129,7 @@ impl Tally {
         }
     }
 
-    /// Takes up how many series each source has; the counts of those that have none and are not named are no longer their own.
+    /// Updates each source's series count. An unnamed source without series is merged into `others`.
     pub(crate) fn settle(
         &mut self,
         series_of: impl Fn(&SourceId) -> usize,

@@ -1,4 +1,4 @@
-//! The monitor as a whole: examples, and the laws that hold for any samples.
+//! Example-based and property tests of the whole monitor.
 
 mod awaited;
 mod losses;
@@ -70,7 +70,7 @@ fn window(offset: u64) -> WindowIndex {
     WindowIndex::containing(STARTED_AT.plus(WINDOW.times(offset)), WINDOW)
 }
 
-/// Ingests everything at a time at which nothing is too far ahead, and closes so many windows.
+/// Ingests the samples at a time when none is too far in the future, then closes `windows` windows.
 fn closed(samples: &[(&str, Sample)], windows: u64) -> Vec<Closed> {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(8)));
@@ -81,7 +81,7 @@ fn increases(samples: &[(&str, Sample)], windows: u64) -> Vec<Option<i64>> {
     closed(samples, windows).iter().map(rise_of).collect()
 }
 
-/// By how much the series `m` rose. "At least zero" says nothing.
+/// Returns the increase of the series `m`. A lower bound of zero is treated as unknown.
 fn rise_of(closed: &Closed) -> Option<i64> {
     match closed.summary.series.get(&series("m")) {
         Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
@@ -150,7 +150,7 @@ fn a_counter_that_falls_restarted_only_where_that_is_certain() {
         measure: Measure::Growth(Temporality::Restarting, amount(value)),
         ..cumulative(UnixNanos::ZERO, time_ms, value)
     };
-    // What follows a value of 1,000, and how much that rose.
+    // Each row has the values that follow a value of 1,000, and the expected increase.
     let rows: [(&[i64], Option<i64>); 5] = [
         (&[997, 1_010], Some(10)),
         (&[997], Some(0)),
@@ -241,7 +241,7 @@ fn a_series_without_samples_for_an_hour_makes_room_and_does_not_count_twice() {
     assert_eq!((monitor.series_count(), monitor.stream_count()), (1, 1));
     monitor.close(window(361)).expect("it is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (0, 0));
-    // Its engine was cut off meanwhile and goes on.
+    // The engine was disconnected in the meantime and now resumes.
     for (offset, value, rise) in [(362, 900, None), (363, 903, Some(3))] {
         let sample = cumulative(at(1), offset * 10_000 + 1_000, value);
         monitor.ingest(&batch(&[("m", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
@@ -301,7 +301,7 @@ fn a_level_that_ended_has_no_value_and_leaves_its_place_unless_it_comes_back() {
         assert_eq!(closed.summary.series.len(), usize::from(lives), "{samples:?}");
         assert_eq!(monitor.series_count(), usize::from(lives), "{samples:?}");
     }
-    // One that comes back in the next window keeps its place.
+    // A gauge that resumes in the next window stays in the index.
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(&[("m", ended(2_000)), ("m", level(12_000, 5))]), STARTED_AT);
     assert_eq!(monitor.close(window(0)).expect("it is open").summary.series.len(), 0);
@@ -321,11 +321,12 @@ impl Sample {
     }
 }
 
-/// SDKs halve the scale when the range of values grows; what came in between must not be seen at the old one.
+/// SDKs halve the resolution when the range of values grows. Observations since the previous export must not
+/// be read at the old scale.
 #[test]
 fn a_histogram_that_became_coarser_rises_by_the_values_that_came_and_where_they_lie() {
     let samples = [
-        // Two values from 4 to 8 in quarters of an octave, then the same and one near 1,000 at scale 0.
+        // Two values between 4 and 8 at scale 2, then the same two plus one near 1,000 at scale 0.
         ("m", histogram(5_000, 2, 8, &[1, 0, 0, 1])),
         ("m", histogram(15_000, 0, 2, &[2, 0, 0, 0, 0, 0, 0, 1])),
     ];
@@ -344,7 +345,8 @@ fn a_histogram_that_became_coarser_rises_by_the_values_that_came_and_where_they_
     assert_eq!(quantiles[1], (1, Some(1_024.0), Some(1_024.0)));
 }
 
-/// Samples of a few series and streams over five windows, some of them equal and some falling.
+/// Generates samples of a few series and streams over five windows, including duplicates and decreasing
+/// values.
 fn any_samples() -> impl Strategy<Value = Vec<(&'static str, Sample)>> {
     let name = prop_oneof![Just("m"), Just("other")];
     let start = prop_oneof![Just(UnixNanos::ZERO), Just(at(0)), Just(at(7_000))];
@@ -361,14 +363,14 @@ fn any_samples() -> impl Strategy<Value = Vec<(&'static str, Sample)>> {
                 None => Measure::Level(amount.value),
                 Some(temporality) => Measure::Growth(temporality, amount),
             };
-            // Few distinct times, so that some samples meet.
+            // Use few distinct timestamps, so that some samples collide.
             (name, Sample { kind, start, time: at(time_ms / 500 * 500), measure })
         },
     );
     prop::collection::vec(sample, 0..200)
 }
 
-/// Closes the windows in order while the batches come, as soon as nothing of a window is left.
+/// Ingests all batches, then closes five windows in order.
 fn closed_in_batches(batches: &[Vec<(&str, Sample)>], limit: usize) -> Vec<Closed> {
     let parameters = MonitorParameters { samples_per_stream: limit, ..parameters() };
     let mut monitor = Monitor::new(parameters, STARTED_AT);

@@ -1,7 +1,10 @@
-//! The series of a share that no policy or target names: counted and listed for whoever writes a policy, without their samples.
+//! The series in a partition that no policy or target selects. They are counted and listed to help policy
+//! authors, but their samples are not stored.
 //!
-//! The list also spares the selection from being asked about each point. Invariant: no stream that was passed over is later counted
-//! from zero, listed or not: its whole past would be one window's increase.
+//! The list also avoids matching every point against the selection.
+//!
+//! Invariant: a skipped stream is never counted from zero later, whether or not it is listed. Otherwise its
+//! whole history would appear as one window's increase.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,23 +15,24 @@ use crate::{
 use quorate_documents::observation::SeriesKey;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// The most memory that a share's list takes: some 250,000 series with five short attributes. Further ones are only passed over.
+/// The memory limit for a partition's list, enough for about 250,000 series with five short attributes.
+/// Further series are skipped without being listed.
 const MAX_LIST_BYTES: usize = 64 * 1024 * 1024;
 
-/// What an entry takes beside its identity.
+/// The size of an entry, excluding its identity.
 const ENTRY_BYTES: usize = 128;
 
-/// A series that is posted and not reported.
+/// A series that is received but not included in reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnselectedSeries {
     identity: Arc<[u8]>,
-    /// Its kind.
+    /// The series' metric kind.
     pub kind: MetricKind,
-    /// The time of its newest sample.
+    /// The time of the series' newest sample.
     pub last: UnixMillis,
-    /// How long before that the one before was; zero until there are two.
+    /// The interval between the two newest samples, or zero until there are two.
     pub apart: Millis,
-    /// Whether the selection in force was asked about it.
+    /// Whether the series has been checked against the current selection.
     is_settled: bool,
 }
 
@@ -37,10 +41,10 @@ impl UnselectedSeries {
         Self { identity: identity.into(), kind, last, apart: Millis::ZERO, is_settled: true }
     }
 
-    /// Which series it is.
+    /// Returns the series' key.
     ///
     /// # Panics
-    /// Never: a batch holds only identities that were encoded from a series key.
+    /// Never panics, because a batch contains only identities that were encoded from a series key.
     #[must_use]
     pub fn key(&self) -> SeriesKey {
         borsh::from_slice(&self.identity).expect("an identity is the canonical bytes of a series key")
@@ -64,12 +68,13 @@ impl UnselectedSeries {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Unselected {
-    /// By source and fingerprint.
+    /// The listed series, by source and fingerprint.
     listed: BTreeMap<SourceId, BTreeMap<u64, UnselectedSeries>>,
     bytes: usize,
-    /// The newest sample of a series that is not listed.
+    /// The time of the newest sample of any unlisted series.
     unlisted: Option<UnixMillis>,
-    /// The same when the selection last changed: only such a series can be selected now.
+    /// The value of `unlisted` when the selection last changed. Only a series skipped before then can be
+    /// selected now.
     unlisted_before: Option<UnixMillis>,
 }
 
@@ -78,7 +83,7 @@ impl Unselected {
         Self { listed: BTreeMap::new(), bytes: 0, unlisted: None, unlisted_before: None }
     }
 
-    /// Takes out a source.
+    /// Moves a source's series into a new list.
     pub(crate) fn split(&mut self, source: &SourceId) -> Self {
         let mut own = Self { listed: self.listed.remove_entry(source).into_iter().collect(), ..*self };
         own.bytes = own.iter().map(UnselectedSeries::bytes).sum();
@@ -86,13 +91,14 @@ impl Unselected {
         own
     }
 
-    /// Another selection is in force.
+    /// Marks every series for rechecking, because the selection changed.
     pub(crate) fn unsettle(&mut self) {
         self.listed.values_mut().flat_map(BTreeMap::values_mut).for_each(|series| series.is_settled = false);
         self.unlisted_before = self.unlisted;
     }
 
-    /// Notes a point if its series is known not to be selected; whether it is.
+    /// Returns whether the point's series is already known to be unselected, and if so records the point's
+    /// time.
     pub(crate) fn passes_over(&mut self, point: &Point<'_>, source: &str) -> bool {
         let listed = self.listed.get_mut(source).and_then(|listed| listed.get_mut(&point.fingerprint));
         let Some(series) =
@@ -104,7 +110,7 @@ impl Unselected {
         true
     }
 
-    /// Notes a series that is not selected.
+    /// Records a series that is not selected.
     pub(crate) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
         let has_room = self.bytes + series.bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
@@ -118,7 +124,8 @@ impl Unselected {
         }
     }
 
-    /// The point's series is selected. Gives the time up to which samples of it may have been passed over.
+    /// Removes the point's series, which is now selected. Returns the time up to which its samples may have
+    /// been skipped.
     pub(crate) fn remove(&mut self, point: &Point<'_>, source: &str) -> Option<UnixMillis> {
         let is_it = |_: &u64, series: &mut UnselectedSeries| series.is(point.identity, point.sample.kind);
         let only = point.fingerprint..=point.fingerprint;
@@ -131,7 +138,7 @@ impl Unselected {
         Some(series.last)
     }
 
-    /// Forgets the series without samples since then.
+    /// Evicts the series without samples since `since`.
     pub(crate) fn forget_idle(&mut self, since: UnixMillis) {
         for (_, idle) in
             self.listed.values_mut().flat_map(|listed| listed.extract_if(.., |_, series| series.last < since))

@@ -1,7 +1,8 @@
-//! The open windows: samples wait here, as sets, until their window closes.
+//! The open windows, which store samples as sets until they close.
 //!
-//! Nothing is added up before that, so no result depends on the order of arrival. Invariant: `held` is what the samples of all
-//! open windows weigh, in units of 64 bytes.
+//! Nothing is aggregated before a window closes, so no result depends on arrival order.
+//!
+//! Invariant: `held` is the memory used by the samples of all open windows, in units of 64 bytes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,28 +25,32 @@ use quorate_documents::{
 };
 use quorate_types::{Quantity, SourceId, WindowIndex};
 
-/// The most windows that are open at once: the one that fills, those that wait for late samples, and those
-/// that fast clocks fill early; the state keeps as many of each replica.
+/// The maximum number of open windows. They include the current window, those waiting for late samples, and
+/// those filled early by fast clocks. The replicated state keeps the same number per replica.
 pub const MAX_OPEN_WINDOWS: u64 = 8;
 
-/// The most changes that one delta series may post in a window. All must be kept until it closes, since a
-/// resend can only be told by its start and time; some 400 a second in a window of ten seconds.
+/// The maximum number of points per delta series and window, about 400 per second in a 10 s window. All must
+/// be stored until the window closes, because a duplicate can be detected only by its start time and
+/// timestamp.
 pub const MAX_DELTAS_PER_SERIES: usize = 4_096;
 
-/// What the first sample of a series or a stream weighs beside itself: its place in the window, and room for the next three.
+/// The memory overhead of the first sample of a series or stream: its entry in the window, and capacity for
+/// three more samples.
 const PLACE_WEIGHT: isize = 4;
 
-/// How much a share holds.
+/// The memory quotas of one source's partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShareLimits {
-    /// The most cumulative streams whose last value is kept, and the most in one window.
+    /// The maximum number of cumulative streams whose last value is stored. It also limits the streams in one
+    /// window.
     pub streams: usize,
-    /// The most that the samples of open windows take, in units of 64 bytes.
+    /// The memory limit for samples in open windows, in units of 64 bytes.
     pub samples: usize,
 }
 
 impl ShareLimits {
-    /// Streams as [`MAX_STREAMS`] says, and 128 MB of samples: three times what ten thousand series need that are exported every second.
+    /// The default quotas: [`MAX_STREAMS`] streams and 128 MB of samples. That is three times what 10,000
+    /// series need when exported every second.
     pub const DEFAULT: Self = Self { streams: MAX_STREAMS, samples: 2_000_000 };
 }
 
@@ -54,40 +59,41 @@ struct Window {
     levels: BTreeMap<SeriesId, Samples<Quantity>>,
     cumulative: BTreeMap<StreamKey, StreamSamples>,
     deltas: BTreeMap<SeriesId, Samples<(UnixNanos, Amount)>>,
-    /// When each of these series said that it ended.
+    /// The time of each series' end marker.
     ended: BTreeMap<SeriesId, UnixNanos>,
     held: usize,
-    /// What each source has of it, where several share the room.
+    /// Each source's usage of this window. Tracked only in the shared partition.
     by_source: BTreeMap<SourceId, Taken>,
 }
 
-/// What a source has of a window.
+/// A source's usage of a window.
 #[derive(Clone, Copy, Debug, Default)]
 struct Taken {
     streams: usize,
     samples: usize,
 }
 
-/// What a window held.
+/// One partition's results for a closed window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClosedWindow {
     pub(crate) summaries: BTreeMap<SeriesId, SeriesSummary>,
     /// The time of each series' newest sample. Empty before rules 3.
     pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
-    /// When each of these series said that it ended.
+    /// The time of each series' end marker.
     pub(crate) ended: BTreeMap<SeriesId, UnixNanos>,
-    /// The series that had samples but have no summary, because their rise is unknown. Empty under rules 3.
+    /// The series that had samples but have no summary, because their increase is unknown. Empty under rules 3.
     pub(crate) without_baseline: Vec<SeriesId>,
 }
 
-/// All windows of a share that are still open and have samples.
+/// The open windows of a partition that contain samples.
 #[derive(Clone, Debug)]
 pub(crate) struct Windows {
     rules: Rules,
     open: BTreeMap<WindowIndex, Window>,
     held: usize,
     limits: ShareLimits,
-    /// Whether sources share the room. Each may take as much as is still free, so one alone has half of it, and the next ones find some.
+    /// Whether several sources share the capacity. Each may use as much as remains free, so a single source
+    /// gets at most half and leaves capacity for others.
     is_shared: bool,
 }
 
@@ -96,13 +102,14 @@ impl Windows {
         Self { rules, open: BTreeMap::new(), held: 0, limits, is_shared: false }
     }
 
-    /// The windows of several sources, with twice the room, so that each has at most what one with a share of its own has.
+    /// Creates the windows of the shared partition. They have twice the capacity, so each source can use at
+    /// most as much as one with a dedicated partition.
     pub(crate) const fn of_several(rules: Rules, limits: ShareLimits) -> Self {
         let limits = ShareLimits { streams: 2 * limits.streams, samples: 2 * limits.samples };
         Self { rules, open: BTreeMap::new(), held: 0, limits, is_shared: true }
     }
 
-    /// Takes out the samples of a source, whose series have other places now.
+    /// Moves a source's samples into a new set of windows, under the new series IDs in `moved`.
     pub(crate) fn split(
         &mut self,
         source: &SourceId,
@@ -121,7 +128,7 @@ impl Windows {
         own
     }
 
-    /// Drops the samples of these series. Gives the windows that had some.
+    /// Drops the samples of these series. Returns the windows that contained any.
     pub(crate) fn drop_series(&mut self, series: &[SeriesId]) -> Vec<WindowIndex> {
         let dropped = series.iter().map(|series| (*series, *series)).collect();
         let windows = self.open.iter_mut().filter_map(|(index, window)| {
@@ -132,7 +139,7 @@ impl Windows {
         windows.collect()
     }
 
-    /// Puts a point's sample into its window; `per_stream` is how many of a stream or level are kept.
+    /// Adds a point's sample to its window. `per_stream` is the number of samples kept per stream or gauge.
     pub(crate) fn add(
         &mut self,
         window: WindowIndex,
@@ -156,7 +163,7 @@ impl Windows {
             }
             Measure::Growth(told @ (Temporality::Cumulative | Temporality::Restarting), amount) => {
                 let key = (series, sample.start);
-                // More could not be remembered, and each takes time when the window closes.
+                // More streams could not be stored, and each one costs CPU time when the window closes.
                 if streams + taken.streams >= self.limits.streams && !window.cumulative.contains_key(&key) {
                     return Err(Reason::TooManySamples);
                 }
@@ -191,23 +198,24 @@ impl Windows {
         Ok(())
     }
 
-    /// What a source has of shared room: the streams of this window, and the samples of all.
+    /// Returns a source's usage of the shared capacity: its streams in this window and its samples in all
+    /// open windows.
     fn taken_by(&self, source: &str, window: WindowIndex) -> Taken {
         let of = |window: &Window| window.by_source.get(source).copied().unwrap_or_default();
         let streams = self.open.get(&window).map_or(0, |window| of(window).streams);
-        // While half of the room is free, it is more than any source has.
+        // While half of the capacity is free, no source can be using more than is free.
         let is_scarce = self.is_shared && self.held >= self.limits.samples / 2;
         let samples = if is_scarce { self.open.values().map(|window| of(window).samples).sum() } else { 0 };
         Taken { streams, samples }
     }
 
-    /// The oldest window that has samples.
+    /// Returns the oldest window that has samples.
     pub(crate) fn oldest(&self) -> Option<WindowIndex> {
         self.open.keys().next().copied()
     }
 
-    /// Takes a window out and sums it up; the streams move on. Windows must be closed in order. A level that
-    /// ended and did not come back is left out: it has no value at the window's end.
+    /// Removes and summarizes a window, and advances the streams. Windows must be closed in order. A gauge
+    /// that ended and did not resume is omitted, because it has no value at the end of the window.
     pub(crate) fn close(
         &mut self,
         window: WindowIndex,
@@ -294,7 +302,7 @@ impl Window {
         newest
     }
 
-    /// What it holds, counted anew.
+    /// Recomputes the window's memory weight.
     fn weight(&self) -> usize {
         fn of<V: Clone + Ord + Weigh>(samples: &Samples<V>) -> usize {
             let samples = samples.all();
@@ -306,13 +314,13 @@ impl Window {
     }
 }
 
-/// Takes out the entries whose keys have another one now.
+/// Removes the entries for which `moved` returns a new key, and returns them under those keys.
 fn split<K: Ord, V>(entries: &mut BTreeMap<K, V>, moved: impl Fn(&K) -> Option<K>) -> BTreeMap<K, V> {
     let taken = entries.extract_if(.., |key, _| moved(key).is_some());
     taken.filter_map(|(key, value)| Some((moved(&key)?, value))).collect()
 }
 
-/// What a set of samples weighs more than they do, once it has one.
+/// Returns the memory overhead of adding the first sample to a set, or 0 if the set is not empty.
 fn place<V: Clone + Ord + Weigh>(samples: &Samples<V>) -> isize {
     if samples.all().is_empty() { PLACE_WEIGHT } else { 0 }
 }

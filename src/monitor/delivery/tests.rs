@@ -1,4 +1,4 @@
-//! What a relay's heartbeats confirm while bodies wait, are dropped or are refused.
+//! Tests of what a relay's heartbeats confirm when bodies are queued, dropped or refused.
 
 use super::{Batch, Delivered, Progress, SourceId, UnixMillis};
 use crate::{Measure, MetricKind, Sample, UnixNanos};
@@ -12,7 +12,7 @@ fn at(second: u64) -> UnixMillis {
     UnixMillis::ZERO.plus(Millis::from_secs(second))
 }
 
-/// Gives the relay a point whose source has the sender's name.
+/// Sends the relay one point whose source has the same name as the sender.
 fn give(carried: &mut Carried, sender: &'static str, second: u64) {
     let source = SourceId::new(sender).expect("a valid name");
     let key = SeriesKey {
@@ -27,7 +27,8 @@ fn give(carried: &mut Carried, sender: &'static str, second: u64) {
     carried.note(&batch, &sender, at(second));
 }
 
-/// Returns the confirmed period of each named source, in seconds ago. An empty name stands for all unlisted sources.
+/// Returns the confirmed period of each named source, in seconds before now. An empty name represents all
+/// unlisted sources.
 fn confirmed<const N: usize>(
     delivery: &mut Delivery,
     carried: &mut Carried,

@@ -1,4 +1,4 @@
-//! Tests of which relays a source waits for, and of what is remembered across restarts.
+//! Tests of which relays must confirm a source, and of what persists across restarts.
 
 use super::{Client, Origins};
 use crate::heartbeat::{CarriedSource, Delivered, Heartbeat, MAX_CARRIED};
@@ -23,12 +23,12 @@ fn receive(origins: &mut Origins, second: u64, heartbeat: &Heartbeat) {
     origins.record_heartbeat(heartbeat, None, |_| false, at(second));
 }
 
-/// Returns the unconfirmed sources of the ten seconds before this one.
+/// Returns the unconfirmed sources of the 10 s window that ends at second `close`.
 fn unconfirmed(origins: &mut Origins, close: u64) -> Vec<String> {
     origins.unconfirmed(at(close - 10), at(close)).keys().map(ToString::to_string).collect()
 }
 
-/// Has a relay carry `airflow` and confirm everything, once in ten seconds.
+/// Simulates a relay that forwards `airflow` and confirms all of it every 10 s.
 fn carry(origins: &mut Origins, relay: &str, seconds: std::ops::Range<u64>) {
     for second in seconds.clone().step_by(10) {
         receive(origins, second, &heartbeat(relay, &["airflow"], (second - seconds.start) * 1_000, 0));

@@ -21,7 +21,8 @@ fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     monitor
 }
 
-/// Posts each worker's samples at the given seconds, and describes what each window's report awaits.
+/// Sends each worker's samples at the given seconds, and describes the awaited series in each window's
+/// report.
 fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) -> Sample) -> Vec<String> {
     let close = |offset| {
         for (worker, seconds) in (0..).zip(workers) {
@@ -51,7 +52,7 @@ fn run(monitor: &mut Monitor, workers: &[&[u64]], windows: u64, sample: fn(u64) 
     (0..windows).map(close).collect()
 }
 
-/// A gauge whose value is the second of its sample.
+/// Returns a gauge sample whose value equals its timestamp in seconds.
 fn gauge(second: u64) -> Sample {
     level(second * 1_000, second.cast_signed())
 }
@@ -135,7 +136,8 @@ fn a_source_that_fills_the_report_leaves_space_for_what_another_awaits() {
     }
 }
 
-/// Posts a gauge at this second of each `(source, metric)`, closes its window, and returns the keys that the report awaits.
+/// Sends a gauge sample at `second` for each `(source, metric)`, closes its window, and returns the keys of
+/// the awaited series.
 fn awaited_keys(monitor: &mut Monitor, second: u64, posted: &[(&str, &str)]) -> Vec<String> {
     let mut batch = Batch::default();
     for (source, name) in posted {

@@ -1,4 +1,4 @@
-//! Tests that each way of losing a point makes its source's silence unknown, and only that source's.
+//! Tests that each kind of loss marks the affected source as incomplete, and no other source.
 
 use std::sync::Arc;
 
@@ -27,7 +27,8 @@ fn selector(source_name: &str, name: &str) -> Selector {
     Selector { source: Some(source(source_name)), name: name.to_owned(), attributes: Attributes::new() }
 }
 
-/// Returns a monitor whose policies read `queue` of `airflow` and of `shop`, and whose first window is closed.
+/// Returns a monitor whose policies read the metric `queue` from `airflow` and `shop`, with its first window
+/// closed.
 fn monitor(rules: Rules, series_limit: usize) -> Monitor {
     let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
     monitor.name_sources([source("airflow"), source("shop")].into());
@@ -50,12 +51,12 @@ fn cause(monitor: &Monitor) -> Option<Loss> {
 fn a_suspended_replica_has_not_listened_until_it_resumes() {
     for (rules, is_marked) in [(Rules::One, false), (Rules::Two, true), (Rules::Three, true)] {
         let mut monitor = monitor(rules, 100);
-        // It runs until 25 s, with pauses of 5 s, and again from 45 s on.
+        // The replica runs until 25 s with 5 s between ticks, and resumes at 45 s.
         for second in [5, 10, 15, 20, 25, 45, 50, 55, 60] {
             monitor.note_running(STARTED_AT.plus(Millis::from_secs(second)));
         }
         let missed = (1..6).map(|offset| monitor.close(window(offset)).expect("it is open").unseen.anything);
-        // Requests that were lost from 25 s on can hold samples of the window before.
+        // Requests that were lost from 25 s on can contain samples of the previous window.
         assert_eq!(
             missed.collect::<Vec<_>>(),
             [is_marked, is_marked, is_marked, is_marked, false],

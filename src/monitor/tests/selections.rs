@@ -1,4 +1,5 @@
-//! What a monitor reports by a selection, what it keeps of other series, and what it tells of quotas.
+//! Tests of how a selection filters reports, what is stored about unselected series, and how quota losses are
+//! reported.
 
 use std::sync::Arc;
 
@@ -39,7 +40,7 @@ fn names(closed: &Closed) -> Vec<&str> {
         .collect()
 }
 
-/// So many series of one metric.
+/// Returns a batch with `count` series of one metric.
 fn many(name: &str, count: usize) -> Batch {
     let mut batch = Batch::default();
     for nth in (0..).take(count) {
@@ -92,7 +93,7 @@ fn a_window_keeps_the_selection_by_which_it_passed_over_a_point() {
 
 #[test]
 fn what_a_counter_rose_while_nobody_named_it_is_no_increase() {
-    // So many other sources leave the list no room for it.
+    // With `MAX_SOURCES` other sources, the unselected list has no capacity for the counter.
     for strangers in [0, MAX_SOURCES] {
         let (mut monitor, mut crowd) = (selecting(parameters(), "other"), Batch::default());
         for source in (0..strangers).filter_map(|nth| SourceId::new(format!("stranger-{nth}")).ok()) {

@@ -1,4 +1,4 @@
-//! What one source posts changes nothing of what the monitor says of others, however much it is and whatever it calls itself.
+//! Tests that one source's data never affects the results for other sources, whatever its volume or name.
 
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use super::{
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, ShareLimits, Unseen};
 use quorate_documents::{observation::WindowSummary, rules::Rules};
 
-/// Small, so that little is a flood.
+/// Small quotas, so that a few samples exceed them.
 const SHARE: ShareLimits = ShareLimits { streams: 20, samples: 300 };
 
 fn source(name: &str) -> SourceId {
@@ -21,7 +21,7 @@ fn of(source: SourceId, name: &str) -> SeriesKey {
     SeriesKey { source, ..series(name) }
 }
 
-/// A monitor with shares for sources that policies name.
+/// Returns a monitor with a dedicated partition for each source in `named`.
 fn naming(parameters: MonitorParameters, named: &[&str]) -> Monitor {
     let mut monitor = Monitor::new(parameters, STARTED_AT);
     monitor.name_sources(named.iter().map(|name| source(name)).collect());
@@ -38,7 +38,7 @@ fn rise(closed: &Closed, key: &SeriesKey) -> Option<i64> {
     }
 }
 
-/// More streams of one series at this time than a share has room for.
+/// Returns a batch with more streams of one series than a partition's quota allows.
 fn flood(time_ms: u64) -> Batch {
     let mut batch = Batch::default();
     for start in 0..SHARE.samples as u64 {
@@ -178,7 +178,7 @@ const NAMES: [&str; 5] = ["a", "b", "loud", "invented-1", "invented-2"];
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let post = (0..NAMES.len(), 0..12_usize, 0..3_u64, 0..20_000_u64, -3..40_i64, 0..4_u8).prop_map(
         |(source, name, start, time_ms, value, what)| {
-            // The others stay within their share of the report, which has room for ten series.
+            // Sources `a` and `b` stay within their fair share of the report, whose capacity is ten series.
             let name = if source < 2 { name % 3 } else { name };
             Step::Post { source, name, start, time_ms, value, what }
         },
@@ -188,7 +188,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 const OTHERS: [&str; 2] = ["a", "b"];
 
-/// What the monitor says of `a` and `b` in each window.
+/// Returns the monitor's results for the sources `a` and `b` in each window.
 fn said(steps: &[Step], parameters: MonitorParameters) -> Vec<(WindowSummary, Unseen)> {
     let mut monitor = naming(parameters, &["a", "b", "loud"]);
     let (mut offset, mut said) = (0, Vec::new());
@@ -208,12 +208,13 @@ fn said(steps: &[Step], parameters: MonitorParameters) -> Vec<(WindowSummary, Un
             Step::Close => {
                 let Closed { mut summary, mut unseen, .. } = monitor.close(window(offset)).expect("in order");
                 summary.series.retain(|key, _| OTHERS.contains(&key.source.as_str()));
-                // What was missed of the rest is theirs alone, and so is the share of those without one.
+                // Ignore the losses of the remaining sources and of the shared partition, which do not affect
+                // `a` and `b`.
                 unseen.sources.retain(|source| OTHERS.contains(&source.as_str()));
                 unseen.unheard.retain(|source| OTHERS.contains(&source.as_str()));
                 unseen.others = false;
                 said.push((summary, unseen));
-                // After an hour all that was idle is forgotten, marks included.
+                // Skip more than an hour, so that all idle state is evicted, including loss markers.
                 offset += if said.len() % 5 == 0 { 400 } else { 1 };
             }
         }
