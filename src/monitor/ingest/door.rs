@@ -1,11 +1,12 @@
-//! The telemetry door: OTLP, Prometheus remote write, plain samples and lineage over HTTP, each at its path.
+//! The ingest endpoint: HTTP routes for OTLP, Prometheus remote write, plain JSON samples and lineage events.
 //!
-//! A body is read on its connection's task, decoded apart (`door/decoding.rs`), and queued for the task that owns
-//! the monitor. An answer waits for that task no longer than [`ANSWER_PATIENCE`]: an engine's short-lived
-//! processes hold their slots until they are answered. The answers (`door/answer.rs`) follow what clients do with
-//! them; traces and logs are taken and dropped, because engines send them to the same base address. All forms share
-//! the bounds, the queue and the counters.
-//! Invariant: memory is bounded before and after decompression, whatever a client sends.
+//! A body is read on its connection's task, decoded on a blocking thread ([`decoding`]), and queued for the
+//! task that owns the monitor. The response waits at most [`ANSWER_PATIENCE`] for that task, because an
+//! engine's short-lived processes hold their worker slots until they get a response. Responses ([`answer`])
+//! are chosen for how real clients react to them. Traces and logs are accepted and dropped, because engines
+//! send them to the same base URL. All formats share the limits, the queue and the counters.
+//!
+//! Invariant: memory use is bounded before and after decompression, whatever a client sends.
 
 pub mod answer;
 pub mod decoding;
@@ -53,17 +54,18 @@ pub use self::{decoding::QUICK_BYTES, reading::BODY_TIMEOUT};
 
 const LOG_TARGET: &str = "quorate::monitor::door";
 
-/// The most bytes of one speaker's bodies that are in memory before they are decoded: sixteen of the largest.
+/// The maximum bytes of undecoded bodies that one tenant may hold in memory: 16 bodies of the maximum size.
 pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
 
-/// How long an answer waits to be told which points the monitor refuses. Past it the request is answered as
-/// taken, which it is; what does not count then stands only in the metrics and the log.
+/// How long a response waits for the monitor to report which points it rejected. After this timeout the
+/// request is reported as accepted, and later rejections appear only in the metrics and the log.
 pub const ANSWER_PATIENCE: Duration = Duration::from_millis(5);
 
-/// How far back the samples of a request lie that is turned away unread: one export interval of a fast engine.
+/// The assumed maximum age of the samples in a request that is rejected unread: one export interval of a fast
+/// engine.
 const TURNED_AWAY_SPAN: Millis = Millis::from_secs(10);
 
-/// How many requests the door answered, by what it said.
+/// The number of requests that the ingest endpoint has handled, by outcome.
 #[derive(Debug, Default)]
 pub struct DoorCounters {
     taken: AtomicU64,
@@ -73,25 +75,25 @@ pub struct DoorCounters {
 }
 
 impl DoorCounters {
-    /// Requests whose points were counted, wholly or in part.
+    /// Returns the number of requests whose points were accepted, fully or in part.
     #[must_use]
     pub fn taken(&self) -> u64 {
         self.taken.load(Relaxed)
     }
 
-    /// Traces and logs, which are not looked at.
+    /// Returns the number of trace and log requests, which are dropped without being decoded.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Relaxed)
     }
 
-    /// Requests that are not what their path takes, or too large.
+    /// Returns the number of requests rejected as malformed or too large.
     #[must_use]
     pub fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
     }
 
-    /// Requests that came when too much waited already.
+    /// Returns the number of requests rejected because of overload.
     #[must_use]
     pub fn overloaded(&self) -> u64 {
         self.overloaded.load(Relaxed)
@@ -109,12 +111,12 @@ struct Door {
     told_overloaded: Arc<LastTold>,
 }
 
-/// The door's routes in front of a monitor, and its counters.
+/// Returns the ingest endpoint's router for a monitor, and its request counters.
 pub fn routes(monitor: MonitorHandle) -> (Router, Arc<DoorCounters>) {
     patient_routes(monitor, ANSWER_PATIENCE)
 }
 
-/// The same with another patience than [`ANSWER_PATIENCE`].
+/// Returns the router and counters like [`routes`], with a custom timeout instead of [`ANSWER_PATIENCE`].
 pub fn patient_routes(monitor: MonitorHandle, patience: Duration) -> (Router, Arc<DoorCounters>) {
     let door = Door::new(monitor, patience);
     let counters = Arc::clone(&door.counters);
@@ -148,7 +150,8 @@ fn routes_of(door: Door) -> Router {
     all.route(HEARTBEATS_PATH, post(hear)).route(FORGET_PATH, post(forget)).with_state(door)
 }
 
-/// A relay's heartbeat. It waits for nothing: what the relay was answered before is queued for the monitor.
+/// Handles a relay's heartbeat. It does not wait for the monitor, because all requests acknowledged earlier
+/// are already queued.
 async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response {
     let refused = |status, why: &str| refusal(Some(Form::Samples), status, why);
     let (body, _room) = match reading::read(body, Some(&door.room.of(by.get()))).await {
@@ -177,7 +180,8 @@ async fn hear(State(door): State<Door>, by: Extensions, body: Body) -> Response 
     }
 }
 
-/// Stops waiting for a relay. This needs the relay's own permission, with which one could also send its heartbeats.
+/// Handles a request to stop waiting for a relay. It needs the same permission as sending that relay's
+/// heartbeats.
 async fn forget(State(door): State<Door>, by: Extensions, body: Bytes) -> Response {
     let relay = match serde_json::from_slice(&body) {
         Ok(ForgetRelay { relay }) if relay.is_empty() => {
@@ -205,7 +209,7 @@ async fn drop_signal(State(door): State<Door>, headers: HeaderMap, body: Body) -
     answer_dropped(&headers, body).await
 }
 
-/// Reads traces or logs to their end and answers. Whether they can be read makes no difference: they are dropped.
+/// Drains a trace or log request and responds. Read errors are ignored, because the body is dropped anyway.
 pub async fn answer_dropped(headers: &HeaderMap, body: Body) -> Response {
     reading::skip(body).await;
     match Protocol::Otlp.form(content_type(headers)) {
@@ -214,7 +218,7 @@ pub async fn answer_dropped(headers: &HeaderMap, body: Body) -> Response {
     }
 }
 
-/// What to answer when there is no body.
+/// Returns the HTTP status and error message for a body that could not be read.
 pub fn answer_to(unread: &Unread) -> (StatusCode, String) {
     match unread {
         Unread::TooLarge => {
@@ -231,10 +235,11 @@ pub fn answer_to(unread: &Unread) -> (StatusCode, String) {
 }
 
 impl SpeaksFor {
-    /// Refuses a request with a point of another source. Nothing of it is taken: a client that mixes sources is set up wrongly.
+    /// Checks that a batch only has points from sources that the request's token permits. Otherwise the whole
+    /// request is rejected, because the client is misconfigured.
     ///
     /// # Errors
-    /// What to tell the client.
+    /// Returns the HTTP status and error message for the client.
     #[doc(hidden)]
     pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
         let Some(Self(sources)) = extensions.get() else { return Ok(()) };
@@ -244,7 +249,8 @@ impl SpeaksFor {
             "the request has points of source {other}, and its token speaks for {}: nothing of it is taken",
             known.join(", ")
         );
-        // The token is good and the body is not: a relay that were told 403 would wait for another token with it.
+        // The token is valid and the body is at fault. On a 403, a relay would keep the body and wait for a
+        // new token.
         Err((StatusCode::UNPROCESSABLE_ENTITY, why))
     }
 }
@@ -289,7 +295,7 @@ impl Door {
         let (body, room) = match read {
             Ok(read) => read,
             Err(Unread::NoRoom) => return self.turn_away(form, client, speaker),
-            // A relay takes 400 for an invalid event, and would not send this body again.
+            // A relay treats 400 as an invalid event and would not retry this body.
             Err(Unread::Broken(_)) if form == Form::Lineage && client.is_relay() => {
                 return self.turn_away(form, client, speaker);
             }
@@ -322,7 +328,7 @@ impl Door {
         };
         match tokio::time::timeout(self.patience, counted).await {
             Ok(Ok(ingested)) => IngestAnswer::Taken(form, Told::Counted(Ingested { over_quota, ..ingested })),
-            // The monitor ended with the queue.
+            // The monitor task stopped before it processed the batch.
             Ok(Err(_)) => IngestAnswer::Overloaded(form),
             Err(_) => IngestAnswer::Taken(form, Told::Queued(Ingested { over_quota, ..as_decoded })),
         }
@@ -342,14 +348,16 @@ impl Door {
             return self.turn_away(Form::Lineage, client, speaker);
         };
         if !outcome.ingested.rejected.is_empty() {
-            // Only refusals are left, for the monitor's counters. Their placeholders mark the data sets, and not the whole source.
+            // Only rejections remain in the batch, for the monitor's counters. Their placeholder events mark
+            // the affected data sets as incomplete, instead of the whole source.
             batch.ignore_losses();
             drop(self.monitor.queue(batch, speaker));
         }
         IngestAnswer::Events(outcome)
     }
 
-    /// Marks the sources that a body may hold which found no capacity. Other replicas may have received it.
+    /// Rejects a request because of overload, and marks the sources that it may contain as incomplete. Other
+    /// replicas may have received it.
     fn turn_away(&self, form: Form, client: &Client, speaker: Option<&SpeaksFor>) -> IngestAnswer {
         let now = self.monitor.now();
         if form == Form::Lineage {
@@ -368,7 +376,7 @@ impl Door {
         IngestAnswer::Overloaded(form)
     }
 
-    /// Marks the sources that a refused or abandoned body may hold.
+    /// Marks the sources that a rejected or abandoned body may contain as incomplete.
     fn note_refused(&self, protocol: Protocol, client: &Client, speaker: Option<&SpeaksFor>) {
         if protocol != Protocol::Lineage {
             self.monitor.note_unread(client, speaker, Loss::RefusedBody, self.monitor.now());
@@ -386,7 +394,7 @@ impl Door {
 
     fn note(&self, answer: &IngestAnswer) {
         let counter = match answer {
-            // The monitor logs it with the other rejected events.
+            // The monitor logs the invalid event together with the other rejected events.
             IngestAnswer::Events(EventsOutcome { invalid: Some(_), .. }) => &self.counters.refused,
             IngestAnswer::Taken(..) | IngestAnswer::Events(_) => &self.counters.taken,
             IngestAnswer::Refused { status, why, .. } => {
@@ -421,12 +429,13 @@ impl IntoResponse for IngestAnswer {
     }
 }
 
-/// What `Content-Type` names; one that is not text is none.
+/// Returns the `Content-Type` header, or `None` if it is missing or not valid text.
 pub fn content_type(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok())
 }
 
-/// The encodings named; one that is not text is passed on as unknown.
+/// Returns the `Content-Encoding` header. A value that is not valid text becomes `?`, which decoders reject
+/// as unsupported.
 pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::CONTENT_ENCODING).map(|value| value.to_str().unwrap_or("?"))
 }

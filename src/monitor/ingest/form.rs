@@ -1,7 +1,7 @@
-//! The forms of telemetry: which path takes which, and which decoder reads it.
+//! Maps each ingest path and content type to a telemetry format and its decoder.
 //!
-//! It knows no HTTP and reads no body itself. Invariant: every form becomes points of one kind (a [`Batch`]), so that
-//! windows, quotas and tallies are the same for all.
+//! Invariant: every format decodes to a [`Batch`], so windows, quotas and counters work the same way for all
+//! formats.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -15,7 +15,7 @@ use crate::{
 use quorate_monitor::Batch;
 use quorate_runtime::http::server::LINEAGE_PATHS;
 
-/// What is spoken at a path.
+/// A telemetry protocol, selected by the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Protocol {
     /// OTLP metrics.
@@ -29,10 +29,10 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Every protocol.
+    /// All supported protocols.
     pub const ALL: [Self; 4] = [Self::Otlp, Self::RemoteWrite, Self::Samples, Self::Lineage];
 
-    /// Where it is spoken, its own path first.
+    /// Returns the HTTP paths of this protocol, with the canonical path first.
     #[must_use]
     pub const fn paths(self) -> &'static [&'static str] {
         match self {
@@ -43,10 +43,10 @@ impl Protocol {
         }
     }
 
-    /// The form of a body with this `Content-Type`.
+    /// Returns the body format that a `Content-Type` selects in this protocol.
     ///
     /// # Errors
-    /// [`DecodeError::UnsupportedType`] when the protocol has no such form.
+    /// Returns [`DecodeError::UnsupportedType`] if the protocol does not support the content type.
     pub fn form(self, content_type: Option<&str>) -> Result<Form, DecodeError> {
         match self {
             Self::Otlp => Format::of_content_type(content_type).map(Form::Otlp),
@@ -57,10 +57,10 @@ impl Protocol {
     }
 }
 
-/// The form of a body. An answer follows it.
+/// The format of a request body, which also determines the format of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// OTLP metrics in one of their forms.
+    /// OTLP metrics in protobuf or JSON.
     Otlp(Format),
     /// Prometheus remote write 1.0.
     RemoteWrite,
@@ -71,7 +71,7 @@ pub enum Form {
 }
 
 impl Form {
-    /// The protocol that has it.
+    /// Returns the protocol that uses this format.
     #[must_use]
     pub const fn protocol(self) -> Protocol {
         match self {
@@ -82,7 +82,7 @@ impl Form {
         }
     }
 
-    /// The media type of its bodies.
+    /// Returns the media type of this format.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {
@@ -92,10 +92,11 @@ impl Form {
         }
     }
 
-    /// The points of a body, which has at most so many bytes after decompression.
+    /// Decodes a body that is at most `most` bytes after decompression.
     ///
     /// # Errors
-    /// [`DecodeError`] when the body is refused whole. Points that are refused alone are counted in the batch.
+    /// Returns [`DecodeError`] if the entire body is rejected. Individually rejected points are counted in
+    /// the batch.
     pub fn decode(
         self,
         body: &[u8],
@@ -109,7 +110,7 @@ impl Form {
         }
     }
 
-    /// The same for a body of which something is known.
+    /// Decodes a body like [`Self::decode`], using the rules version and metric types in `context`.
     pub(crate) fn decode_in(
         self,
         context: &Context,

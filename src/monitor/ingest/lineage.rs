@@ -1,8 +1,10 @@
-//! Lineage at the monitor: events come in at the door, and gauges of the source `lineage` go into each window just before it closes.
+//! Connects lineage analysis to the monitor. Events arrive at the ingest endpoint, and gauges with the source
+//! `lineage` are added to each window just before it closes.
 //!
-//! The rules are in [`quorate_lineage`]; here is what only a replica knows: its clock, its relays, its restarts. The door locks only the
-//! inbox, so it never waits for a window's analysis. Invariant: a hazard series is exact only if this replica missed no event
-//! that it depends on.
+//! The analysis is in [`quorate_lineage`]. This module handles what is specific to a replica: its clock,
+//! relays and restarts. The endpoint locks only the inbox, so it never waits for a window's analysis.
+//!
+//! Invariant: a hazard series is exact only if this replica missed no event that the series depends on.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -33,7 +35,7 @@ use quorate_types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::monitor::lineage";
 
-/// What a saved state begins with. A digest of the rest follows.
+/// The prefix of a saved state. It is followed by a digest of the remaining bytes.
 const MAGIC: &[u8] = b"quorate lineage 1\n";
 
 /// Returns the source of all hazard series.
@@ -47,7 +49,7 @@ const fn version(rules: Rules) -> Version {
     if rules.joins_lineage_names_and_runs() { Version::Three } else { Version::Two }
 }
 
-/// The events of a body of at most so many bytes after decompression.
+/// Decodes the lineage events in a body that is at most `most` bytes after decompression.
 pub(crate) fn decode(
     body: &[u8],
     content_encoding: Option<&str>,
@@ -85,7 +87,7 @@ pub fn may_hold_events(protocol: Protocol, speaker: Option<&SpeaksFor>) -> bool 
     protocol == Protocol::Lineage && speaker.is_none_or(|SpeaksFor(own)| own.contains(&source()))
 }
 
-/// Adds the consequence to the reason for which such a request is refused.
+/// Appends the effect on lineage to the error message of an unreadable request.
 pub fn explain_unreadable(why: &mut String) {
     let mut losses = LossSummary::default();
     losses.add(&Event::gap());
@@ -99,16 +101,16 @@ pub(crate) fn malformed(why: &impl ToString) -> DecodeError {
 /// The result of a request with lineage events.
 #[derive(Clone, Debug)]
 pub struct EventsOutcome {
-    /// How many events count, and why the others do not.
+    /// The number of accepted events, and the reasons for rejected ones.
     pub ingested: Ingested,
-    /// The error for a request that is one invalid event.
+    /// The error to return if the request consists of a single invalid event.
     pub invalid: Option<DecodeError>,
-    /// The data sets that its lost events leave unknown.
+    /// The data sets whose hazards are unknown because events in this request were lost.
     pub losses: LossSummary,
 }
 
 impl EventsOutcome {
-    /// Returns the result as far as decoding decides it.
+    /// Returns the outcome after decoding, before the event times are checked.
     #[must_use]
     pub fn as_decoded(batch: &Batch) -> Self {
         let mut losses = LossSummary::default();
@@ -118,7 +120,7 @@ impl EventsOutcome {
     }
 }
 
-/// A replica's lineage. Copies share it.
+/// A replica's lineage state: pending events and their analysis. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
     arrivals: Arc<Mutex<Arrivals>>,
@@ -128,16 +130,16 @@ pub struct Lineage {
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Arrivals {
     inbox: Inbox,
-    /// When events last could not come in. That is a loss unless a relay brings them again.
+    /// The last time that events could not be received. This counts as a loss unless a relay redelivers them.
     turned_away_at: Option<UnixMillis>,
 }
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
 struct Analysis {
     tracker: Tracker,
-    /// Up to when relays have said that they delivered everything.
+    /// The time up to which relays have confirmed delivery of all events.
     delivered_until: Option<UnixMillis>,
-    /// What the log was told last.
+    /// The event flaws seen in the previous window, so that only new ones are logged.
     #[borsh(skip)]
     flaws: Flaws,
     #[borsh(skip)]
@@ -148,22 +150,23 @@ struct Analysis {
 
 type GaugeAttributes = Vec<(&'static str, String)>;
 
-/// When a state is saved.
+/// Whether the replica was still accepting events when its lineage state was saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Saved {
-    /// While the door takes events, which a crash would lose.
+    /// The ingest endpoint was accepting events, so a crash may have lost later ones.
     Running,
-    /// After the door has closed.
+    /// The ingest endpoint had stopped.
     Stopped,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic elsewhere leaves at worst some events uncounted.
+    // A poisoned lock is safe to use: at worst, some events are not counted.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Lineage {
-    /// Goes on from what [`Self::save`] gave; `None` when the bytes are damaged or of another version.
+    /// Restores the state from the output of [`Self::save`]. Returns `None` if the bytes are corrupt or from
+    /// another version.
     #[must_use]
     pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
         let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
@@ -180,10 +183,10 @@ impl Lineage {
         Some(Self { arrivals: Arc::new(arrivals.into()), analysis: Arc::new(analysis.into()) })
     }
 
-    /// All that it knows; `None` before the first event.
+    /// Serializes the lineage state. Returns `None` if no event has been received yet.
     ///
     /// # Panics
-    /// Never: writing to memory does not fail.
+    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn save(&self, saved: Saved) -> Option<Vec<u8>> {
         let state = {
@@ -191,7 +194,7 @@ impl Lineage {
             let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
             has_events.then(|| {
                 let state = (saved, &*analysis, &*arrivals);
-                // Rules 2 keep no history, so an earlier release can read what is saved under them.
+                // Rules version 2 keeps no history, so an earlier release can read state saved under it.
                 let bytes = match analysis.tracker.history() {
                     Some(history) => borsh::to_vec(&(state, history, arrivals.inbox.seen())),
                     None => borsh::to_vec(&state),
@@ -202,19 +205,20 @@ impl Lineage {
         Some([MAGIC, Digest::of(&state).as_bytes(), &state].concat())
     }
 
-    /// Sets the rules of the monitor that it serves from now on.
+    /// Switches to the rules version of a new monitor.
     pub(crate) fn use_rules(&self, rules: Rules) {
         let tracker = &mut lock(&self.analysis).tracker;
         tracker.use_rules(version(rules));
         lock(&self.arrivals).inbox.follow(tracker);
     }
 
-    /// Takes the events out of a batch, and counts those that it rejects in the batch. Returns `None` if the inbox is full.
+    /// Moves a batch's events to the inbox, and counts rejected events in the batch. Returns `None` if the
+    /// inbox is full.
     pub(crate) fn take(&self, batch: &mut Batch, now: UnixMillis, rules: Rules) -> Option<EventsOutcome> {
         let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::as_decoded(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
         let mut accepted = inbox.has_room(&batch.events).then_some(ingested.accepted)?;
-        // The newest events come first, because a run's timely end explains its old events.
+        // Add the newest events first, because a run's on-time end event accounts for its older events.
         batch.events.sort_by_key(|event| Reverse(event.at()));
         for event in std::mem::take(&mut batch.events) {
             if version(rules) >= Version::Three && inbox.check_time(&event, now).is_some() {
@@ -235,9 +239,9 @@ impl Lineage {
         })
     }
 
-    /// Records the loss of a request that could not be read. Only rules 3 allow this.
+    /// Records the loss of a request that could not be read. Requires rules version 3.
     pub(crate) fn note_unreadable(&self, now: UnixMillis) {
-        // A placeholder is never untimely, and there is at most one of these per second.
+        // A placeholder is never rejected as late or early, and at most one is stored per second.
         let _ = lock(&self.arrivals).inbox.add(Event::gap(), now);
     }
 
@@ -245,7 +249,8 @@ impl Lineage {
         lock(&self.arrivals).turned_away_at = Some(now);
     }
 
-    /// Gives the monitor the gauges of a window that is about to close. Returns whether lineage is partial in it.
+    /// Adds the lineage gauges to a window that is about to close. Returns whether lineage is partial in that
+    /// window.
     pub(crate) fn feed(&self, monitor: &mut Monitor, window: WindowIndex, origins: &SharedOrigins) -> bool {
         if window < monitor.oldest_open() {
             return false;
@@ -278,7 +283,8 @@ impl Lineage {
         let is_partial = measured.is_partial || is_behind;
         analysis.tell(measured.flaws, is_partial);
         if is_partial {
-            // Under rules 3 a certain race still counts. A relay that is behind may hold the end of any run.
+            // Under rules version 3, a confirmed race still counts, unless a relay is lagging: it may hold
+            // the end event of any run.
             let keeps_races = !is_behind && version(monitor.rules()) >= Version::Three;
             measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
             for gauge in &measured.gauges {
@@ -302,7 +308,7 @@ impl Lineage {
 }
 
 impl Analysis {
-    /// Tells the tracker of events that are lost. Returns whether others may still be on their way.
+    /// Reports lost events to the tracker. Returns whether more events may still be in flight.
     fn note_losses(
         &mut self,
         turned_away_at: &mut Option<UnixMillis>,
@@ -310,7 +316,7 @@ impl Analysis {
         close: UnixMillis,
     ) -> bool {
         let Some((since, until)) = delivered else {
-            // After a restart, relays have that long to make themselves known.
+            // After a restart, relays have `LAG` to send their first heartbeat.
             if let Some(at) = turned_away_at.take_if(|at| at.plus(LAG) < close) {
                 self.tracker.miss(at);
             }

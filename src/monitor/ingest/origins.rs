@@ -22,10 +22,10 @@ const LOG_TARGET: &str = "quorate::monitor::origins";
 
 const FILE: &str = "origins";
 
-/// The pause between two writes, so that a flood of new clients cannot keep the disk busy.
+/// The minimum interval between writes, so that a flood of new clients cannot keep the disk busy.
 const SAVE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause after a write has failed.
+/// The delay before a failed write is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// A handle to one [`Origins`]. Clones share it.
@@ -33,7 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 pub struct SharedOrigins(Arc<(Mutex<Origins>, Notify)>);
 
 impl SharedOrigins {
-    /// Reads the copy that was saved in a directory, if there is one.
+    /// Loads the origins saved in `directory`, or starts empty if there are none.
     #[must_use]
     pub fn load(directory: &Path) -> Self {
         let path = directory.join(FILE);
@@ -52,9 +52,9 @@ impl SharedOrigins {
         Self(Arc::new((Mutex::new(origins), Notify::new())))
     }
 
-    /// Reads or changes the origins.
+    /// Calls `access` with the origins locked, and schedules a save if they changed.
     pub fn with<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
-        // Each change leaves them usable, also after a panic.
+        // Every change leaves the origins valid, so a poisoned lock is safe to use.
         let mut origins = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let was_unsaved = origins.is_unsaved();
         let result = access(&mut origins);
@@ -85,7 +85,8 @@ impl SharedOrigins {
         }
     }
 
-    /// Returns the sources that an unreadable request may hold: its token's, or else those that its client sent before.
+    /// Returns the sources that an unreadable request may contain: those that its token permits, or otherwise
+    /// those that its client sent earlier.
     #[must_use]
     pub fn suspects(&self, client: &Client, speaker: Option<&SpeaksFor>) -> BTreeSet<SourceId> {
         self.with(|origins| origins.suspects(client, speaker.map(|SpeaksFor(sources)| &**sources)))
@@ -108,12 +109,13 @@ pub fn direct_client(extensions: &Extensions) -> Client {
     Client::Direct(extensions.get().map(|ClientName(name)| name.to_string()).unwrap_or_default())
 }
 
-/// Runs a function when it is dropped, unless it was disarmed. A request's handler is dropped when its client stalls or disconnects.
+/// A guard that records a loss when dropped, unless it was disarmed. A request handler is dropped when its
+/// client stalls or disconnects.
 #[derive(Debug)]
 pub struct UnlessTaken<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> UnlessTaken<F> {
-    /// Arms the guard.
+    /// Creates an armed guard that calls `mark_loss` when dropped.
     pub const fn new(mark_loss: F) -> Self {
         Self(Some(mark_loss))
     }

@@ -1,7 +1,9 @@
-//! Places that clients share: bodies, batches, or the memory that they take.
+//! Permits with per-tenant quotas, which limit queued bodies, batches and their memory.
 //!
-//! Nobody waits here: there is a place, or there is none. Invariant: clients of one token, or all that have none which
-//! names its sources, never hold more than half of the places; so none of them keeps the others out alone.
+//! A tenant is the set of sources that a token permits. All clients without such a token form one tenant.
+//! Acquiring permits never waits: it succeeds or fails immediately.
+//!
+//! Invariant: a tenant never holds more than half of the permits, so no single tenant can starve the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +13,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use quorate_types::SourceId;
 
-/// For which sources whoever posts may speak; whoever guards the door puts it into the request's extensions. Without it, for any.
+/// The sources that a request may post telemetry for. The authentication layer adds this to the request's
+/// extensions. If it is absent, all sources are allowed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SpeaksFor(pub Arc<BTreeSet<SourceId>>);
 
-/// From so many speakers on, those that hold nothing are forgotten.
+/// The number of tracked tenants at which idle tenants are evicted.
 const MANY_SPEAKERS: usize = 64;
 
-/// Places for all clients. Copies share them.
+/// A pool of permits with a quota for each tenant. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Places {
     each: usize,
@@ -27,12 +30,12 @@ pub struct Places {
 }
 
 impl Places {
-    /// So many for each speaker, and twice as many for all together.
+    /// Creates a pool with a quota of `each` permits per tenant, and twice that in total.
     pub(crate) fn new(each: usize) -> Self {
         Self { each, all: Arc::new(Semaphore::new(2 * each)), of_speakers: Arc::default() }
     }
 
-    /// Those that one speaker may take.
+    /// Returns a handle for acquiring permits within one tenant's quota.
     pub fn of(&self, speaker: Option<&SpeaksFor>) -> OwnPlaces {
         let mut speakers = self.of_speakers.lock().unwrap_or_else(PoisonError::into_inner);
         if speakers.len() >= MANY_SPEAKERS {
@@ -42,13 +45,13 @@ impl Places {
         OwnPlaces { own: Arc::clone(own), all: Arc::clone(&self.all) }
     }
 
-    /// How many are taken.
+    /// Returns the number of permits in use.
     pub(crate) fn taken(&self) -> usize {
         2 * self.each - self.all.available_permits()
     }
 }
 
-/// What one speaker may take of the places.
+/// A handle for acquiring permits within one tenant's quota.
 #[derive(Clone, Debug)]
 pub struct OwnPlaces {
     own: Arc<Semaphore>,
@@ -56,7 +59,7 @@ pub struct OwnPlaces {
 }
 
 impl OwnPlaces {
-    /// So many places, if there are.
+    /// Acquires `places` permits. Returns `None` if the tenant's quota or the pool has too few left.
     pub(crate) fn take(&self, places: usize) -> Option<Held> {
         let places = u32::try_from(places).ok()?;
         let own = Arc::clone(&self.own).try_acquire_many_owned(places).ok()?;
@@ -65,7 +68,7 @@ impl OwnPlaces {
     }
 }
 
-/// Places that are given back when this is dropped.
+/// Acquired permits, which are released on drop.
 #[derive(Debug)]
 pub struct Held {
     own: OwnedSemaphorePermit,
@@ -73,13 +76,13 @@ pub struct Held {
 }
 
 impl Held {
-    /// Adds more of the same places.
+    /// Merges in more permits from the same tenant and pool.
     pub(crate) fn merge(&mut self, more: Self) {
         self.own.merge(more.own);
         self.all.merge(more.all);
     }
 
-    /// How many they are.
+    /// Returns the number of permits held.
     pub(crate) fn places(&self) -> usize {
         self.all.num_permits()
     }

@@ -1,4 +1,5 @@
-//! Plain samples in JSON, for what speaks neither OTLP nor remote write: a script, a cron job, a shell with `curl`.
+//! Decodes plain JSON samples, for clients that support neither OTLP nor remote write, such as scripts, cron
+//! jobs and `curl`.
 //!
 //! ```json
 //! {"source": "nightly-etl", "samples": [
@@ -6,15 +7,18 @@
 //! ]}
 //! ```
 //!
-//! It is read strictly, because people write it by hand: a field that is not known, that stands twice or that lacks
-//! refuses the body, with its line and column. A sample with an attribute that stands twice is refused alone. The kinds:
+//! Parsing is strict, because people write this format by hand. An unknown, duplicate or missing field
+//! rejects the body, and the error gives the line and column. A duplicate attribute rejects only its sample.
+//! The sample kinds are:
 //!
-//! - `gauge`: a level at a point in time.
-//! - `counter`: what only rises, as it stands, since `start_ms` if that is given.
-//! - `increase`: by how much it rose since the sample before, or since `start_ms`.
+//! - `gauge`: a value at a point in time.
+//! - `counter`: the current total of a monotonic counter, counted from `start_ms` if given.
+//! - `increase`: the increase since the previous sample, or since `start_ms`.
 //!
-//! Whole numbers may be texts, and so may decimal values, which are then exact to the billionth. Nothing here knows
-//! HTTP or keeps state. Invariant: a body counts whole, but for the points refused alone, or not at all.
+//! Integers and decimal values may be strings. Decimal strings are exact to nine decimal places. This module
+//! is stateless and independent of HTTP.
+//!
+//! Invariant: a body is either rejected entirely, or accepted except for individually rejected points.
 
 use serde::{
     Deserialize, Deserializer,
@@ -30,11 +34,11 @@ use crate::body::{
 use quorate_monitor::{Batch, MAX_POINTS, MetricKind, Temporality};
 use quorate_types::{Quantity, SourceId};
 
-/// The most colons of a body: those of the most samples with ten members each. A member takes some sixty bytes of
-/// memory besides its text, and no more than four bytes of text.
+/// The maximum number of colons in a body, which bounds its object members: ten for each allowed sample. A
+/// member can be as short as four bytes, yet needs about 60 bytes of memory besides its text.
 const MAX_COLONS: usize = 10 * MAX_POINTS;
 
-/// How much of a reason is told: those that repeat nothing are shorter.
+/// The maximum length of an error message. Only messages that quote client input reach it.
 const MAX_TOLD_CHARACTERS: usize = 240;
 
 const MEDIA_TYPE: &str = "application/json";
@@ -43,7 +47,7 @@ const EXPECTED: &str = "a list of samples in JSON";
 /// A sample's times are in milliseconds, a point's in nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Whether a `Content-Type` names JSON; letter case and parameters do not matter.
+/// Checks that a `Content-Type` is JSON, ignoring case and parameters.
 pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> {
     let given = content_type.unwrap_or_default();
     let media_type = given.split(';').next().unwrap_or_default().trim();
@@ -54,7 +58,7 @@ pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> 
     }
 }
 
-/// The points of a body of at most so many bytes after decompression.
+/// Decodes a body that is at most `most` bytes after decompression.
 pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -> Result<Batch, DecodeError> {
     let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
     let malformed = |why: String| DecodeError::Malformed { expected: EXPECTED, why };
@@ -69,7 +73,8 @@ pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -
     Ok(assembler.finish())
 }
 
-/// Where the text is wrong, and why. An error may repeat what a client wrote, which may be long.
+/// Formats a JSON error with its line and column. The message is truncated, because it may quote long client
+/// input.
 fn told(error: &serde_json::Error) -> String {
     let (line, column) = (error.line(), error.column());
     let text = error.to_string();
@@ -140,7 +145,8 @@ impl SampleBatch {
     }
 }
 
-/// What must be written as an object: a derived structure would also be read from a list of its fields.
+/// A wrapper that accepts only a JSON object. Serde's derived code would also accept a list of the struct's
+/// fields.
 struct Object<T>(T);
 
 impl<'de, T: Deserialize<'de> + Described> Deserialize<'de> for Object<T> {
@@ -149,11 +155,11 @@ impl<'de, T: Deserialize<'de> + Described> Deserialize<'de> for Object<T> {
     }
 }
 
-/// What is expected where a structure belongs.
+/// A struct that is parsed from a JSON object, with a description for error messages and a validation step.
 trait Described {
     const EXPECTED: &'static str;
 
-    /// Whether its parts fit together.
+    /// Checks that the fields are consistent with each other.
     fn check(&self) -> Result<(), &'static str>;
 }
 
@@ -193,7 +199,7 @@ impl<'de, T: Deserialize<'de> + Described> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// The samples of a request, no more than a request may have.
+/// The samples of a request, limited to `MAX_POINTS`.
 struct Samples(Vec<Object<Sample>>);
 
 impl<'de> Deserialize<'de> for Samples {
@@ -224,7 +230,7 @@ impl<'de> Visitor<'de> for SamplesVisitor {
     }
 }
 
-/// A whole number without a sign, or its text.
+/// A Unix timestamp in milliseconds, written as an unsigned integer or a string of digits.
 struct Whole(u64);
 
 impl<'de> Deserialize<'de> for Whole {
@@ -286,7 +292,7 @@ impl Visitor<'_> for ValueVisitor {
 #[derive(Default)]
 struct Attributes {
     known: Vec<(String, AttributeValue)>,
-    /// Whether one stands twice: nobody knows which is meant.
+    /// Whether a key appears twice, which makes its value ambiguous.
     is_flawed: bool,
 }
 

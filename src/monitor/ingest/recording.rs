@@ -1,9 +1,13 @@
-//! Recordings of what a telemetry door received: a folder with `index.jsonl`, or one packed file.
+//! Reads and writes recordings of ingest requests. A recording is a directory with `index.jsonl`, or a single
+//! packed file.
 //!
-//! A packed file is a gzip stream of: one line of JSON `{"format": "quorate-otlp-recording/1"}`; then for
-//! each request, in the order of arrival, one line of JSON (`n`, `received_at_ms`, `path`, `content_type`,
-//! `content_encoding`, `bytes`, and whatever else was noted) followed by exactly `bytes` bytes of body, as
-//! they arrived. One that was unpacked meanwhile is read, too. Nothing here looks into a body. Invariant: a request that is returned is complete.
+//! A packed file is a gzip stream that starts with the JSON line `{"format": "quorate-otlp-recording/1"}`.
+//! The requests follow in arrival order. Each is one JSON line (`n`, `received_at_ms`, `path`,
+//! `content_type`, `content_encoding`, `bytes` and any extra fields), followed by exactly `bytes` bytes of
+//! body as received. A packed file can also be read after it has been decompressed. This module does not
+//! decode bodies.
+//!
+//! Invariant: every returned request is complete.
 
 use flate2::{Compression, read::MultiGzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
@@ -15,59 +19,59 @@ use std::{
 
 use crate::{body::MAX_BODY_BYTES, otlp::METRICS_PATHS};
 
-/// The first line of a packed recording.
+/// The format identifier in the first line of a packed recording.
 const FORMAT: &str = "quorate-otlp-recording/1";
 
 /// The first byte of every gzip stream.
 const GZIP: u8 = 0x1f;
 
-/// The longest line of a packed recording or an index, in bytes.
+/// The maximum length in bytes of a line in a packed recording or an index.
 const MAX_LINE_BYTES: u64 = 64 * 1024;
 
-/// One request as a door received it.
+/// One request as the ingest endpoint received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordedRequest {
-    /// Its number in the recording.
+    /// The request's sequence number in the recording.
     pub n: u64,
-    /// When it arrived, in milliseconds after the first.
+    /// The arrival time, in milliseconds after the first request.
     pub received_at_ms: u64,
-    /// The path it was posted to.
+    /// The HTTP path of the request.
     pub path: String,
-    /// Its `Content-Type`.
+    /// The `Content-Type` header.
     pub content_type: Option<String>,
-    /// Its `Content-Encoding`.
+    /// The `Content-Encoding` header.
     pub content_encoding: Option<String>,
-    /// Its body, still compressed.
+    /// The request body, still compressed.
     pub body: Vec<u8>,
-    /// What else whoever recorded it noted, such as `chunked`; nothing here reads it.
+    /// Extra fields added by the recording tool, such as `chunked`. This module does not interpret them.
     pub notes: serde_json::Map<String, serde_json::Value>,
 }
 
 impl RecordedRequest {
-    /// Whether it was posted to a path where OTLP metrics are taken.
+    /// Returns whether the request was posted to an OTLP metrics path.
     #[must_use]
     pub fn is_metrics(&self) -> bool {
         METRICS_PATHS.contains(&self.path.as_str())
     }
 }
 
-/// Why a recording cannot be read.
+/// An error from reading a recording.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordingError {
     /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     File {
-        /// Which file.
+        /// The path of the unreadable file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// It is not a recording.
+    /// The file is not a valid recording.
     #[error("{}: {why}", path.display())]
     Malformed {
-        /// Which file.
+        /// The path of the invalid file.
         path: PathBuf,
-        /// What is wrong, and where.
+        /// The parse error and its position.
         why: String,
     },
 }
@@ -79,7 +83,8 @@ struct Header {
     format: String,
 }
 
-/// A line of a packed recording. A folder's index has the same fields and names the body's file.
+/// The JSON line that describes one request. In a directory's index, it also names the file that holds the
+/// body.
 #[derive(Serialize, Deserialize)]
 struct Line {
     n: u64,
@@ -108,10 +113,10 @@ impl Line {
     }
 }
 
-/// Reads a recording: a folder with `index.jsonl`, or a packed file.
+/// Reads a recording from a directory with `index.jsonl` or from a packed file.
 ///
 /// # Errors
-/// [`RecordingError`] names the file and what is wrong with it.
+/// Returns [`RecordingError`] if a file is unreadable or malformed.
 pub fn read(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
     if path.is_dir() { read_folder(path) } else { read_packed(path) }
 }
@@ -119,7 +124,7 @@ pub fn read(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
 fn read_folder(folder: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
     let index = folder.join("index.jsonl");
     let bytes = std::fs::read(&index).map_err(in_file(&index))?;
-    // Editors and shells may have put a byte-order mark before it, or written UTF-16.
+    // Editors and shells may add a byte order mark or write UTF-16.
     let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let request = |(number, line): (usize, &str)| {
@@ -141,10 +146,10 @@ fn read_packed(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
     parse(path, BufReader::new(file))
 }
 
-/// The requests of a packed file; `path` is its name in errors.
+/// Parses a packed recording. `path` is only used in error messages.
 ///
 /// # Errors
-/// [`RecordingError`] says what is wrong with it.
+/// Returns [`RecordingError`] if the input is unreadable or malformed.
 pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedRequest>, RecordingError> {
     let refused = |why: &str| malformed(path, why.to_owned());
     let first = packed.fill_buf().map_err(in_file(path))?.first().copied();
@@ -152,7 +157,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         None => return Err(refused("the file is empty")),
         Some(GZIP) => Box::new(BufReader::new(MultiGzDecoder::new(packed))),
         Some(b'{') => Box::new(packed),
-        // Whoever passes some other file should read what the command takes.
+        // The user probably passed the wrong file, so list the accepted inputs.
         Some(_) => return Err(refused("it is neither a packed recording nor a folder with index.jsonl")),
     };
     let header = read_line(&mut reader, path)?.ok_or_else(|| refused("the file is empty"))?;
@@ -180,7 +185,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
     Ok(requests)
 }
 
-/// A line without its end; `None` at the end of the file.
+/// Reads a line without its newline. Returns `None` at the end of the file.
 fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, RecordingError> {
     let mut line = Vec::new();
     let read = reader.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(|error| {
@@ -197,10 +202,10 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
     }
 }
 
-/// Writes requests as one packed file's bytes.
+/// Writes requests to `writer` as a packed recording.
 ///
 /// # Errors
-/// Those of the writer.
+/// Returns any I/O error from `writer`.
 pub fn pack(requests: &[RecordedRequest], writer: impl Write) -> std::io::Result<()> {
     let mut writer = GzEncoder::new(writer, Compression::best());
     serde_json::to_writer(&mut writer, &Header { format: FORMAT.to_owned() })?;

@@ -1,4 +1,5 @@
-//! The paths and messages between relays and replicas. [`quorate_monitor::Origins`] decides what they mean.
+//! The HTTP paths and messages that relays and replicas exchange. [`quorate_monitor::Origins`] interprets
+//! them.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,13 +8,13 @@ pub use quorate_monitor::heartbeat::{
 };
 use quorate_types::SourceId;
 
-/// Where a replica takes heartbeats.
+/// The path on which a replica receives relay heartbeats.
 pub const HEARTBEATS_PATH: &str = "/v1/heartbeats";
 
-/// Where an operator asks a replica to stop waiting for a relay.
+/// The path on which an operator asks a replica to stop waiting for a relay.
 pub const FORGET_PATH: &str = "/v1/relays/forget";
 
-/// The header in which a relay names itself in the requests that it forwards.
+/// The header that identifies the relay in the requests that it forwards.
 pub const RELAY_HEADER: &str = "quorate-relay";
 
 /// A request to stop waiting for a relay.

@@ -1,27 +1,31 @@
-//! Prometheus remote write 1.0: a snappy block that holds a protobuf `prometheus.WriteRequest`.
+//! Decodes Prometheus remote write 1.0: a snappy block that contains a protobuf `prometheus.WriteRequest`.
 //!
-//! The body is read in place, by the field numbers of `prompb/remote.proto` and `prompb/types.proto`. The rules:
+//! The body is read without copying, using the field numbers in `prompb/remote.proto` and
+//! `prompb/types.proto`. These rules apply:
 //!
-//! - **REMOTE-1** The label `__name__` is the metric's name. The label `job` is the source, as `service.name` is OTLP's;
-//!   without it the source is `unknown_service`. All other labels are attributes, `instance` among them: without it
-//!   the counters of several targets would be one stream.
-//! - **REMOTE-2** As in Prometheus' own receiver a label without a value is none, and labels may come in any order. A series with a
-//!   label that stands twice, has no name or is not in UTF-8 is refused alone. A body that is not snappy, not protobuf or another
-//!   message is refused whole.
-//! - **REMOTE-3** Samples have no types. A series whose name ends with one of [`RISING`] only rises, and is cumulative
-//!   without a known start; any other is a level. A classic histogram is so one rising series for each bound.
-//! - **REMOTE-4** A sample with the staleness marker, one certain NaN, ends its series. Any other value that is not finite is
-//!   refused alone.
-//! - **REMOTE-5** Metadata says it better: what it calls a counter rises, and what it calls a gauge is a level, whatever the name
-//!   (rules 2). Prometheus sends it once a minute, Vector in each body behind the samples that it speaks of. Exemplars are skipped. A native histogram, which 1.0 does not have, is refused alone.
-//! - **REMOTE-6** The labels in [`labels::REPLICA`] say which of two equal servers scraped. They are left out, so that both tell one series
-//!   (rules 2).
-//! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label, metadata, the policies in force,
-//!   its name (rules 3). A metric that policies and targets read only as a level is a gauge, and one that they read only as an increase
-//!   is a counter. If they read it both ways, the name decides. A selector that names a source applies only to that `job`.
+//! - **REMOTE-1** The `__name__` label is the metric name. The `job` label is the source, like `service.name`
+//!   in OTLP, and defaults to `unknown_service`. All other labels are attributes. This includes `instance`,
+//!   because otherwise the counters of several scrape targets would merge into one stream.
+//! - **REMOTE-2** As in Prometheus' own receiver, a label with an empty value is ignored, and labels may be
+//!   in any order. A label that is duplicated, unnamed or not UTF-8 rejects only its series. A body is
+//!   rejected entirely if it is not snappy, not protobuf, or a different message.
+//! - **REMOTE-3** Samples carry no type. A series whose name ends with a suffix in [`RISING`] is a cumulative
+//!   counter with an unknown start time. Any other series is a gauge. A classic histogram therefore becomes
+//!   one counter per bucket bound.
+//! - **REMOTE-4** A sample with the staleness marker, a specific NaN, ends its series. Any other non-finite
+//!   value rejects only that sample.
+//! - **REMOTE-5** Metadata that declares a counter or a gauge overrides the name (rules version 2).
+//!   Prometheus sends metadata once a minute. Vector sends it in every body, after the samples that it
+//!   describes. Exemplars are skipped. Native histograms are not part of 1.0 and are rejected individually.
+//! - **REMOTE-6** The labels in [`labels::REPLICA`] identify which server of a high-availability pair did the
+//!   scrape. They are dropped, so that both servers write to the same series (rules version 2).
+//! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label,
+//!   metadata, the active policies, its name (rules version 3). A metric that policies and targets read only
+//!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
+//!   ways, the name decides. A selector that names a source applies only to that `job`.
 //!
-//! Nothing here knows HTTP or keeps state. Invariant: a body counts whole, but for the points refused alone, or not
-//! at all.
+//! This module is stateless and independent of HTTP. Invariant: a body is either rejected entirely, or
+//! accepted except for individually rejected points.
 
 mod hints;
 mod labels;
@@ -40,24 +44,24 @@ use crate::body::{
 use quorate_documents::rules::Rules;
 use quorate_monitor::{Batch, MetricKind, Reason, Temporality};
 
-/// How the names of series that only rise end.
+/// The metric name suffixes that indicate a counter.
 const RISING: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 
 /// The label in which Prometheus 3 can send a series' type. It remains an attribute, so that a series has one identity under all rules.
 const TYPE_LABEL: &str = "__type__";
 
-/// The NaN by which Prometheus says that a series has ended.
+/// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.
 const STALE: u64 = 0x7ff0_0000_0000_0002;
 
 const MEDIA_TYPE: &str = "application/x-protobuf";
-/// The message of version 1, by the parameter that newer clients name it with.
+/// The version 1 message name, which newer clients send in the `proto` parameter of `Content-Type`.
 const MESSAGE: &str = "prometheus.WriteRequest";
 const EXPECTED: &str = "a prometheus.WriteRequest of remote write 1.0";
 
 /// A sample's time is in milliseconds, a point's in nanoseconds.
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Whether a `Content-Type` names the one message of this version; letter case does not matter.
+/// Checks that a `Content-Type` denotes remote write 1.0. The media type is case-insensitive.
 pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> {
     let given = content_type.unwrap_or_default();
     let mut parts = given.split(';').map(str::trim);
@@ -72,14 +76,14 @@ pub(crate) fn check_type(content_type: Option<&str>) -> Result<(), DecodeError> 
     }
 }
 
-/// What is known beside a body.
+/// The inputs to decoding besides the body: the rules version and the known metric types.
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
-    /// By which rules it is read.
+    /// The rules version to decode under.
     pub(crate) rules: Rules,
-    /// What metadata said before.
+    /// The metric types that the client declared in earlier metadata.
     pub(crate) types: Arc<DeclaredTypes>,
-    /// The types that the policies in force imply.
+    /// The metric types that the active policies imply.
     pub(crate) hints: Arc<TypeHints>,
 }
 
@@ -89,7 +93,7 @@ impl Default for Context {
     }
 }
 
-/// The points of a body of at most so many bytes after decompression.
+/// Decodes a body that is at most `most` bytes after decompression.
 pub(crate) fn decode(
     body: &[u8],
     content_encoding: Option<&str>,
@@ -114,13 +118,13 @@ pub(crate) fn decode(
     Ok(assembler.finish())
 }
 
-/// What is wrong with a body, and where.
+/// A parse error in a remote write body, with its position.
 #[derive(Debug, thiserror::Error)]
 #[error("{}byte {byte} after decompression: {why}", series.map(|n| format!("series {n}, ")).unwrap_or_default())]
 struct Malformed {
-    /// The series, counted from 1.
+    /// The 1-based index of the series that contains the error.
     series: Option<usize>,
-    /// Where what is wrong begins.
+    /// The byte offset of the error in the decompressed body.
     byte: usize,
     why: Why,
 }
@@ -133,16 +137,16 @@ enum Why {
     OtherMessage,
 }
 
-/// A message in its place in the body.
+/// A protobuf message that tracks its byte offset in the body.
 #[derive(Clone, Copy)]
 struct Message<'a> {
     fields: Fields<'a>,
-    /// Where it ends.
+    /// The byte offset of the end of the message.
     end: usize,
 }
 
 impl<'a> Message<'a> {
-    /// Where its next field begins.
+    /// Returns the byte offset of the next field.
     const fn at(&self) -> usize {
         self.end - self.fields.0.len()
     }
@@ -153,7 +157,8 @@ impl<'a> Message<'a> {
         self.fields.next().map_err(|error| error_at(byte, error))
     }
 
-    /// The message in the field that was read last, which began at this byte.
+    /// Returns the message embedded in `field`, which must be the field just read. `byte` is the field's
+    /// offset, for errors.
     fn inner(&self, field: Field<'a>, byte: usize) -> Result<Self, Malformed> {
         let fields = field.message().map_err(|error| error_at(byte, error))?;
         Ok(Self { fields, end: self.at() })
@@ -166,12 +171,12 @@ fn error_at(byte: usize, why: impl Into<Why>) -> Malformed {
 
 struct Reader<'r, 'a> {
     into: &'r mut Assembler<'a>,
-    /// The source of the series before, or that it named none.
+    /// The `job` label of the previous series, or `Some(None)` if it had none.
     source: Option<Option<&'a str>>,
     context: &'r Context,
-    /// Whether each metric that this body's metadata names only rises.
+    /// Whether each metric in this body's metadata is a counter.
     told: BTreeMap<&'a str, bool>,
-    /// Those of the current series.
+    /// The labels of the current series.
     labels: Labels<'a>,
 }
 
@@ -195,7 +200,7 @@ impl<'a> Reader<'_, 'a> {
         }
     }
 
-    /// REMOTE-5.
+    /// Reads one metadata entry and records the declared metric type (REMOTE-5).
     fn metadata(&mut self, mut metadata: Message<'a>, byte: usize) -> Result<(), Malformed> {
         const COUNTER: u64 = 1;
         const GAUGE: u64 = 2;
@@ -215,7 +220,7 @@ impl<'a> Reader<'_, 'a> {
     }
 
     fn series(&mut self, message: Message<'a>) -> Result<(), Malformed> {
-        // Labels may stand after samples; they are read first.
+        // Read the labels first, because they may appear after the samples.
         let rest = self.labels.read(message, self.context.rules)?;
         let Labels { name, job, is_flawed, .. } = self.labels;
         if self.source != Some(job) {
@@ -257,7 +262,7 @@ impl<'a> Reader<'_, 'a> {
         match type_label.filter(|_| policies_decide) {
             Some("counter") => true,
             Some("gauge" | "gaugehistogram") => false,
-            // The suffix separates their counters from a summary's quantiles.
+            // The name suffix distinguishes the counters of these types from a summary's quantiles.
             Some("histogram" | "summary") => rises_by_name(name),
             Some(_) | None => self
                 .told
@@ -277,19 +282,19 @@ impl<'a> Reader<'_, 'a> {
             }
         }
         let flags = if value.to_bits() == STALE { NO_RECORDED_VALUE } else { 0 }; // REMOTE-4
-        // A time before 1970 is none.
+        // A time before 1970 is treated as missing.
         let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
         self.into.number(shape, Head { start: 0, time, flags }, Some(Number::Double(value)));
         Ok(())
     }
 }
 
-/// REMOTE-3.
+/// Returns whether a metric name has a counter suffix (REMOTE-3).
 fn rises_by_name(name: &str) -> bool {
     RISING.iter().any(|end| name.ends_with(end))
 }
 
-/// Each message in the fields of this number, with the byte where its field begins.
+/// Calls `read` with each embedded message that has field number `number`, and with the field's byte offset.
 fn each<'a>(
     mut message: Message<'a>,
     number: u32,

@@ -1,8 +1,9 @@
-//! The task that owns the [`Monitor`], and the handle that others hold of it.
+//! The task that owns the [`Monitor`], and the handle used to reach it.
 //!
-//! Batches and closings go through one bounded queue, in order, so that a window closes only after the
-//! batches that were queued before. The task decides nothing about what it counts, and says once a minute for
-//! each source what of it does not count. Invariant: what is queued is counted before any later closing.
+//! Batches and close requests share one bounded FIFO queue. The task applies no ingest rules itself. It logs
+//! each source's rejected points at most once a minute.
+//!
+//! Invariant: a window closes only after all batches queued before the close request have been processed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,25 +35,26 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::monitor::task";
 
-/// The most batches of one speaker that wait for the monitor: at some hundred microseconds each, a tenth of a second.
+/// The maximum number of batches that one tenant may have queued for the monitor. At about 100 microseconds
+/// each, this is about 100 ms of work.
 pub const MAX_QUEUED_BATCHES: usize = 1_024;
 
-/// The most memory that they take together.
+/// The maximum memory, in bytes, of one tenant's queued batches.
 pub const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 
-/// Room in the queue for closings: more than windows are open.
+/// The queue capacity reserved for close requests. It exceeds the number of open windows.
 const MAX_QUEUED_CLOSINGS: usize = 64;
 
-/// What does not count or finds no room is told of in the log, and then not again for so long.
+/// The minimum interval between repeated log warnings about rejected or dropped telemetry.
 const TELL_AGAIN: Millis = Millis::from_secs(60);
 
-/// How many heartbeats of a relay are wanted in a window, and the bounds of the time between two: several come between the end of a
-/// window and its report, so that one may be lost.
+/// The number of relay heartbeats requested per window, within the interval limits below. Several heartbeats
+/// arrive between the end of a window and its report, so losing one is harmless.
 const HEARTBEATS_A_WINDOW: u64 = 20;
 const SHORTEST_BEAT_MS: u64 = 20;
 const LONGEST_BEAT_MS: u64 = 500;
 
-/// Queued memory is counted in units of so many bytes.
+/// The number of bytes of queued memory that one permit represents.
 const MEMORY_UNIT: usize = 1_024;
 
 #[derive(Debug)]
@@ -69,7 +71,7 @@ enum Message {
     },
 }
 
-/// What the monitor counted since it began.
+/// The monitor's statistics since it started.
 #[derive(Debug, Default)]
 pub struct MonitorCounters {
     accepted: AtomicU64,
@@ -84,61 +86,61 @@ pub struct MonitorCounters {
 }
 
 impl MonitorCounters {
-    /// Counters of a monitor that has these sources.
+    /// Creates counters with the given per-source counts, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub fn of(sources: Tally) -> Self {
         Self { sources: Mutex::new(sources), ..Self::default() }
     }
 
-    /// Points that count, resends among them.
+    /// Returns the number of accepted points, including duplicates from retries.
     #[must_use]
     pub fn accepted_points(&self) -> u64 {
         self.accepted.load(Relaxed)
     }
 
-    /// Points that do not count, for each reason.
+    /// Returns the number of rejected points for each reason.
     pub fn rejected_points(&self) -> impl Iterator<Item = (Reason, u64)> {
         Reason::ALL.into_iter().zip(self.rejected.iter().map(|points| points.load(Relaxed)))
     }
 
-    /// Batches that found the queue full.
+    /// Returns the number of batches dropped because the queue was full.
     #[must_use]
     pub fn overloads(&self) -> u64 {
         self.overloaded.load(Relaxed)
     }
 
-    /// Series that are known, as of the newest closed window.
+    /// Returns the number of known series, as of the newest closed window.
     #[must_use]
     pub fn series(&self) -> u64 {
         self.series.load(Relaxed)
     }
 
-    /// Cumulative streams that are followed, as of the newest closed window.
+    /// Returns the number of tracked cumulative streams, as of the newest closed window.
     #[must_use]
     pub fn streams(&self) -> u64 {
         self.streams.load(Relaxed)
     }
 
-    /// What each source sent, as of the newest closed window.
+    /// Returns the counts for each source, as of the newest closed window.
     #[must_use]
     pub fn sources(&self) -> Tally {
-        // A tally is replaced whole, so it is whole also after a panic.
+        // The tally is always replaced as a whole, so a poisoned lock is safe to use.
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The sources that reached a quota lately, as of the newest closed window.
+    /// Returns the sources that recently reached a quota, as of the newest closed window.
     #[must_use]
     pub fn over_quota(&self) -> Arc<OverQuotas> {
         Arc::clone(&self.over_quota.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The series that no policy or target names, as of the newest closed window.
+    /// Returns the series that no policy or target selects, as of the newest closed window.
     #[must_use]
     pub fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
         Arc::clone(&self.unselected.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns what has arrived under each metric name, as of the newest closed window.
+    /// Returns the catalog of received metrics, as of the newest closed window.
     #[must_use]
     pub fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner))
@@ -152,29 +154,29 @@ impl MonitorCounters {
     }
 }
 
-/// Why a batch is not taken.
+/// The reason why a batch could not be queued for the monitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IngestError {
-    /// Too much waits already; the windows of the batch are marked as partial.
+    /// The queue is full. The batch's windows are marked as partial.
     #[error("the monitor is overloaded")]
     Overloaded,
-    /// The monitor has ended.
+    /// The monitor task has stopped.
     #[error("the monitor has ended")]
     Ended,
 }
 
-/// Why a window is not closed.
+/// The reason why a window could not be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// It is closed already.
+    /// The window is already closed.
     #[error(transparent)]
     AlreadyClosed(#[from] AlreadyClosed),
-    /// The monitor has ended.
+    /// The monitor task has stopped.
     #[error("the monitor has ended")]
     Ended,
 }
 
-/// A window that is being closed.
+/// A pending request to close a window.
 #[derive(Debug)]
 pub struct Closing {
     window: WindowIndex,
@@ -182,22 +184,22 @@ pub struct Closing {
 }
 
 impl Closing {
-    /// Which one.
+    /// Returns the window that is being closed.
     #[must_use]
     pub const fn window(&self) -> WindowIndex {
         self.window
     }
 
-    /// Waits until it is closed. A caller that stops waiting may wait again.
+    /// Waits until the window is closed. This method is cancel safe.
     ///
     /// # Errors
-    /// [`CloseError`] when it was closed before, or the monitor has ended.
+    /// Returns [`CloseError`] if the window was already closed or the monitor has stopped.
     pub async fn closed(&mut self) -> Result<Closed, CloseError> {
         Ok((&mut self.answer).await.map_err(|_| CloseError::Ended)??)
     }
 }
 
-/// A handle to the task that owns the monitor. Copies share it; the task ends when all are gone.
+/// A cloneable handle to the task that owns the monitor. The task exits when all handles are dropped.
 #[derive(Clone, Debug)]
 pub struct MonitorHandle {
     rules: Rules,
@@ -210,19 +212,19 @@ pub struct MonitorHandle {
     type_hints: watch::Sender<Arc<TypeHints>>,
     heartbeat: Millis,
     pub(crate) lineage: Lineage,
-    /// The sources that the policies in force name.
+    /// The sources that the active policies name.
     named: watch::Sender<BTreeSet<SourceId>>,
     selection: watch::Sender<Option<Arc<SeriesSelection>>>,
     clock: fn() -> UnixMillis,
 }
 
-/// Starts the task that owns a monitor. The clock says how far ahead a sample may lie.
+/// Starts the task that owns a monitor. `clock` is used to reject samples that are too far in the future.
 #[must_use]
 pub fn spawn(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, JoinHandle<()>) {
     spawn_with(monitor, Lineage::default(), clock)
 }
 
-/// The same with lineage that is older than the monitor.
+/// Starts the task like [`spawn`], with existing lineage state.
 #[must_use]
 pub fn spawn_with(
     monitor: Monitor,
@@ -232,7 +234,8 @@ pub fn spawn_with(
     spawn_resumed(monitor, lineage, SharedOrigins::default(), clock)
 }
 
-/// Like [`spawn`], with the lineage and the origins of sources that an earlier monitor or process left.
+/// Starts the task like [`spawn`], with the lineage state and source origins from an earlier monitor or
+/// process.
 #[must_use]
 pub fn spawn_resumed(
     monitor: Monitor,
@@ -247,9 +250,9 @@ pub fn spawn_resumed(
     (handle, tokio::spawn(owner.run()))
 }
 
-/// The task that [`spawn`] starts, before it runs, and a handle to it.
+/// Creates the monitor task and its handle, without starting the task.
 pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, Owner) {
-    // Batches have places of their own, so that none ever finds the channel full.
+    // Permits limit the number of batches, so the channel is never full when a batch is sent.
     let (sender, messages) = mpsc::channel(2 * MAX_QUEUED_BATCHES + MAX_QUEUED_CLOSINGS);
     let handle = MonitorHandle {
         rules: monitor.rules(),
@@ -283,10 +286,10 @@ pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHa
     (handle, owner)
 }
 
-/// How often an idle monitor is told that the process is running.
+/// The interval at which an idle monitor records that the process is still running.
 const RUNNING_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// The monitor and what feeds it.
+/// The state of the monitor task: the monitor and its inputs.
 #[derive(Debug)]
 pub(crate) struct Owner {
     monitor: Monitor,
@@ -298,28 +301,29 @@ pub(crate) struct Owner {
     lineage: Lineage,
     named: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
-    /// What the log was told of each source. One without a name stands for all that have no series.
+    /// The log rate limits for each source. The key `None` covers all sources that have no series.
     told: BTreeMap<Option<SourceId>, Told>,
 }
 
 #[derive(Debug, Default)]
 struct Told {
-    /// How many refused points were told of.
+    /// The number of rejected points at the time of the last warning.
     refused_points: u64,
     refused: LastTold,
-    /// Series without room in a report.
+    /// The rate limit for warnings about series left out of a report.
     left_out: LastTold,
-    /// Its silence is unknown.
+    /// The rate limit for warnings that samples may be missing.
     incomplete: LastTold,
 }
 
-/// When something was last told of in the log; 0 while it never was.
+/// A rate limiter for one log message. It stores the time of the last message, or 0 if there was none.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct LastTold(AtomicU64);
 
 impl LastTold {
-    /// Whether it is time to tell again; whoever is told so does it.
+    /// Returns whether the message may be logged now. If so, it restarts the interval, and the caller must
+    /// log the message.
     pub fn is_due(&self, now: UnixMillis) -> bool {
         let last = self.0.load(Relaxed);
         (last == 0 || now.since(UnixMillis::new(last)) >= TELL_AGAIN)
@@ -328,7 +332,7 @@ impl LastTold {
 }
 
 impl Owner {
-    /// Counts and closes until all handles are gone.
+    /// Processes batches and close requests until all handles are dropped.
     pub(crate) async fn run(mut self) {
         let mut ticks = tokio::time::interval(RUNNING_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -345,10 +349,10 @@ impl Owner {
             };
             self.follow_policies();
             self.note_missed();
-            // A requester that went away does not need its reply.
+            // Send errors are ignored, because the requester may have stopped waiting.
             match message {
                 Message::Ingest { batch, speaker, held, reply } => {
-                    // What a token names nobody can have invented.
+                    // Sources listed in a token cannot be forged, so each gets a reserved quota.
                     speaker.iter().flat_map(|speaker| &*speaker.0).for_each(|source| self.keep_share(source));
                     let ingested = self.monitor.ingest(&batch, (self.clock)());
                     drop((batch, held));
@@ -367,7 +371,8 @@ impl Owner {
     fn close(&mut self, window: WindowIndex) -> Result<Closed, AlreadyClosed> {
         self.origins.with(|origins| self.monitor.note_relays(window, origins, (self.clock)()));
         let is_partial = self.lineage.feed(&mut self.monitor, window, &self.origins);
-        // Only if policies name it, because the mark also affects every policy that names no source.
+        // Mark lineage as incomplete only if a policy names it, because the mark also affects every policy
+        // that names no source.
         if is_partial && self.named.borrow().contains(&lineage::source()) {
             let start = window.start(self.monitor.window());
             self.monitor.note_loss(&lineage::source(), Loss::MissingEvents, start, start);
@@ -376,7 +381,7 @@ impl Owner {
     }
 
     fn follow_policies(&mut self) {
-        // All senders are gone only with the messages.
+        // `has_changed` only fails when all handles are dropped, which also closes the message channel.
         if self.named.has_changed().unwrap_or(false) {
             let sources = self.named.borrow_and_update().clone();
             for source in &sources {
@@ -403,7 +408,8 @@ impl Owner {
         }
         let newest = self.monitor.newest_taken((self.clock)());
         for (whose, (from, to)) in self.turned_away.take() {
-            // Nobody checked these times: one of a broken clock must not spoil every window to come.
+            // These timestamps are unvalidated. A client with a broken clock must not mark all future windows
+            // as incomplete.
             if from > newest {
                 continue;
             }
@@ -443,7 +449,7 @@ impl Owner {
 }
 
 impl Told {
-    /// Says in the log what of a source does not count, unless that was said lately.
+    /// Logs warnings about a source's rejected, missing or omitted telemetry, subject to the rate limits.
     fn tell(&mut self, source: &str, counts: &SourceCounts, now: UnixMillis) {
         let refused = counts.refused_points();
         if refused > self.refused_points && self.refused.is_due(now) {
@@ -477,20 +483,22 @@ impl Told {
 }
 
 impl MonitorHandle {
-    /// Hands a batch to the monitor and waits until it is counted.
+    /// Queues a batch and waits until the monitor has processed it.
     ///
     /// # Errors
-    /// [`IngestError`] when it cannot be queued; it is not counted then.
+    /// Returns [`IngestError`] if the batch cannot be queued. Its points are then not counted.
     pub async fn ingest(&self, batch: Batch) -> Result<Ingested, IngestError> {
         self.queue(batch, None)?.await.map_err(|_| IngestError::Ended)
     }
 
-    /// Hands a batch to the monitor, which says later what became of it. It will be counted whether anybody
-    /// waits for that or not. Whose points it may hold is known where a token says so, or where all are of one source that
-    /// policies name: nobody else fills its places.
+    /// Queues a batch and returns a receiver for the result. The batch is processed even if the receiver is
+    /// dropped.
+    ///
+    /// The batch uses a separate queue quota, which other clients cannot exhaust, if its token lists sources
+    /// or if all its points come from one source that a policy names.
     ///
     /// # Errors
-    /// [`IngestError`] when it cannot be queued; it is not counted then.
+    /// Returns [`IngestError`] if the batch cannot be queued. Its points are then not counted.
     pub fn queue(
         &self,
         batch: Batch,
@@ -519,18 +527,19 @@ impl MonitorHandle {
         Ok(answer)
     }
 
-    /// Closes a window after everything that was queued before.
+    /// Closes a window after all previously queued batches have been processed.
     ///
     /// # Errors
-    /// [`CloseError`] when it was closed before, or the monitor has ended.
+    /// Returns [`CloseError`] if the window was already closed or the monitor has stopped.
     pub async fn close(&self, window: WindowIndex) -> Result<Closed, CloseError> {
         self.begin_close(window).await?.closed().await
     }
 
-    /// The same for those who do not wait: a window may take long to sum up.
+    /// Queues a request to close a window without waiting for the result, because summarizing a window can be
+    /// slow.
     ///
     /// # Errors
-    /// [`CloseError::Ended`] when the monitor has ended.
+    /// Returns [`CloseError::Ended`] if the monitor has stopped.
     pub async fn begin_close(&self, window: WindowIndex) -> Result<Closing, CloseError> {
         let (reply, answer) = oneshot::channel();
         let message = Message::Close { window, reply };
@@ -538,14 +547,14 @@ impl MonitorHandle {
         Ok(Closing { window, answer })
     }
 
-    /// Tells the monitor which sources the genesis and its policies name, before anything that comes later: each has a share of its
-    /// own, and comes first in reports.
+    /// Sets the sources that the genesis and its policies name. Each gets a reserved quota and priority in
+    /// reports. The change applies before any later request.
     pub fn name_sources(&self, genesis: &Genesis) {
         self.type_hints.send_replace(Arc::new(TypeHints::of(genesis)));
         self.name(genesis.named_sources().into_iter().cloned().collect());
     }
 
-    /// Tells the monitor which series are to be reported, before anything that comes later.
+    /// Sets the series to include in reports. The change applies before any later request.
     pub fn select(&self, selection: Arc<SeriesSelection>) {
         self.selection.send_replace(Some(selection));
     }
@@ -558,15 +567,15 @@ impl MonitorHandle {
         });
     }
 
-    /// The source of all points of a batch, if policies name it.
+    /// Returns the batch's source, if all its points come from one source that a policy names.
     fn named_alone(&self, batch: &Batch) -> Option<SpeaksFor> {
         let source = self.named.borrow().get(batch.points().next()?.source()).cloned()?;
         let alone = BTreeSet::from([source]);
         batch.other_source(&alone).is_none().then(|| SpeaksFor(Arc::new(alone)))
     }
 
-    /// Tells the monitor that samples with times from `from` to `to` may have been missed: of the sources that a token names, or
-    /// of any.
+    /// Records that samples with times from `from` to `to` may have been missed. This applies to the sources
+    /// in `speaker`, or to all sources if it is `None`.
     pub fn note_missed(&self, speaker: Option<&SpeaksFor>, from: UnixMillis, to: UnixMillis) {
         match speaker {
             Some(SpeaksFor(sources)) => {
@@ -576,7 +585,7 @@ impl MonitorHandle {
         }
     }
 
-    /// Takes up a relay's heartbeat; after how long the next one is wanted.
+    /// Records a relay's heartbeat. Returns the interval after which the relay should send the next one.
     pub(crate) fn hear(&self, heartbeat: &Heartbeat, speaker: Option<&SpeaksFor>) -> Millis {
         let named = self.named.borrow();
         let (permitted, now) = (speaker.map(|speaker| &*speaker.0), self.now());
@@ -613,25 +622,25 @@ impl MonitorHandle {
         Arc::clone(&self.type_hints.borrow())
     }
 
-    /// By which rules it counts.
+    /// Returns the rules version that the monitor uses.
     #[must_use]
     pub const fn rules(&self) -> Rules {
         self.rules
     }
 
-    /// What time it is, by the clock that the monitor goes by.
+    /// Returns the current time on the monitor's clock.
     #[must_use]
     pub fn now(&self) -> UnixMillis {
         (self.clock)()
     }
 
-    /// How many batches wait for the monitor, and how much memory they take, in bytes.
+    /// Returns the number of queued batches and their memory use in bytes.
     #[must_use]
     pub fn queued(&self) -> (usize, usize) {
         (self.batches.taken(), self.memory.taken() * MEMORY_UNIT)
     }
 
-    /// What was counted so far.
+    /// Returns the monitor's counters.
     #[must_use]
     pub const fn counters(&self) -> &Arc<MonitorCounters> {
         &self.counters

@@ -1,7 +1,8 @@
-//! What a recording adds up to: the production decoder, series and streams over all its requests at once,
-//! as if they all fell into one window that never ends.
+//! Computes the totals of a recording. All requests pass through the production decoder and monitor as if
+//! they were in one unbounded window.
 //!
-//! It is for people and tests; no report is made of it. Invariant: the order of the requests changes nothing.
+//! The totals are for inspection and tests, and are never used in a report. Invariant: the result does not
+//! depend on the order of the requests.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +16,27 @@ use quorate_monitor::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
-/// Streams that began so long before a recording's first sample count from their first value: their process
-/// was started for the recording.
+/// How long before a recording's first sample a stream may have started and still have its first value
+/// counted. Such a process is assumed to have been started for the recording.
 pub const LEAD: Millis = Millis::from_secs(60);
 
-/// What a recording adds up to.
+/// The totals of all requests in a recording.
 #[derive(Clone, Debug)]
 pub struct Totals {
-    /// Every series with its kind, summed up over the whole recording.
+    /// The summary of each series and kind over the whole recording.
     pub series: BTreeMap<(SeriesKey, MetricKind), SeriesSummary>,
-    /// By how much sums that may fall rose, by the rule of those that only rise. The door reports their level.
+    /// The increase of each non-monotonic sum, computed as if it were a counter. Normal ingest reports these
+    /// sums as levels.
     pub rises: BTreeMap<SeriesKey, Quantity>,
-    /// How many points count.
+    /// The number of accepted points.
     pub accepted: u64,
-    /// How many points do not, and why.
+    /// The number of rejected points, by reason.
     pub rejected: Refused,
-    /// The requests that were refused whole, by number.
+    /// The sequence number and error of each request that was rejected entirely.
     pub refused_requests: Vec<(u64, DecodeError)>,
 }
 
-/// Adds a recording up.
+/// Computes the totals of a recording's OTLP metrics requests.
 #[must_use]
 pub fn totals(requests: &[RecordedRequest]) -> Totals {
     let mut refused_requests = Vec::new();
@@ -67,7 +69,7 @@ pub fn totals(requests: &[RecordedRequest]) -> Totals {
     Totals { series: sum_up(&mut monitor), rises, accepted, rejected, refused_requests }
 }
 
-/// The points of sums that may fall, as if they only rose.
+/// Returns the points of non-monotonic sums, converted to cumulative counters.
 fn as_if_rising(batch: &Batch) -> Batch {
     let mut rising = Batch::default();
     for point in batch.points().filter(|point| point.sample.kind == MetricKind::Sum) {
@@ -79,7 +81,7 @@ fn as_if_rising(batch: &Batch) -> Batch {
     rising
 }
 
-/// A monitor with one window that never ends.
+/// Creates a monitor with one unbounded window.
 fn endless_monitor(started_at: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
         rules: Rules::NEWEST,

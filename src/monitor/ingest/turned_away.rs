@@ -1,4 +1,5 @@
-//! What found no room on its way to the monitor, by whose it was, until the monitor is told. It holds no sample.
+//! Tracks the sources and time ranges of samples that were dropped before they reached the monitor, until the
+//! monitor task collects them. The samples themselves are not stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,37 +10,39 @@ use crate::places::SpeaksFor;
 use quorate_monitor::{Batch, Loss};
 use quorate_types::{SourceId, UnixMillis};
 
-/// Whose samples were missed.
+/// The sources that a loss of samples applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Whose {
-    /// That is not known: nobody read the body, and no token says it.
+    /// Any source, because the body was not read and its token lists no sources.
     Anybodys,
-    /// Those of a source without a share of its own. They come before those of one that is about to get its own: it takes them along.
+    /// The sources without a reserved quota. This sorts before `Of`, so that a source that is about to get a
+    /// reserved quota inherits the loss.
     Others,
-    /// Those of a source with one.
+    /// One source that has a reserved quota.
     Of(SourceId),
 }
 
-/// From a first to a last time.
+/// A time range, from the first to the last timestamp.
 type Span = (UnixMillis, UnixMillis);
 
 #[derive(Debug, Default)]
 struct Known {
     own: BTreeSet<SourceId>,
     spans: BTreeMap<Whose, Span>,
-    /// Losses of requests that were never decoded. A client has a bounded number of sources.
+    /// The losses from requests that were never decoded. The map is bounded, because each client has a
+    /// limited number of sources.
     unread: BTreeMap<(SourceId, Loss), Span>,
 }
 
-/// The spans of the samples turned away that the monitor was not told of yet.
+/// The time ranges of dropped samples that have not been passed to the monitor yet.
 #[derive(Debug, Default)]
 pub(crate) struct TurnedAway(Mutex<Known>);
 
 impl TurnedAway {
-    /// From now on this source has a share of its own.
+    /// Starts tracking losses separately for a source that now has a reserved quota.
     pub(crate) fn tell_apart(&self, source: SourceId) {
         self.known(|known| {
-            // What was turned away of the others may have been its own.
+            // Earlier losses of unreserved sources may have included this source.
             if let Some(span) = known.spans.get(&Whose::Others).copied() {
                 known.add(Whose::Of(source.clone()), span);
             }
@@ -51,12 +54,13 @@ impl TurnedAway {
         self.known(|known| known.add(whose, (from, to)));
     }
 
-    /// Adds all points of a batch, each by its source. What a token names has a share of its own, whether or not it was told apart yet.
+    /// Records the time range of a dropped batch for each of its sources. A source listed in the token is
+    /// always tracked separately, even before [`Self::tell_apart`] is called for it.
     pub(crate) fn add_batch(&self, batch: &Batch, speaker: Option<&SpeaksFor>, now: UnixMillis) {
         let mut spans: BTreeMap<&str, Span> = BTreeMap::new();
         for point in batch.points() {
             let time = point.sample.time.to_millis();
-            // Late points mark the window in which they arrive.
+            // The range includes `now`, because late points mark the window in which they arrive.
             let (first, last) = spans.entry(point.source()).or_insert((now, now));
             (*first, *last) = ((*first).min(time), (*last).max(time));
         }
@@ -94,7 +98,7 @@ impl TurnedAway {
     }
 
     fn known<T>(&self, change: impl FnOnce(&mut Known) -> T) -> T {
-        // Each change is whole by itself, so it is also after a panic.
+        // Every change leaves the state valid, so a poisoned lock is safe to use.
         change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

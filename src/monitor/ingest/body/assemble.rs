@@ -1,7 +1,8 @@
-//! The assembler: resources, metrics and points, as a decoder meets them, become a [`Batch`].
+//! Builds a [`Batch`] from the resources, metrics and points that a decoder reads.
 //!
-//! It holds the rules that do not depend on the form of the body: what makes a point's identity, and which
-//! points cannot be counted. Invariant: what it writes as an identity is `borsh::to_vec` of a `SeriesKey`.
+//! The assembler implements the rules that are the same for all formats: what identifies a point's series,
+//! and which points are rejected. Invariant: the identity bytes that it writes equal `borsh::to_vec` of a
+//! `SeriesKey`.
 
 use std::{ops::Range, sync::Arc};
 
@@ -13,25 +14,25 @@ use quorate_monitor::{
 };
 use quorate_types::{Quantity, QuantityError, SourceId};
 
-/// The most attributes that a data point or a resource may have.
+/// The maximum number of attributes on a data point or a resource.
 pub const MAX_ATTRIBUTES: usize = 64;
 
-/// The most quantiles that a summary may have: each becomes a series of its own.
+/// The maximum number of quantiles in a summary. Each quantile becomes a separate series.
 pub(crate) const MAX_QUANTILES: usize = 256;
 
-/// The most bytes of a metric's name: four times what instruments may have.
+/// The maximum length of a metric name in bytes: four times the limit for OpenTelemetry instrument names.
 pub const MAX_NAME_BYTES: usize = 1_024;
 
-/// How much of a name is told to a client.
+/// The maximum number of characters of a name that an error message quotes.
 const MAX_TOLD_CHARACTERS: usize = 80;
 
 /// The resource attribute that names the source.
 pub(crate) const SERVICE_NAME: &str = "service.name";
-/// What OpenTelemetry calls a service that does not say its name.
+/// OpenTelemetry's default name for a service that does not set `service.name`.
 pub(crate) const UNKNOWN_SERVICE: &str = "unknown_service";
-/// The attribute that tells a summary's quantiles apart, as in other systems.
+/// The attribute that distinguishes a summary's quantiles, named as in other metrics systems.
 const QUANTILE: &str = "quantile";
-/// OTLP's data point flag for "the series ended".
+/// The OTLP data point flag that marks the end of a series.
 pub(crate) const NO_RECORDED_VALUE: u64 = 1;
 
 /// An attribute's value.
@@ -40,11 +41,11 @@ pub(crate) enum Attribute<'a> {
     Text(&'a str),
     Bool(bool),
     Integer(i64),
-    /// Canonical JSON of anything else.
+    /// A value of any other type, as canonical JSON.
     Other(String),
 }
 
-/// A number of a point.
+/// The numeric value of a data point.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Number {
     Integer(i64),
@@ -52,11 +53,11 @@ pub(crate) enum Number {
     Exact(Quantity),
 }
 
-/// What a metric says of all its points.
+/// The kind and temporality of a metric, which apply to all its points.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
     pub(crate) kind: MetricKind,
-    /// Of sums and histograms.
+    /// The aggregation temporality. Only sums and histograms have one.
     pub(crate) temporality: Option<Temporality>,
 }
 
@@ -68,7 +69,7 @@ impl Shape {
     }
 }
 
-/// What all kinds of points have.
+/// The timestamps and flags that every kind of data point has.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Head {
     pub(crate) start: u64,
@@ -76,7 +77,7 @@ pub(crate) struct Head {
     pub(crate) flags: u64,
 }
 
-/// What both kinds of histograms have.
+/// The fields common to explicit and exponential histogram points.
 #[derive(Clone, Debug)]
 pub(crate) struct Histogram {
     pub(crate) count: u64,
@@ -86,38 +87,40 @@ pub(crate) struct Histogram {
     pub(crate) buckets: Result<Buckets, BucketsError>,
 }
 
-/// A summary's quantile: which one, and its value.
+/// One quantile of a summary and its value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Quantile {
     pub(crate) quantile: f64,
     pub(crate) value: f64,
 }
 
-/// Builds a batch. The order of calls: a resource's attributes and [`Self::end_resource`]; for each of its
-/// metrics [`Self::metric`]; for each of its points the attributes, then the point.
+/// A builder for a [`Batch`].
+///
+/// For each resource, add its attributes and call [`Self::end_resource`]. For each of its metrics, call
+/// [`Self::metric`]. For each point, add its attributes and then the point.
 #[derive(Debug)]
 pub(crate) struct Assembler<'a> {
     batch: Batch,
     attributes: Vec<(&'a str, Range<usize>)>,
     values: Vec<u8>,
-    /// The encoded source and resource, or why none of the resource's points counts.
+    /// The encoded source and resource, or the reason why all of the resource's points are rejected.
     resource: Result<(Vec<u8>, Vec<u8>), Reason>,
     source: Option<SourceId>,
-    /// What the resource calls its source where that is not a valid name.
+    /// The resource's service name if it is not a valid source name, for error messages.
     other_source: String,
-    /// Whether one of the attributes given so far is no attribute.
+    /// Whether any attribute added so far is invalid.
     is_flawed: bool,
-    /// Whether the body has [`char::REPLACEMENT_CHARACTER`] where it was not text.
+    /// Whether invalid UTF-8 in the body was replaced with [`char::REPLACEMENT_CHARACTER`].
     is_mended: bool,
     name: Result<&'a str, Reason>,
     identity: Vec<u8>,
-    /// The explicit bounds of the metric's first point, until the batch has them.
+    /// The explicit bucket bounds of the metric's first point, held until they are added to the batch.
     bounds: Option<Vec<f64>>,
     has_bounds: bool,
 }
 
 impl<'a> Assembler<'a> {
-    /// An assembler for a body of so many bytes.
+    /// Creates an assembler for a body of `bytes` bytes.
     pub(crate) fn for_body(bytes: usize) -> Self {
         Self {
             batch: Batch::for_body(bytes),
@@ -135,7 +138,8 @@ impl<'a> Assembler<'a> {
         }
     }
 
-    /// The same for text that was mended, or was not. What is named with a mended place does not count.
+    /// Creates an assembler for a text body. `is_mended` means that invalid UTF-8 was replaced. A point is
+    /// then rejected if its name or attributes contain the replacement character.
     pub(crate) fn for_text(bytes: usize, is_mended: bool) -> Self {
         Self { is_mended, ..Self::for_body(bytes) }
     }
@@ -148,19 +152,19 @@ impl<'a> Assembler<'a> {
         self.batch
     }
 
-    /// Forgets the attributes given so far; those that follow belong to something else.
+    /// Clears the attribute list, to start on the next resource or point.
     pub(crate) fn begin_attributes(&mut self) {
         self.attributes.clear();
         self.values.clear();
         self.is_flawed = false;
     }
 
-    /// What should be an attribute is none: nothing that has it counts.
+    /// Records an invalid attribute, so that the current resource or point is rejected.
     pub(crate) const fn flawed_attribute(&mut self) {
         self.is_flawed = true;
     }
 
-    /// Adds an attribute. One past the limit is kept, so that the limit is seen to be broken.
+    /// Adds an attribute. Stores one more than the limit, so that exceeding the limit can be detected.
     #[inline]
     pub(crate) fn attribute(&mut self, key: &'a str, value: &Attribute<'_>) {
         if self.attributes.len() > MAX_ATTRIBUTES {
@@ -173,7 +177,7 @@ impl<'a> Assembler<'a> {
         };
         self.is_flawed |= !self.is_text(key) || !self.is_text(text);
         let start = self.values.len();
-        // The tags are those of `AttributeValue`'s canonical bytes.
+        // The tags match the canonical encoding of `AttributeValue`.
         match value {
             Attribute::Text(text) => {
                 self.values.push(0);
@@ -192,7 +196,7 @@ impl<'a> Assembler<'a> {
         self.attributes.push((key, start..self.values.len()));
     }
 
-    /// The attributes given since [`Self::begin_attributes`] are a resource's.
+    /// Uses the attributes added since [`Self::begin_attributes`] as the current resource.
     pub(crate) fn end_resource(&mut self) {
         self.source = None;
         self.other_source.clear();
@@ -227,28 +231,29 @@ impl<'a> Assembler<'a> {
         }
     }
 
-    /// Takes up whether a metric only rises.
+    /// Records whether metadata declares a metric as a counter.
     pub(crate) fn metric_type(&mut self, name: &str, rises: bool) {
         if (1..=MAX_NAME_BYTES).contains(&name.len()) {
             self.batch.metric_types.push((name.to_owned(), rises));
         }
     }
 
-    /// The points that follow belong to this metric.
+    /// Starts a metric. The points that follow belong to it.
     pub(crate) fn metric(&mut self, name: &'a str) {
         let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && self.is_text(name);
         self.name = if is_name { Ok(name) } else { Err(Reason::BadName) };
         (self.bounds, self.has_bounds) = (None, false);
     }
 
-    /// Takes the explicit bounds of the next histogram point. Only those of a metric's first point are kept.
+    /// Sets the explicit bucket bounds of the next histogram point. Only the bounds of a metric's first point
+    /// are kept.
     pub(crate) fn bounds(&mut self, bounds: &[f64]) {
         if !self.has_bounds && !bounds.is_empty() {
             self.bounds = Some(bounds.to_vec());
         }
     }
 
-    /// Counts points that cannot even be looked at.
+    /// Counts `points` points of the current metric as rejected for `reason`.
     pub(crate) fn refuse(&mut self, reason: Reason, points: u64) {
         let text = || {
             let metric: String = self.name.unwrap_or("a metric").chars().take(MAX_TOLD_CHARACTERS).collect();
@@ -258,7 +263,7 @@ impl<'a> Assembler<'a> {
         self.batch.refuse_metric(self.source.as_ref(), self.name.ok(), reason, points, text);
     }
 
-    /// A point of a gauge or a sum.
+    /// Adds a gauge or sum point.
     pub(crate) fn number(&mut self, shape: Shape, head: Head, value: Option<Number>) {
         self.point(shape.kind, head, || {
             let value = match value.ok_or(Reason::NoValue)? {
@@ -281,7 +286,7 @@ impl<'a> Assembler<'a> {
         });
     }
 
-    /// A point of a histogram of either kind.
+    /// Adds an explicit or exponential histogram point.
     pub(crate) fn histogram(&mut self, shape: Shape, head: Head, histogram: Histogram) {
         let measure = || {
             let temporality = shape.temporality.ok_or(Reason::NoTemporality)?;
@@ -300,13 +305,13 @@ impl<'a> Assembler<'a> {
         }
     }
 
-    /// A point of a summary: a distribution without buckets, and each quantile as a gauge of its own. Quantiles
-    /// of several processes cannot be merged; as gauges nobody tries to.
+    /// Adds a summary point as a distribution without buckets, plus one gauge per quantile. Quantiles from
+    /// several processes cannot be merged, and storing them as gauges prevents that.
     pub(crate) fn summary(&mut self, head: Head, count: u64, sum: f64, quantiles: &[Quantile]) {
         if quantiles.len() > MAX_QUANTILES {
             return self.refuse(Reason::TooManyPoints, 1);
         }
-        // Where no value came lately there is no quantile, and clients write NaN.
+        // Clients send NaN for a quantile when there were no recent observations.
         let known = quantiles.iter().filter(|quantile| !quantile.value.is_nan());
         let levels = known.map(|Quantile { quantile: which, value }| {
             Ok((nested::double(*which), Measure::Level(quantity(*value)?)))
@@ -386,8 +391,8 @@ impl<'a> Assembler<'a> {
         Ok(())
     }
 
-    /// Puts the attributes in the order of their keys; of equal keys the smallest value stays, because
-    /// clients change the order from one export to the next.
+    /// Sorts the attributes by key. For duplicate keys it keeps the smallest value, because clients change
+    /// the order between exports.
     fn sort_attributes(&mut self) -> Result<(), Reason> {
         if self.attributes.len() > MAX_ATTRIBUTES {
             return Err(Reason::TooManyAttributes);
@@ -414,7 +419,7 @@ impl<'a> Assembler<'a> {
     }
 }
 
-/// How many values there are, and their sum.
+/// Converts a distribution's count and sum to an [`Amount`].
 fn distribution(count: u64, sum: Option<f64>) -> Result<Amount, Reason> {
     if i64::try_from(count).is_err() {
         return Err(Reason::OutOfRange);

@@ -1,41 +1,41 @@
-//! Content encodings, with a bound on what comes out: twenty kilobytes of gzip can hold twenty megabytes.
+//! Decompression with a limit on the output size, because 20 kB of gzip can expand to 20 MB.
 //!
-//! Nothing here reads what comes out. Invariant: no more memory is taken than the bound, and for snappy, which says
-//! its length first, no more than such a body can hold.
+//! Invariant: memory use stays within the limit. Snappy declares its length up front, so its allocation is
+//! also limited to what a body of that size can expand to.
 
 use flate2::{Decompress, FlushDecompress, Status, bufread::MultiGzDecoder};
 use std::{borrow::Cow, io::Read};
 
 use super::DecodeError;
 
-/// The most bytes of a body as it arrives. One export of ten thousand series takes about two megabytes.
+/// The maximum size in bytes of a body as received. One export of 10,000 series is about 2 MB.
 pub const MAX_BODY_BYTES: usize = 4 * 1024 * 1024;
 
-/// The most bytes of a body after decompression.
+/// The maximum size in bytes of a body after decompression.
 pub const MAX_DECOMPRESSED_BYTES: usize = 16 * 1024 * 1024;
 
-/// What a body in one of [`Encoding`] may name.
+/// The supported values of [`Encoding`], for error messages.
 const ALLOWED: &str = "gzip, deflate or identity";
 
-/// The most bytes that one byte of a snappy block can stand for: three bytes copy up to 64.
+/// Snappy's maximum expansion ratio: three bytes of input copy up to 64 bytes of output.
 const MOST_SNAPPY_GROWTH: usize = 22;
 
-/// How a body of OTLP or of plain samples is compressed.
+/// The compression of an OTLP or plain JSON body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// Not at all.
+    /// No compression.
     Identity,
-    /// gzip, of one or more members.
+    /// A gzip stream with one or more members.
     Gzip,
     /// A zlib stream.
     Deflate,
 }
 
 impl Encoding {
-    /// The encoding that a `Content-Encoding` names; none means not at all.
+    /// Parses a `Content-Encoding` header. A missing header means no compression.
     ///
     /// # Errors
-    /// [`DecodeError::UnsupportedEncoding`] for any other encoding and for several at once.
+    /// Returns [`DecodeError::UnsupportedEncoding`] for an unknown encoding or a list of several.
     pub fn of_header(header: Option<&str>) -> Result<Self, DecodeError> {
         let given = header.unwrap_or_default().trim();
         match given.to_ascii_lowercase().as_str() {
@@ -47,8 +47,8 @@ impl Encoding {
     }
 }
 
-/// The body without its compression, within both bounds: that of bodies as they arrive, and so many bytes after
-/// decompression. An empty body is empty in any encoding.
+/// Decompresses a body of at most [`MAX_BODY_BYTES`] to at most `most` bytes. An empty body is valid in every
+/// encoding.
 pub(crate) fn decompress(body: &[u8], encoding: Encoding, most: usize) -> Result<Cow<'_, [u8]>, DecodeError> {
     check_size(body)?;
     match encoding {
@@ -66,8 +66,8 @@ const fn check_size(body: &[u8]) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// The body without its snappy compression (the block format, without frames), within both bounds. The length that
-/// it claims is looked at before anything is decompressed.
+/// Decompresses a body in snappy's block format (without framing) to at most `most` bytes. Checks the body's
+/// size and its declared length before decompressing.
 pub(crate) fn unsnap(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     check_size(body)?;
     let refused = |why: String| DecodeError::Compression { encoding: "snappy", why };
@@ -95,7 +95,8 @@ fn gunzip(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     if plain.len() > most { Err(too_large(most)) } else { Ok(plain) }
 }
 
-/// The reader of flate2 takes a cut zlib stream for a whole one; its state machine tells them apart.
+/// Decompresses a zlib stream. Uses flate2's low-level API, because its reader does not detect a truncated
+/// stream.
 fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
     let refused = |why: String| DecodeError::Compression { encoding: "deflate", why };
     let mut stream = Decompress::new(true);

@@ -1,63 +1,63 @@
-//! Why a body is refused whole, in words for whoever sent it.
+//! Errors that reject an entire request body. The messages are written for the client.
 
-/// Why a body is refused whole.
+/// The reason why an entire request body is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The content type is none that its path takes.
+    /// The request's path does not support its content type.
     #[error("content type {given:?} is not supported; send {allowed}")]
     UnsupportedType {
-        /// What was named, as far as it is short.
+        /// The content type that the client sent, truncated if it is long.
         given: String,
-        /// What may be named.
+        /// The supported content types.
         allowed: &'static str,
     },
     /// The content encoding is not supported.
     #[error("content encoding {given:?} is not supported; send {allowed}")]
     UnsupportedEncoding {
-        /// What was named, as far as it is short.
+        /// The content encoding that the client sent, truncated if it is long.
         given: String,
-        /// What may be named.
+        /// The supported content encodings.
         allowed: &'static str,
     },
-    /// It is larger than a body may be.
+    /// The body exceeds a size limit.
     #[error("the body has more than {most} bytes{}", if *decompressed { " after decompression" } else { "" })]
     TooLarge {
-        /// The limit.
+        /// The limit in bytes.
         most: usize,
-        /// Whether it is the limit after decompression.
+        /// Whether the limit applies to the decompressed size.
         decompressed: bool,
     },
-    /// It is not what its content encoding says.
+    /// The body cannot be decompressed with its declared content encoding.
     #[error("the body is not valid {encoding}: {why}")]
     Compression {
-        /// The encoding that was named.
+        /// The declared content encoding.
         encoding: &'static str,
-        /// What is wrong.
+        /// The decompression error.
         why: String,
     },
-    /// It is not what its path and its content type say.
+    /// The body is not in the format that its path and content type require.
     #[error("the body is not {expected}: {why}")]
     Malformed {
-        /// What is expected.
+        /// A description of the expected format.
         expected: &'static str,
-        /// What is wrong, and where.
+        /// The parse error and its position.
         why: String,
     },
 }
 
 impl DecodeError {
-    /// The content type that was named is none of those allowed.
+    /// Creates the error for an unsupported content type.
     pub(crate) fn unsupported_type(given: &str, allowed: &'static str) -> Self {
         Self::UnsupportedType { given: shortened(given), allowed }
     }
 
-    /// The content encoding that was named is none of those allowed.
+    /// Creates the error for an unsupported content encoding.
     pub(crate) fn unsupported_encoding(given: &str, allowed: &'static str) -> Self {
         Self::UnsupportedEncoding { given: shortened(given), allowed }
     }
 }
 
-/// The beginning of what a client wrote: enough to know it by.
+/// Truncates a client's header value to 80 characters for an error message.
 fn shortened(given: &str) -> String {
     given.chars().take(80).collect()
 }

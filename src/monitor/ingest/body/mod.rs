@@ -1,8 +1,8 @@
-//! What the forms of telemetry share: compression, the protobuf wire format, and the assembler that turns what a
-//! decoder meets into a [`Batch`](quorate_monitor::Batch).
+//! Code shared by all telemetry formats: decompression, the protobuf wire format, and the assembler that
+//! builds a [`Batch`](quorate_monitor::Batch) from a decoder's output.
 //!
-//! Nothing here knows a message or keeps state. Invariant: what comes out of a body takes no more memory than the
-//! bounds here say, whatever the body claims.
+//! This module is stateless and independent of any message schema. Invariant: a decoded body stays within the
+//! memory limits defined here, whatever sizes the body declares.
 
 mod compression;
 mod error;

@@ -1,15 +1,16 @@
-//! Attribute values that are not a string, truth value or integer, as canonical compact JSON: keys sorted,
-//! no spaces, bytes in base64. Both forms of OTLP write the same text for the same value.
+//! Encodes attribute values other than strings, booleans and integers as canonical compact JSON: sorted keys,
+//! no spaces, bytes in base64. OTLP's protobuf and JSON decoders produce the same text for the same value.
 
 use base64::Engine as _;
 use std::collections::BTreeMap;
 
 use quorate_monitor::MAX_IDENTITY_BYTES;
 
-/// How deeply lists and maps may be nested in an attribute.
+/// The maximum nesting depth of lists and maps in an attribute.
 pub(crate) const MAX_DEPTH: usize = 16;
 
-/// How many values of a list or map are read: so many make an identity too large, whatever they are and however many follow.
+/// The maximum number of values read from a list or map. This many values always exceed the size limit of a
+/// series identity, so the rest can be skipped.
 pub(crate) const MAX_VALUES: usize = MAX_IDENTITY_BYTES;
 
 pub(crate) const NOTHING: &str = "null";

@@ -1,9 +1,9 @@
-//! The protobuf wire format, read in place. It knows no message.
+//! A zero-copy reader for the protobuf wire format, independent of any message schema.
 
-/// A body that is not protobuf, or not of the expected message.
+/// An error for a body that is not valid protobuf or does not match the expected message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
-    /// It ends inside a field.
+    /// The input ends in the middle of a field.
     #[error("it is cut short")]
     CutShort,
     /// A varint has more than 64 bits.
@@ -12,7 +12,7 @@ pub(crate) enum WireError {
     /// A field's tag is zero, or its wire type is not known.
     #[error("a field's tag is invalid")]
     BadTag,
-    /// A field has another wire type than its message says.
+    /// A field's wire type does not match the message schema.
     #[error("field {0} has the wrong wire type")]
     WrongType(u32),
     /// A string is not UTF-8.
@@ -20,7 +20,7 @@ pub(crate) enum WireError {
     NotText(u32),
 }
 
-/// A field's value by its wire type.
+/// A protobuf field's raw value, with one variant per wire type.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Value<'a> {
     Varint(u64),
@@ -29,7 +29,7 @@ pub(crate) enum Value<'a> {
     Fixed32(u32),
 }
 
-/// A field of a message.
+/// One field of a protobuf message.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Field<'a> {
     pub(crate) number: u32,
@@ -71,7 +71,7 @@ impl<'a> Field<'a> {
         std::str::from_utf8(self.bytes()?).map_err(|_| WireError::NotText(self.number))
     }
 
-    /// The 64-bit numbers that a repeated field adds, packed or not.
+    /// Returns the values of a repeated 64-bit field, packed or unpacked.
     pub(crate) fn fixed64s(self) -> Result<impl Iterator<Item = u64>, WireError> {
         let (one, packed): (_, &[u8]) = match self.value {
             Value::Fixed64(number) => (Some(number), &[]),
@@ -84,7 +84,7 @@ impl<'a> Field<'a> {
         Ok(one.into_iter().chain(numbers.iter().map(|bytes| u64::from_le_bytes(*bytes))))
     }
 
-    /// Adds the numbers that a repeated field adds, packed or not, as far as there is room for `most`.
+    /// Appends the values of a repeated varint field, packed or unpacked, until `into` has `most` elements.
     pub(crate) fn varints(self, into: &mut Vec<u64>, most: usize) -> Result<(), WireError> {
         match self.value {
             Value::Varint(number) if into.len() < most => into.push(number),
@@ -103,7 +103,7 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// The fields of the message in this field.
+    /// Returns a reader for the message embedded in this field.
     pub(crate) const fn message(self) -> Result<Fields<'a>, WireError> {
         match self.bytes() {
             Ok(bytes) => Ok(Fields(bytes)),
@@ -112,13 +112,13 @@ impl<'a> Field<'a> {
     }
 }
 
-/// The fields of a message, in order.
+/// A reader over the fields of a protobuf message, in wire order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    /// The next field; `None` at the message's end.
-    // As a call it returns the field through memory, which costs more than reading it.
+    /// Reads the next field. Returns `None` at the end of the message.
+    // Without inlining, the field is returned through memory, which costs more than parsing it.
     #[inline(always)]
     pub(crate) fn next(&mut self) -> Result<Option<Field<'a>>, WireError> {
         if self.0.is_empty() {

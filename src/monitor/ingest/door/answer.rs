@@ -1,6 +1,6 @@
-//! What the door answers, in the form of the request: taken, refused, or too much already.
+//! Builds the ingest endpoint's responses (accepted, rejected or overloaded) in the format of the request.
 //!
-//! It decides nothing. Invariant: an answer never repeats more of a body than a short piece of it.
+//! Invariant: a response quotes at most a short excerpt of the request body.
 
 use axum::{
     http::{StatusCode, header},
@@ -14,30 +14,31 @@ use prost::Message as _;
 use crate::{body::DecodeError, form::Form, lineage::EventsOutcome, otlp::Format};
 use quorate_monitor::Ingested;
 
-/// Seconds after which an overloaded door may be asked again by a client of OTLP; above every such client's own
-/// timeout, so that none waits for it.
+/// The `Retry-After` value for OTLP clients during overload, in seconds. It exceeds every such client's
+/// timeout, so that none blocks waiting to retry.
 pub const RETRY_AFTER_SECONDS: &str = "30";
 
-/// The same for others, which hold no engine's slot while they wait: within a window's grace, so that what they
-/// send again still counts.
+/// The `Retry-After` value for other clients, which hold no engine slot while they wait. It is within a
+/// window's grace period, so that retried samples are still counted.
 pub const RETRY_SOON_SECONDS: &str = "1";
 
 pub(super) const OVERLOADED: &str = "too much telemetry is waiting already";
 
-/// Where the answer to a remote write, which has no body, has its warning.
+/// The header that carries warnings in a remote write response, which has no body.
 const WARNING_HEADER: &str = "quorate-warning";
 
-/// Of how many sources one answer warns: a header has little room, and the status names all.
+/// The maximum number of sources that one response warns about. Header size is limited, and the status lists
+/// all of them.
 const MAX_WARNINGS: usize = 4;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What is known of a request's points when it is answered.
+/// The result for a request's points at the time of the response.
 #[derive(Clone, Debug)]
 pub enum Told {
-    /// They are counted.
+    /// The monitor has processed the points.
     Counted(Ingested),
-    /// They will be; what is refused then is not known.
+    /// The points are queued. The monitor may still reject some of them.
     Queued(Ingested),
 }
 
@@ -49,12 +50,14 @@ impl Told {
     }
 }
 
-/// The answer to a request that was taken: empty, or how many of its points do not count and why.
+/// Builds the response to an accepted request. It includes the number of rejected points and the reasons, if
+/// there are any.
 #[must_use]
 pub fn success(form: Form, told: &Told) -> Response {
     match (form, told) {
         (Form::Otlp(format), _) => otlp_success(format, told.ingested()),
-        // Prometheus logs an answer only with an error, and drops the body then, of which nothing counts.
+        // Prometheus only logs error responses, and then drops the body. That loses nothing here, because no
+        // point was accepted.
         (Form::RemoteWrite, _) => match told.ingested().refused_in_words() {
             Some(why) if told.ingested().is_misnamed() => {
                 refusal(Some(form), StatusCode::BAD_REQUEST, &format!("not counted: {why}"))
@@ -72,7 +75,8 @@ pub fn success(form: Form, told: &Told) -> Response {
     }
 }
 
-/// Returns the response to lineage events. A relay adds what was lost of the client's earlier requests.
+/// Builds the response to lineage events. A relay passes the losses from the client's earlier requests in
+/// `earlier_losses`.
 #[must_use]
 pub fn events(outcome: &EventsOutcome, earlier_losses: Option<String>) -> Response {
     let losses = (!outcome.losses.is_empty()).then(|| outcome.losses.to_string());
@@ -117,7 +121,7 @@ fn counted(ingested: &Ingested) -> serde_json::Value {
     body
 }
 
-/// What a client should know though its points count.
+/// Returns a warning about sources that are over quota, which is sent even if all points were accepted.
 fn warning(ingested: &Ingested) -> Option<String> {
     let told: Vec<_> = ingested
         .over_quota
@@ -132,7 +136,7 @@ fn otlp_success(format: Format, ingested: &Ingested) -> Response {
     let rejected: u64 = ingested.rejected.values().sum();
     let refused = ingested.refused_in_words().map(|why| format!("not counted: {why}"));
     let told: Vec<String> = refused.into_iter().chain(warning(ingested)).collect();
-    // A text beside no rejected point is a warning.
+    // In OTLP, a message with zero rejected points is a warning.
     let partial_success = (!told.is_empty()).then(|| ExportMetricsPartialSuccess {
         rejected_data_points: i64::try_from(rejected).unwrap_or(i64::MAX),
         error_message: told.join("; "),
@@ -152,21 +156,23 @@ fn otlp_success(format: Format, ingested: &Ingested) -> Response {
     answer(StatusCode::OK, format.content_type(), body)
 }
 
-/// The answer when nothing more can be taken.
+/// Builds the response to a request that is rejected because of overload.
 #[must_use]
 pub fn overloaded(form: Form) -> Response {
     unavailable(form, OVERLOADED)
 }
 
-/// The answer when nothing can be taken for a while, with a text.
+/// Builds the response for a temporary failure, with `why` as the error message.
 #[must_use]
 pub fn unavailable(form: Form, why: &str) -> Response {
     let (status, seconds) = match form {
-        // With 503, OpenTelemetry's Python SDKs try again within the process that waits, and hold an engine's slot for up to a minute.
+        // On 503, OpenTelemetry's Python SDKs block the process while they retry, which holds an engine's
+        // slot for up to a minute.
         Form::Otlp(_) => (StatusCode::TOO_MANY_REQUESTS, RETRY_AFTER_SECONDS),
-        // Prometheus drops what is answered with 429.
+        // Prometheus drops the samples on 429.
         Form::RemoteWrite | Form::Samples => (StatusCode::SERVICE_UNAVAILABLE, RETRY_SOON_SECONDS),
-        // With 503, or with any `Retry-After`, OpenLineage's Python client tries again and holds its task for 9 s an event.
+        // On 503 or any `Retry-After`, OpenLineage's Python client retries and blocks its task for 9 s per
+        // event.
         Form::Lineage => return refusal(Some(form), StatusCode::TOO_MANY_REQUESTS, why),
     };
     let mut response = refusal(Some(form), status, why);
@@ -174,7 +180,7 @@ pub fn unavailable(form: Form, why: &str) -> Response {
     response
 }
 
-/// `google.rpc.Status`, which OTLP wants as the body of errors.
+/// The `google.rpc.Status` message, which OTLP requires as the body of an error response.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -183,7 +189,7 @@ struct RpcStatus {
     message: String,
 }
 
-/// The answer to a request that is not taken, with a text; plain when the form is not known.
+/// Builds an error response in the request's format, or in plain text if the format is unknown.
 #[must_use]
 pub fn refusal(form: Option<Form>, status: StatusCode, why: &str) -> Response {
     match form {
@@ -198,7 +204,7 @@ pub fn refusal(form: Option<Form>, status: StatusCode, why: &str) -> Response {
 }
 
 fn otlp_refusal(format: Format, status: StatusCode, why: &str) -> Response {
-    /// `google.rpc.Code`.
+    /// Values of `google.rpc.Code`.
     const INVALID_ARGUMENT: i32 = 3;
     const PERMISSION_DENIED: i32 = 7;
     const RESOURCE_EXHAUSTED: i32 = 8;
@@ -222,7 +228,7 @@ fn answer(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Resp
     (status, [(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
-/// The status to answer with when a body is refused whole.
+/// Returns the HTTP status for a decode error.
 #[must_use]
 pub const fn status_of(error: &DecodeError) -> StatusCode {
     match error {

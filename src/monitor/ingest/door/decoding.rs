@@ -1,9 +1,10 @@
-//! Where bodies are decoded: apart from the tasks that serve connections, few at once, behind bounded queues.
+//! Decodes bodies on blocking threads, with limited concurrency and bounded queues.
 //!
-//! There are two lanes. The quick one takes what is small, also after decompression; what turns out to be large
-//! goes over to the other, where one body at a time is decoded. The places in both are shared among those who speak for
-//! different sources. Nothing here knows HTTP or counts a point.
-//! Invariant: a body that takes long never stands before one that does not.
+//! There are two queues. The fast queue handles bodies that are small both before and after decompression. A
+//! body that turns out to be large moves to the second queue, which decodes one body at a time. In both
+//! queues each tenant (the set of sources that a token permits) has a quota.
+//!
+//! Invariant: a large body never delays a small one.
 
 use axum::body::Bytes;
 use std::sync::Arc;
@@ -18,36 +19,38 @@ use crate::{
 use quorate_documents::rules::Rules;
 use quorate_monitor::Batch;
 
-/// What counts as small, before and after decompression: fifty exports of a busy engine. It decodes in a
-/// millisecond.
+/// The maximum size of a small body, before and after decompression. This is about 50 exports from a busy
+/// engine, and decodes in a millisecond.
 pub const QUICK_BYTES: usize = 256 * 1024;
 
-/// How many small bodies are decoded at once.
+/// The number of small bodies that are decoded concurrently.
 const QUICK_WORKERS: usize = 2;
 
-/// The most small bodies of one speaker that wait or are decoded: some ten milliseconds' worth of an engine's exports.
+/// The maximum number of small bodies that one tenant may have queued or in progress. For an engine's
+/// exports, that is some tens of milliseconds of work.
 const QUICK_PLACES: usize = 512;
 
-/// And the most bytes of them, as they arrived.
+/// The maximum total size, as received, of one tenant's queued small bodies.
 const QUICK_WAITING_BYTES: usize = 4 * 1024 * 1024;
 
-/// How many large bodies are decoded at once. Each takes up to 16 MiB, and several times that while it is read.
+/// The number of large bodies that are decoded concurrently. Each is up to 16 MiB, and needs several times
+/// that during decoding.
 const LARGE_WORKERS: usize = 1;
 
-/// The most large bodies of one speaker that wait or are decoded; each takes up to a fifth of a second.
+/// The maximum number of large bodies that one tenant may have queued or in progress. Each takes up to 200 ms
+/// to decode.
 pub(crate) const LARGE_PLACES: usize = 8;
 
-/// Why a body is not decoded.
+/// The reason why a body was not decoded.
 #[derive(Debug)]
 pub enum NotDecoded {
-    /// Too many wait already.
+    /// The decoding queue is full.
     Overloaded,
-    /// It is refused whole.
+    /// The entire body is rejected as invalid or too large.
     Refused(DecodeError),
 }
 
-/// A body with its form and its encoding, and its share of the memory for bodies, which it gives back when it is decoded and nobody
-/// else holds it.
+/// An undecoded request body with its format, its content encoding and the permit for its memory.
 #[derive(Debug)]
 pub struct Encoded {
     /// The bytes as they were received.
@@ -66,7 +69,7 @@ impl Encoded {
     }
 }
 
-/// Both lanes; copies share them.
+/// The decoding queues for small and large bodies. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Decoding {
     quick: Lane,
@@ -87,7 +90,7 @@ impl Lane {
         Self { places: Places::new(places), workers: Arc::new(Semaphore::new(workers)) }
     }
 
-    /// A place, if there is one, and then a worker.
+    /// Acquires a queue permit or fails immediately, then waits for a worker.
     async fn enter(&self, by: Option<&SpeaksFor>) -> Result<(Held, OwnedSemaphorePermit), NotDecoded> {
         let place = self.places.of(by).take(1).ok_or(NotDecoded::Overloaded)?;
         let worker = Arc::clone(&self.workers).acquire_owned().await;
@@ -95,7 +98,7 @@ impl Lane {
     }
 }
 
-/// For those who only look at whose the points are.
+/// A pool with the newest rules, for callers that only need each point's source.
 impl Default for Decoding {
     fn default() -> Self {
         Self::new(Rules::NEWEST)
@@ -103,7 +106,7 @@ impl Default for Decoding {
 }
 
 impl Decoding {
-    /// For bodies that are read by these rules.
+    /// Creates a pool that decodes bodies under the given rules version.
     pub(crate) fn new(rules: Rules) -> Self {
         Self {
             rules,
@@ -114,7 +117,7 @@ impl Decoding {
         }
     }
 
-    /// The points of a body, or why there are none. What is refused for want of a place is refused at once.
+    /// Decodes a body into a batch. Fails immediately if the queue is full.
     pub async fn decode(&self, encoded: Encoded, by: Option<&SpeaksFor>) -> Result<Batch, NotDecoded> {
         self.decode_with(encoded, by, Arc::default()).await
     }
@@ -153,7 +156,7 @@ impl Decoding {
         decoded.map_err(NotDecoded::Refused)
     }
 
-    /// Takes all workers for large bodies, as if such bodies were being decoded.
+    /// Acquires all workers for large bodies, to simulate a busy decoder.
     #[cfg(test)]
     pub(crate) async fn occupy_large(&self) -> OwnedSemaphorePermit {
         let workers = u32::try_from(LARGE_WORKERS).expect("there are few");
@@ -161,8 +164,8 @@ impl Decoding {
     }
 }
 
-/// Decodes on a thread that may be busy for a while. What is held is given back when it is done, also when the
-/// client has gone.
+/// Decodes a body on a blocking thread. Releases `held` when decoding finishes, even if the client has
+/// disconnected.
 async fn apart<H: Send + 'static>(
     encoded: Encoded,
     context: Context,

@@ -1,8 +1,9 @@
-//! Reading a body: counted while it arrives, within bounds of size, time and memory.
+//! Reads request bodies within limits on size, time and memory, which are checked as the bytes arrive.
 //!
-//! A body that is not kept is read to its end all the same, as far as that is bounded: a client that is still
-//! writing when the connection closes takes the answer for a lost connection, and sends everything again.
-//! Invariant: the bodies in memory take no more than the room that they share, and nothing waits for room.
+//! A rejected body is still drained, up to a limit. If the connection closed while the client was writing,
+//! the client would see a connection error and resend everything.
+//!
+//! Invariant: buffered bodies never exceed their shared memory budget, and no request waits for memory.
 
 use axum::body::{Body, Bytes};
 use http_body_util::BodyExt as _;
@@ -13,42 +14,43 @@ use crate::{
     places::{Held, OwnPlaces, Places},
 };
 
-/// How long a body may take to arrive; exporters give up after ten seconds.
+/// The maximum time to receive a body. Exporters time out after 10 s.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much of a body that is not kept is read.
+/// The maximum number of bytes to drain from a rejected body.
 const MOST_SKIPPED_BYTES: usize = 64 * 1024 * 1024;
 
-/// The room that bodies share is given out in units of so many bytes.
+/// The number of bytes of body memory that one permit represents.
 const UNIT: usize = 1_024;
 
-/// Room for so many bytes of bodies of each speaker.
+/// Creates a memory budget that allows each tenant `bytes` bytes of buffered bodies.
 pub fn room(bytes: usize) -> Places {
     Places::new(bytes / UNIT)
 }
 
-/// Why a body is not there.
+/// The reason why a request body could not be read.
 #[derive(Debug)]
 pub enum Unread {
-    /// It is larger than a body may be.
+    /// The body exceeds the size limit.
     TooLarge,
-    /// There is no room for it.
+    /// The memory budget for bodies is exhausted.
     NoRoom,
-    /// It ends before its end, or breaks the protocol.
+    /// The body is truncated or violates the HTTP protocol.
     Broken(String),
-    /// It took too long.
+    /// The body did not arrive within [`BODY_TIMEOUT`].
     TooSlow,
 }
 
-/// Reads a body. Without room that it has to fit in, only its own size is bounded.
+/// Reads a body and charges its memory to the budget `room`. Without a budget, the only memory limit is the
+/// maximum body size.
 pub async fn read(body: Body, room: Option<&OwnPlaces>) -> Result<(Bytes, Option<Held>), Unread> {
     let read = tokio::time::timeout(BODY_TIMEOUT, read_to_end(body, room));
     read.await.unwrap_or(Err(Unread::TooSlow))
 }
 
-/// Reads a body and forgets it.
+/// Reads and discards a body.
 pub(crate) async fn skip(body: Body) {
-    // However it ends, there is nothing to answer for.
+    // Errors do not matter, because the body is discarded.
     let _ = read(body, Some(&room(0).of(None))).await;
 }
 

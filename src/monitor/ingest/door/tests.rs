@@ -1,4 +1,4 @@
-//! What a client sees of the door: statuses, bodies and their forms.
+//! Tests the ingest endpoint's status codes, response bodies and response formats.
 
 use axum::{
     Router,
@@ -37,7 +37,7 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 const NOW: UnixMillis = UnixMillis::new(1_000_000_000);
 const WINDOW: Millis = Millis::from_secs(10);
 
-/// Longer than any answer takes on the slowest of machines.
+/// A timeout longer than any response takes, even on a slow machine.
 const PATIENT: Duration = Duration::from_secs(60);
 
 const PARAMETERS: MonitorParameters = MonitorParameters {
@@ -79,7 +79,7 @@ async fn post(
     }
     let request = request.body(body.into()).expect("the request is valid");
     let response = router.clone().oneshot(request).await.expect("routes do not fail");
-    // The others are spellings of the first.
+    // The other paths are aliases of the first.
     let path = if METRICS_PATHS.contains(&path) { METRICS_PATHS[0] } else { path };
     described("POST", path, response).await
 }
@@ -251,7 +251,7 @@ async fn a_flood_of_bombs_delays_no_ordinary_request() {
             tokio::spawn(async move { post(&router, "/v1/metrics", &[JSON, gzip], bomb).await })
         })
         .collect();
-    // All but those that found a place are answered, while the bombs that did wait for the one that is decoded.
+    // The five bombs that exceed the queue's capacity are rejected. The rest wait for the busy worker.
     while door.counters.overloaded() < 5 {
         tokio::task::yield_now().await;
     }
@@ -268,7 +268,7 @@ async fn a_flood_of_bombs_delays_no_ordinary_request() {
     assert_eq!(statuses, [vec![413; LARGE_PLACES], vec![429; 5]].concat());
 }
 
-/// A body that comes as it is told to.
+/// A request body that streams the chunks sent on a channel.
 struct Slow(mpsc::UnboundedReceiver<Vec<u8>>);
 
 impl axum::body::HttpBody for Slow {
@@ -306,7 +306,7 @@ async fn bodies_that_arrive_share_a_bounded_room_and_nobody_waits_for_it() {
     assert_eq!(post(&router, "/v1/metrics", &[JSON], gauge(&[1])).await.status(), StatusCode::OK);
     assert_eq!(door.room.taken(), 0, "all room is given back");
 
-    // A size that no header told of is counted while it arrives.
+    // Without `Content-Length`, the size limit is enforced as the bytes arrive.
     let (sender, body) = mpsc::unbounded_channel();
     (0..5).for_each(|_| sender.send(vec![b' '; MAX_BODY_BYTES / 4]).expect("somebody reads"));
     drop(sender);
@@ -315,7 +315,7 @@ async fn bodies_that_arrive_share_a_bounded_room_and_nobody_waits_for_it() {
     assert_eq!(response.status(), StatusCode::PAYLOAD_TOO_LARGE);
 }
 
-/// A gauge of a source with points at these times.
+/// Returns an OTLP JSON body with one gauge from `service`, with points at the given times.
 fn of(service: &str, times: &[u64]) -> String {
     let service = serde_json::json!({"key": "service.name", "value": {"stringValue": service}});
     let resource = serde_json::json!({"attributes": [service]});
@@ -383,7 +383,7 @@ async fn what_does_not_count_is_told_by_source() {
 
 const REMOTE_WRITE: [(header::HeaderName, &str); 2] = [PROTOBUF, (header::CONTENT_ENCODING, "snappy")];
 
-/// A body of remote write with one series and these values, each a second after the one before.
+/// Returns a remote write body with one series whose values are one second apart.
 fn written(name: &str, values: &[f64]) -> Vec<u8> {
     let field = |tag: u8, bytes: &[u8]| {
         let length = u8::try_from(bytes.len()).expect("a test's messages are small");
@@ -418,7 +418,7 @@ async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
     let (router, counters) = routes(monitor.clone());
     let response = post(&router, "/api/v1/write", &REMOTE_WRITE, written("runs_total", &[3.0, 5.0])).await;
     assert_eq!((response.status(), text(response).await), (StatusCode::NO_CONTENT, String::new()));
-    // What no window takes is refused alone, and counted: a second time would be refused as well.
+    // An invalid point is rejected and counted without failing the request, because a retry would not help.
     let response = post(&router, "/api/v1/write", &REMOTE_WRITE, written("ratio", &[f64::NAN])).await;
     assert_eq!(response.status(), StatusCode::NO_CONTENT);
     let response = post(&router, "/v1/samples", &[JSON], plain_samples(&[1, 2, 60_000])).await;
@@ -566,7 +566,8 @@ async fn a_heartbeat_is_taken_unless_its_relay_has_an_endless_name() {
     }
 }
 
-/// Returns the sources whose silence the first window leaves unproven.
+/// Closes the first window and returns the sources that cannot be treated as silent because samples may be
+/// missing.
 async fn unproven(monitor: &MonitorHandle) -> Vec<String> {
     let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
     closed.unseen.unheard.iter().map(ToString::to_string).collect()

@@ -1,4 +1,4 @@
-//! Lineage from the door to closed windows, across restarts and losses.
+//! Tests lineage from the ingest endpoint to closed windows, including restarts and lost events.
 
 use axum::{
     body::Body,
@@ -34,7 +34,7 @@ fn monitor(rules: Rules) -> Monitor {
     Monitor::new(MonitorParameters::of(rules, &Parameters::for_window(WINDOW)), at(0))
 }
 
-/// A monitor whose clock stands at second 15.
+/// Starts a monitor whose clock is fixed at 15 s.
 fn spawn(rules: Rules) -> MonitorHandle {
     let (monitor, _) = task::spawn(monitor(rules), || at(15));
     monitor.name([source()].into());
@@ -105,7 +105,7 @@ async fn the_door_says_what_it_refuses() {
 async fn overload_is_answered_429_and_leaves_lineage_alone_partial_until_open_runs_have_ended() {
     let monitor = spawn(Rules::NEWEST);
     post(&monitor, &json!([start(1, "a", REBUILD), end(45, "a")]), None).await;
-    // Each waits for a mebibyte of names.
+    // Each event waits on 1 MiB of task names.
     let mut heavy = event(2, "OTHER", "s");
     let task = json!({"task_id": "s", "external_dag_id": "d".repeat(1_024), "external_task_ids": "t,".repeat(1_024)});
     heavy["run"]["facets"] = json!({"airflow": {"task": task}});
@@ -177,7 +177,7 @@ fn runs_that_were_saved_under_rules_2_leave_lineage_partial_under_rules_3() {
         assert!(!before.feed(&mut monitor(rules), ending_at(20), &origins));
         let after = Lineage::restore(&before.save(Saved::Stopped).expect("there are events"), at(25))
             .expect("it is whole");
-        // As if a relay had confirmed the time in between.
+        // Simulate a relay confirming delivery for the downtime.
         super::lock(&after.arrivals).turned_away_at = None;
         after.use_rules(Rules::Three);
         assert_eq!(after.feed(&mut monitor(Rules::Three), ending_at(30), &origins), is_partial);

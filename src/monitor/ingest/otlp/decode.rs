@@ -1,4 +1,4 @@
-//! The one entrance for bodies: what the headers say, then decompression, then decoding.
+//! The entry point for OTLP bodies: checks the headers, decompresses the body and decodes it.
 
 use std::borrow::Cow;
 
@@ -6,10 +6,10 @@ use super::{json, protobuf, unknown};
 use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, assemble::Assembler, decompress};
 use quorate_monitor::Batch;
 
-/// What a `Content-Type` may name.
+/// The supported content types, for error messages.
 const ALLOWED: &str = "application/x-protobuf or application/json";
 
-/// The two forms of OTLP over HTTP. An answer has the form of its request.
+/// The two encodings of OTLP over HTTP. A response uses the same encoding as its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// `application/x-protobuf`.
@@ -19,10 +19,10 @@ pub enum Format {
 }
 
 impl Format {
-    /// The form that a `Content-Type` names; letter case and parameters do not matter.
+    /// Parses a `Content-Type` header, ignoring case and parameters.
     ///
     /// # Errors
-    /// [`DecodeError::UnsupportedType`] for any other type and for none.
+    /// Returns [`DecodeError::UnsupportedType`] if the type is missing or unsupported.
     pub fn of_content_type(content_type: Option<&str>) -> Result<Self, DecodeError> {
         let given = content_type.unwrap_or_default();
         let media_type = given.split(';').next().unwrap_or_default().trim();
@@ -35,7 +35,7 @@ impl Format {
         }
     }
 
-    /// The media type.
+    /// Returns the media type of this format.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {
@@ -44,7 +44,7 @@ impl Format {
         }
     }
 
-    /// What is expected, in words.
+    /// Describes the expected body, for error messages.
     pub(super) const fn expected(self) -> &'static str {
         match self {
             Self::Protobuf => "an OTLP metrics request in application/x-protobuf",
@@ -53,10 +53,11 @@ impl Format {
     }
 }
 
-/// The points of a metrics request's body.
+/// Decodes the body of an OTLP metrics request.
 ///
 /// # Errors
-/// [`DecodeError`] when the body is refused whole. Points that are refused alone are counted in the batch.
+/// Returns [`DecodeError`] if the entire body is rejected. Individually rejected points are counted in the
+/// batch.
 pub fn decode(
     body: &[u8],
     content_type: Option<&str>,
@@ -65,10 +66,10 @@ pub fn decode(
     decode_within(body, Format::of_content_type(content_type)?, content_encoding, MAX_DECOMPRESSED_BYTES)
 }
 
-/// The same for bodies of at most so many bytes after decompression.
+/// Decodes an OTLP body that is at most `most` bytes after decompression.
 ///
 /// # Errors
-/// [`DecodeError`] when the body is refused whole.
+/// Returns [`DecodeError`] if the entire body is rejected.
 pub fn decode_within(
     body: &[u8],
     format: Format,
@@ -104,7 +105,8 @@ pub fn decode_within(
     }
 }
 
-/// Returns the batch. If it has no point that counts, an unknown field may be the cause, and the client is told its name.
+/// Returns the assembled batch. If it has no valid points, looks for an unknown field that may be the cause
+/// and reports it to the client.
 fn finish(assembler: Assembler<'_>, find_unknown: impl Fn() -> Option<String>) -> Result<Batch, String> {
     let mut batch = assembler.finish();
     if batch.is_empty() && batch.refused().is_empty() {

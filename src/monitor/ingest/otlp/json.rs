@@ -1,7 +1,9 @@
-//! Metrics requests in OTLP's JSON, read leniently: integers as strings or numbers, enumerations as numbers
-//! or names, null for what is absent, unknown fields ignored. A number of a wrong type refuses its point.
+//! A lenient decoder for OTLP metrics requests in JSON. Integers may be strings or numbers, enums may be
+//! numbers or names, null means absent, and unknown fields are ignored. A number of the wrong type rejects
+//! only its point.
 //!
-//! One structure serves all kinds of metrics and one all kinds of points; their fields have one meaning.
+//! One struct covers all metric kinds and another all point kinds, because a field has the same meaning in
+//! every kind.
 
 mod loose;
 
@@ -23,8 +25,9 @@ use quorate_monitor::{MetricKind, Reason, Temporality};
 /// A byte order mark, which some clients write before the text.
 const BYTE_ORDER_MARK: &[u8] = &[0xef, 0xbb, 0xbf];
 
-/// The most objects and lists in a body: those of ten thousand points with twenty attributes each. Either takes at least
-/// two bytes of text and some three hundred of memory, for an object may be written as the list of its fields.
+/// The maximum number of objects and lists in a body, enough for 10,000 points with 20 attributes each. Each
+/// can be as short as two bytes of JSON yet use about 300 bytes of memory, because an object may be written
+/// as a list of its fields.
 const MAX_OBJECTS: usize = 500_000;
 
 pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
@@ -32,7 +35,7 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     if body.is_empty() {
         return Ok(ExportRequest::default());
     }
-    // A derived structure would also be read from a list of its fields.
+    // Serde's derived code would also accept a list of the struct's fields.
     if body.trim_ascii_start().first() == Some(&b'[') {
         return Err(serde_json::Error::custom("an object with resourceMetrics is expected, not a list"));
     }
@@ -45,7 +48,7 @@ pub(super) fn parse(body: &[u8]) -> Result<ExportRequest, serde_json::Error> {
     if request.snake_case.is_some() {
         return Err(serde_json::Error::custom("OTLP's JSON spells it resourceMetrics, not resource_metrics"));
     }
-    // Whatever has a name has a quote.
+    // A body with at least one key contains a quote.
     if request.resource_metrics.is_none() && body.contains(&b'"') {
         let why = unknown::find_in_json(body).map(|field| format!("it has no data points, and {field}"));
         return Err(serde_json::Error::custom(why.as_deref().unwrap_or("it has no resourceMetrics")));
@@ -63,8 +66,8 @@ type List<T> = Option<Vec<T>>;
 #[serde(rename_all = "camelCase", default, expecting = "an object with resourceMetrics")]
 pub(super) struct ExportRequest {
     resource_metrics: List<ResourceMetrics>,
-    /// The name as protobuf spells it. Unknown names are ignored; but whoever writes this one writes all of them
-    /// so, and would lose everything without a word.
+    /// The snake_case spelling of `resourceMetrics`, detected in order to return an error. A client that uses
+    /// it spells all keys that way, so ignoring it would silently drop all data.
     #[serde(rename = "resource_metrics")]
     snake_case: Option<IgnoredAny>,
 }
@@ -96,7 +99,7 @@ struct Metric {
     histogram: Option<Data>,
     exponential_histogram: Option<Data>,
     summary: Option<Data>,
-    /// How many points came of kinds that are not known.
+    /// The number of points that belong to unknown metric kinds.
     unknown_points: u64,
 }
 
@@ -130,7 +133,7 @@ struct DataPoint {
     max: Extreme,
 }
 
-/// The buckets on one side of zero.
+/// The positive or negative buckets of an exponential histogram.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Side {
@@ -139,7 +142,7 @@ struct Side {
 }
 
 impl Side {
-    /// The offset and the counts that follow it; an absent side has none.
+    /// Returns the offset and the bucket counts. An absent range has no counts.
     fn counted(side: Option<&Self>) -> Result<(i64, &[u64]), BucketsError> {
         let Some(Self { offset, bucket_counts }) = side else {
             return Ok((0, &[]));
@@ -252,8 +255,8 @@ impl Data {
 }
 
 impl DataPoint {
-    /// A time of a wrong type counts as none, which the assembler refuses; a start that cannot be read is
-    /// unknown.
+    /// Returns the point's timestamps and flags. An invalid time becomes 0, which the assembler rejects. An
+    /// invalid start time is treated as unknown.
     fn head(&self) -> Head {
         Head {
             start: self.start_time_unix_nano.to_u64().unwrap_or_default(),
@@ -309,7 +312,7 @@ impl DataPoint {
     fn read_summary<'a>(&'a self, into: &mut Assembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
-        // Zero is what absent numbers mean, also here.
+        // An absent number means zero, as in protobuf.
         let number = |loose: &Loose| if *loose == Loose::Absent { Some(0.0) } else { loose.to_f64() };
         let quantiles = self
             .quantile_values

@@ -1,8 +1,8 @@
-//! Metrics requests in protobuf, read in place. Field numbers are those of
-//! `opentelemetry/proto/metrics/v1/metrics.proto`; fields that are not counted are skipped unread.
+//! A zero-copy decoder for OTLP metrics requests in protobuf. Field numbers come from
+//! `opentelemetry/proto/metrics/v1/metrics.proto`. Unused fields are skipped without being parsed.
 //!
-//! A message's fields may come in any order, so each message is walked once for what describes it and once
-//! for what it holds.
+//! Fields may appear in any order, so each message is scanned twice: once for its metadata and once for its
+//! nested messages.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use crate::body::{
 use quorate_documents::observation::buckets::{Buckets, MAX_COUNTS};
 use quorate_monitor::{MetricKind, Temporality};
 
-/// Reads a request, and says whether it has anything that one may have.
+/// Reads a request into the assembler. Returns `false` if the body is not empty but has no `resource_metrics`
+/// field.
 pub(super) fn read_request<'a>(body: &'a [u8], into: &mut Assembler<'a>) -> Result<bool, WireError> {
     let mut fields = Fields(body);
     let mut is_one = body.is_empty();
@@ -93,7 +94,8 @@ fn read_metric<'a>(message: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), 
     Ok(())
 }
 
-/// The temporality and whether a sum only rises: both have the same field numbers in all kinds of metrics.
+/// Reads a metric's temporality and whether it is monotonic. These field numbers are the same for all metric
+/// kinds.
 fn read_shape(mut fields: Fields<'_>) -> Result<(Option<Temporality>, bool), WireError> {
     let (mut temporality, mut monotonic) = (None, false);
     while let Some(field) = fields.next()? {
@@ -199,7 +201,7 @@ fn read_extreme(field: Field<'_>) -> Option<f64> {
     field.double().ok().filter(|number| number.is_finite())
 }
 
-/// The buckets on one side of zero.
+/// The positive or negative buckets of an exponential histogram.
 #[derive(Default)]
 struct Side {
     offset: i64,
@@ -223,14 +225,14 @@ impl Side {
     }
 }
 
-/// Protobuf's form of numbers that may be below zero. Clients may send 64 bits where 32 would do.
+/// Decodes protobuf's ZigZag encoding of signed integers. Clients may send 64 bits where 32 would do.
 const fn zigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -((number & 1).cast_signed())
 }
 
 fn read_summary<'a>(mut point: Fields<'a>, into: &mut Assembler<'a>) -> Result<(), WireError> {
     into.begin_attributes();
-    // Zero is what absent numbers mean, also the sum: protobuf leaves it out.
+    // Absent numbers, including the sum, mean zero, because protobuf omits default values.
     let (mut head, mut count, mut sum, mut quantiles) = (Head::default(), 0, 0.0, Vec::new());
     while let Some(field) = point.next()? {
         match field.number {
@@ -260,7 +262,7 @@ fn read_quantile(mut message: Fields<'_>) -> Result<Quantile, WireError> {
     Ok(read)
 }
 
-/// A name that is not text is none: the metric is refused alone.
+/// Replaces a name that is not UTF-8 with an empty name, so that only this metric is rejected.
 const fn nameless<'a>(error: WireError) -> Result<&'a str, WireError> {
     if matches!(error, WireError::NotText(_)) { Ok("") } else { Err(error) }
 }
@@ -302,7 +304,7 @@ fn read_value(value: Fields<'_>) -> Result<Attribute<'_>, WireError> {
     })
 }
 
-/// The value's field; the last one counts when there are several.
+/// Returns the field that holds an `AnyValue`'s value. If there are several, the last one wins.
 fn last_value(mut value: Fields<'_>) -> Result<Option<Field<'_>>, WireError> {
     let mut last = None;
     while let Some(field) = value.next()? {
@@ -313,7 +315,8 @@ fn last_value(mut value: Fields<'_>) -> Result<Option<Field<'_>>, WireError> {
     Ok(last)
 }
 
-/// A value as JSON. What lies deeper than the limit is left out: nobody selects a series by it.
+/// Encodes a value as canonical JSON. Values nested deeper than `depth` become `null`, because they are not
+/// used to select series.
 fn read_nested(field: Field<'_>, depth: usize) -> Result<String, WireError> {
     let nested_value = |value: Option<Fields<'_>>| match (value, depth.checked_sub(1)) {
         (Some(value), Some(depth)) => match last_value(value)? {

@@ -1,5 +1,5 @@
-//! Requests written anew with other times or other names: what a replay and the tests of it need. It keeps
-//! everything else of a body, and its form; a compressed body comes out uncompressed.
+//! Rewrites the timestamps and names in OTLP requests, for replays and their tests. The format and all other
+//! content are preserved. The output is always uncompressed.
 
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::ExportMetricsServiceRequest,
@@ -11,11 +11,11 @@ use prost::Message as _;
 use super::{decode::Format, json};
 use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, decompress};
 
-/// How to name things: each function gets a name or a value and returns the one to write.
+/// Callbacks that return replacements for metric names and attribute values.
 pub struct Rename<'a> {
-    /// Metrics' names.
+    /// Returns the new name for a metric.
     pub metric: &'a dyn Fn(&str) -> String,
-    /// Attributes' string values, by the attribute's name; of resources and of points.
+    /// Returns the new string value for a resource or point attribute, given its key and current value.
     pub attribute: &'a dyn Fn(&str, &str) -> String,
 }
 
@@ -25,10 +25,10 @@ impl std::fmt::Debug for Rename<'_> {
     }
 }
 
-/// The body with every start and sample time mapped; zero, which stands for "unknown", stays zero.
+/// Applies `map` to every start time and sample time in a body. Zero means "unknown" and is left unchanged.
 ///
 /// # Errors
-/// [`DecodeError`] when the body cannot be read.
+/// Returns [`DecodeError`] if the body cannot be decoded.
 pub fn map_times(
     body: &[u8],
     content_type: Option<&str>,
@@ -39,10 +39,10 @@ pub fn map_times(
     rewrite(body, content_type, content_encoding, map, &keep)
 }
 
-/// The body with every time mapped and every name written anew.
+/// Applies `map` to every timestamp in a body, and `rename` to every metric name and string attribute.
 ///
 /// # Errors
-/// [`DecodeError`] when the body cannot be read.
+/// Returns [`DecodeError`] if the body cannot be decoded.
 pub fn rewrite(
     body: &[u8],
     content_type: Option<&str>,
@@ -61,7 +61,7 @@ pub fn rewrite(
             Ok(request.encode_to_vec())
         }
         Format::Json => {
-            // The reference structures drop what they cannot read, so the text's own tree is changed.
+            // The generated OTLP types drop fields that they cannot parse, so edit the raw JSON tree instead.
             let mut request: serde_json::Value = serde_json::from_slice(json::without_mark(&plain))
                 .map_err(|error| malformed(error.to_string()))?;
             rewrite_json(&mut request, map, rename);
@@ -117,7 +117,8 @@ fn rename_attributes(attributes: &mut [KeyValue], rename: &Rename<'_>) {
     }
 }
 
-/// Walks the tree by OTLP's names: they mean the same wherever they stand. Its depth is bounded by the parser.
+/// Rewrites a JSON tree by key name, since an OTLP key means the same at every position. The parser limits
+/// the recursion depth.
 fn rewrite_json(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64, rename: &Rename<'_>) {
     use serde_json::Value;
     match value {
@@ -157,7 +158,7 @@ fn rewrite_json_text(value: &mut serde_json::Value, rename: &dyn Fn(&str) -> Str
     }
 }
 
-/// Numbers stay numbers and texts stay texts, as the client wrote them.
+/// Maps a JSON timestamp and preserves its type (number or string).
 fn rewrite_json_time(value: &mut serde_json::Value, map: &dyn Fn(u64) -> u64) {
     let from_text = value.as_str().and_then(|text| text.parse().ok());
     match (value.as_u64(), from_text) {

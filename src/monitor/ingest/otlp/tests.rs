@@ -1,4 +1,4 @@
-//! Both forms of a body count the same, and every point that cannot be counted says why.
+//! Tests that OTLP protobuf and JSON decode identically, and that every rejected point has a reason.
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use prost::Message as _;
@@ -30,7 +30,7 @@ fn only_sum(point: &serde_json::Value) -> Vec<u8> {
     metrics(&serde_json::json!([{"name": "runs", "unit": "1", "sum": sum}]))
 }
 
-/// The same request in both forms; the protobuf one is made by the reference library.
+/// Decodes a JSON request both directly and after converting it to protobuf with the reference library.
 fn in_both_forms(body: &[u8]) -> [Batch; 2] {
     let reference: ExportMetricsServiceRequest =
         serde_json::from_slice(body).expect("the reference reads it");
@@ -172,7 +172,8 @@ fn enumerations_by_name_and_numbers_of_any_form_count() {
     }
 }
 
-/// Bodies of a real engine, decoded by the reference decoder, written as JSON and decoded again.
+/// Converts a real engine's protobuf bodies to JSON with the reference library, and compares the decoded
+/// points.
 #[test]
 fn a_body_counts_the_same_in_either_form() {
     let file =
@@ -346,7 +347,8 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     {
         assert_eq!((points(&batch).len(), batch.refused().len()), (3, 0));
     }
-    // Quantiles of no values are NaN; and a point counts whole or not at all.
+    // A NaN quantile means no observations and is skipped. Any other invalid quantile rejects the whole
+    // point.
     let mut unknown = point.clone();
     unknown["quantileValues"][0]["value"] = "NaN".into();
     assert_eq!(decoded(&only("summary", &unknown)).points().count(), 2);
@@ -357,7 +359,7 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     assert_eq!(batch.refused(), &BTreeMap::from([(Reason::NotFinite, 1)]));
 }
 
-/// Each takes two or three bytes of a body and hundreds of memory.
+/// Each empty element is two or three bytes in the body, but hundreds of bytes in memory.
 #[test]
 fn a_small_body_cannot_ask_for_much_memory() {
     let points = |points: &str| {

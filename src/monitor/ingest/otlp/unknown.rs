@@ -169,7 +169,7 @@ enum Step {
 #[derive(Default)]
 struct Search {
     path: Vec<Step>,
-    /// The message with the best unknown field so far, and the description of that field.
+    /// The message that has the most relevant unknown field so far, and a description of that field.
     found: Option<(Message, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! What a person writes by hand, and what a slip of the hand is answered with.
+//! Tests the plain JSON format and its error messages for typical mistakes.
 
 use proptest::prelude::*;
 use std::{collections::BTreeMap, io::Write as _};
@@ -131,7 +131,7 @@ fn a_sample_that_cannot_be_counted_is_refused_alone_and_says_why() {
     }
 }
 
-/// Reads what is wrong, and compares what is said of it.
+/// Asserts that each invalid body is rejected with the expected error message.
 fn assert_told(table: &[(String, &str)]) {
     let different: Vec<(String, &str)> = table
         .iter()

@@ -1,4 +1,4 @@
-//! The metric types that the policies in force imply (REMOTE-7).
+//! Infers metric types from how the active policies read each metric (REMOTE-7).
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use quorate_documents::{
 
 /// The metrics that policies or targets read as a different type than their names suggest.
 ///
-/// Other metrics are not stored, so for most clusters the lookup for each series is in an empty map.
+/// Other metrics are not stored, so the map is empty in most clusters and the per-series lookup is cheap.
 #[derive(Debug, Default, PartialEq)]
 pub struct TypeHints(BTreeMap<String, Readers>);
 
-/// How the selectors that name one metric read it.
+/// How selectors read one metric, for any source and for specific sources.
 #[derive(Debug, Default, PartialEq)]
 struct Readers {
     any_source: Usage,

@@ -1,45 +1,48 @@
-//! The labels of one series, sorted into its name, its source and its attributes (REMOTE-1, REMOTE-2, REMOTE-6).
+//! Splits the labels of a series into its metric name, source and attributes (REMOTE-1, REMOTE-2, REMOTE-6).
 //!
-//! Labels are most of a body, so their usual encoding has a fast path. Invariant: that path reads what the general one
-//! would, and leaves it everything else, errors included.
+//! Labels make up most of a body, so their usual encoding has a fast path. Invariant: the fast path gives the
+//! same result as the general path, and falls back to it for all other input, including errors.
 
 use super::{Malformed, Message, each, error_at};
 use crate::body::{MAX_ATTRIBUTES, wire::WireError};
 use quorate_documents::rules::Rules;
 
-/// The labels by which a pair of servers is told apart: that of the Prometheus operator, and that of Mimir and Cortex.
+/// The labels that distinguish the servers of a high-availability pair: one used by the Prometheus operator,
+/// and one by Mimir and Cortex.
 pub(super) const REPLICA: [&str; 2] = ["prometheus_replica", "__replica__"];
 
 const NAME: &str = "__name__";
 const JOB: &str = "job";
 
-/// The tags of fields 1 and 2 where they hold a message or a text.
+/// The protobuf tags of length-delimited fields 1 and 2.
 const FIRST: u8 = 0x0a;
 const SECOND: u8 = 0x12;
 
-/// What the labels of a series say. One value serves all series of a body, so that reading one allocates nothing.
+/// The parsed labels of a series. One instance is reused for all series in a body, to avoid allocations.
 #[derive(Default)]
 pub(super) struct Labels<'a> {
-    /// Empty when it has none.
+    /// The metric name, or empty if the series has none.
     pub(super) name: &'a str,
     pub(super) job: Option<&'a str>,
-    /// At most one past the limit, which is enough for the assembler to refuse the series.
+    /// The other labels. At most one more than the limit is stored, which is enough for the assembler to
+    /// reject the series.
     pub(super) attributes: Vec<(&'a str, &'a str)>,
-    /// Whether one of them is invalid or repeated (REMOTE-2).
+    /// Whether any label is invalid or duplicated (REMOTE-2).
     pub(super) is_flawed: bool,
     previous: &'a str,
     is_unsorted: bool,
 }
 
 impl<'a> Labels<'a> {
-    /// Reads all labels of a series. Returns a tail of the series that holds all its other fields.
+    /// Reads all labels of a series. Returns the remainder of the message, which includes all its other
+    /// fields.
     pub(super) fn read(&mut self, series: Message<'a>, rules: Rules) -> Result<Message<'a>, Malformed> {
         self.attributes.clear();
         *self = Self { attributes: std::mem::take(&mut self.attributes), ..Self::default() };
         let (mut short, mut rest) = (leading_short_labels(series.fields.0), series);
         rest.fields.0 = &series.fields.0[short.len()..];
         while let Some((name_end, end)) = short_label(short.as_bytes()) {
-            // Each cut is next to a tag or a length, which are ASCII, so it splits no character.
+            // Each slice boundary is next to a tag or length byte, which is ASCII, so no character is split.
             self.add(&short[4..name_end], &short[name_end + 2..end], rules);
             short = &short[end..];
         }
@@ -71,8 +74,8 @@ impl<'a> Labels<'a> {
     }
 }
 
-/// The [short labels](short_label) that a series begins with, or none if one is not UTF-8. Their tags and lengths are ASCII, so
-/// one check covers all names and values.
+/// Returns the run of [short labels](short_label) at the start of a series, or an empty string if one is not
+/// UTF-8. Their tags and lengths are ASCII, so one UTF-8 check covers all names and values.
 fn leading_short_labels(series: &[u8]) -> &str {
     let mut length = 0;
     while let Some((_, end)) = short_label(&series[length..]) {
@@ -81,7 +84,8 @@ fn leading_short_labels(series: &[u8]) -> &str {
     std::str::from_utf8(&series[..length]).unwrap_or_default()
 }
 
-/// Where the name and the value end, if the first field is a label of under 128 bytes: a name, a value and nothing else.
+/// Returns the end offsets of the name and the value, if the first field is a label of under 128 bytes with
+/// only a name and a value.
 #[inline]
 fn short_label(fields: &[u8]) -> Option<(usize, usize)> {
     let &[FIRST, length @ 0..=0x7f, FIRST, name_length, ..] = fields else { return None };
@@ -90,7 +94,7 @@ fn short_label(fields: &[u8]) -> Option<(usize, usize)> {
     (usize::from(*value_length) == value.len()).then_some((name_end, end))
 }
 
-/// A label's name and value, or nothing where one of them is not text.
+/// Reads a label's name and value. Returns `None` if either is not UTF-8.
 fn read_label<'a>(mut label: Message<'a>, byte: usize) -> Result<Option<(&'a str, &'a str)>, Malformed> {
     let mut texts = [""; 2];
     while let Some(field) = label.next()? {

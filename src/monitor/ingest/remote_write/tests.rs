@@ -1,4 +1,4 @@
-//! What Prometheus really sends, what a reference encoder makes, and every wrong body with its place and reason.
+//! Tests the remote write decoder with real Prometheus traffic, a reference encoder and malformed bodies.
 
 use proptest::prelude::*;
 use prost::Message as _;
@@ -69,7 +69,7 @@ mod reference {
         pub(super) help: String,
     }
 
-    /// A message that nobody here looks into.
+    /// A placeholder for messages that the decoder does not parse.
     #[derive(Clone, PartialEq, prost::Message)]
     pub(super) struct Other {
         #[prost(string, tag = "2")]
@@ -323,8 +323,9 @@ fn a_declared_type_outranks_the_policies() {
     assert!(is_counter(&Context { rules: Rules::Two, ..context }, &gauge, Vec::new()));
 }
 
-/// The bodies follow these exporters' sources: Vector writes metadata behind the samples, and labels and series in the order of
-/// their first sample; the collector writes series in no order, a metric for the resource, and metadata as a request of its own.
+/// The bodies mimic these exporters' source code. Vector writes metadata after the samples, and orders labels
+/// and series by their first sample. The OpenTelemetry Collector writes unordered series, a metric for the
+/// resource, and metadata in a separate request.
 #[test]
 fn what_the_collector_and_vector_write_adds_up() {
     let told = |kind, name: &str| reference::Metadata { kind, name: name.to_owned(), help: name.to_owned() };
@@ -362,7 +363,7 @@ fn what_the_collector_and_vector_write_adds_up() {
         assert!(taken.rejected.is_empty(), "{:?}", taken.rejected);
     }
     let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
-    // The first sample only sets the baseline, so the rise is a lower bound, which `samples: 0` states.
+    // The first sample only sets the baseline, so the increase is a lower bound, marked by `samples: 0`.
     let rose = SeriesSummary::Increase { increase: Quantity::from_i64(3), samples: 0 };
     let host = ("host", "a");
     for (source, name, attributes) in [
@@ -472,7 +473,8 @@ fn what_is_no_snappy_or_claims_too_much_is_refused_before_it_is_decompressed() {
     let snappy = Some("snappy");
     let refused =
         |body: &[u8], most| decode(body, snappy, most, &Context::default()).expect_err("it is refused");
-    // A header that claims 2^32 - 1 bytes, one of a length that its bytes could hold, and one with a byte too few.
+    // Covers a header that declares 2^32 - 1 bytes, a plausible length that exceeds the limit, and a
+    // truncated body.
     let claims = [&[0xff, 0xff, 0xff, 0xff, 0x0f], [0; 100].as_slice()].concat();
     let error = refused(&claims, MAX_DECOMPRESSED_BYTES).to_string();
     assert_eq!(
@@ -516,7 +518,7 @@ fn only_the_message_of_version_one_is_taken() {
     }
 }
 
-/// One window takes everything.
+/// Creates a monitor with a single window that covers all time.
 fn monitor_since(first: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
         rules: Rules::NEWEST,
@@ -529,8 +531,9 @@ fn monitor_since(first: UnixMillis) -> Monitor {
     Monitor::new(parameters, first)
 }
 
-/// Prometheus 2.42 scraped a target every five seconds from 1796130663398 on, six times, the last time in vain: the
-/// target had gone. What the target said of itself at `k` seconds is in the table.
+/// The recording is from Prometheus 2.42, which scraped a target six times at 5 s intervals, starting at Unix
+/// time 1796130663398 ms. The last scrape failed because the target had stopped. Each assertion message gives
+/// the target's value at `k` seconds.
 #[test]
 fn what_prometheus_sends_adds_up_to_what_its_target_said() {
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -554,7 +557,7 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
             *refused.entry(reason).or_insert(0) += points;
         }
     }
-    // The target's NaN and its infinity, five times each.
+    // The target exposes one NaN and one infinity, and each was scraped five times.
     assert_eq!(refused, BTreeMap::from([(Reason::NotFinite, 10)]));
     let closed = monitor.close(WindowIndex::new(0)).expect("it is open").summary.series;
     let of = |name: &str, attributes: &[(&str, &str)]| {
@@ -562,7 +565,7 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
         let attributes: Vec<(&str, &str)> = attributes.iter().copied().chain([instance]).collect();
         closed.get(&key("nightly-etl", name, &attributes)).cloned()
     };
-    // The first sample only sets the baseline, so the rise is a lower bound, which `samples: 0` states.
+    // The first sample only sets the baseline, so the increase is a lower bound, marked by `samples: 0`.
     let rose =
         |increase: i64| Some(SeriesSummary::Increase { increase: Quantity::from_i64(increase), samples: 0 });
     // The target counts from k = 8 to k = 28.
@@ -583,7 +586,7 @@ fn what_prometheus_sends_adds_up_to_what_its_target_said() {
     assert_eq!(sources.into_iter().collect::<Vec<_>>(), ["nightly-etl", "prometheus"]);
 }
 
-/// Series with sorted labels, and samples of any kind.
+/// Generates a series with sorted labels and arbitrary samples.
 fn any_series() -> impl Strategy<Value = (BTreeMap<String, String>, Vec<(f64, i64)>)> {
     let name = "[a-z]{1,6}(_total|_count|_sum|_bucket)?";
     let labels = proptest::collection::btree_map("[a-z]{1,4}", "[a-zA-Z0-9 é]{1,6}", 0..6);
@@ -606,7 +609,8 @@ fn any_series() -> impl Strategy<Value = (BTreeMap<String, String>, Vec<(f64, i6
 }
 
 proptest! {
-    /// The rules said again over the reference's structures: each sample is one point or one refusal, in order.
+    /// Checks the decoder against an independent model of the rules. Each sample becomes one point or one
+    /// rejection, in order.
     #[test]
     fn whatever_a_reference_encoder_writes_counts_as_the_rules_say(
         all in proptest::collection::vec(any_series(), 0..5),

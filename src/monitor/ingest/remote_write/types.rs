@@ -70,7 +70,7 @@ impl MetricTypes {
         if declared.is_empty() {
             return;
         }
-        // Changes are selected and limited first, because every request needs the lock.
+        // Filter and limit the changes before locking, because every request needs the lock.
         let changes: Vec<_> = {
             let known = self.of(client);
             declared

@@ -1,4 +1,4 @@
-//! The queue in front of the monitor.
+//! Tests the monitor's queue quotas.
 
 use quorate_documents::{observation::SeriesKey, rules::Rules};
 use quorate_monitor::{

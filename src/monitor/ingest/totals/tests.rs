@@ -18,7 +18,7 @@ fn expected_totals(name: &str) -> Vec<serde_json::Value> {
     text.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect()
 }
 
-/// As the independent script writes them: everything is text.
+/// Returns a series' attributes as the independent script writes them, with all values as strings.
 fn plain_attributes(key: &SeriesKey) -> serde_json::Value {
     let plain = |value: &AttributeValue| match value {
         AttributeValue::Text(text) => serde_json::json!(text),
@@ -29,7 +29,7 @@ fn plain_attributes(key: &SeriesKey) -> serde_json::Value {
     key.attributes.iter().map(|(key, value)| (key.clone(), plain(value))).collect()
 }
 
-/// Recordings of real engines, and what each adds up to by an independent script.
+/// The paths of recordings from real engines, each with the totals that an independent script computed.
 const RECORDINGS: [(&str, &str); 3] = [
     ("examples/airflow-incident.otlp.gz", "airflow-expected-totals.jsonl.gz"),
     ("tests/data/temporal-cumulative.otlp.gz", "temporal-cumulative-expected-totals.jsonl.gz"),
@@ -89,7 +89,7 @@ fn assert_adds_up(
     assert_eq!(line["type"], type_name, "{line}");
 }
 
-/// Clients send a body again, byte by byte, when they did not see its answer.
+/// Clients resend an identical body when they do not receive a response.
 #[test]
 fn a_recording_with_every_request_sent_again_and_out_of_order_adds_up_to_the_same() {
     for (recorded, _) in RECORDINGS.into_iter().skip(1) {

@@ -1,7 +1,7 @@
-//! What JSON writes where a number belongs, and structures that must not grow with what they do not keep.
+//! Lenient JSON deserializers for numbers, and visitors that skip unused data without storing it.
 //!
-//! Nothing here knows what a number means. Invariant: a list of numbers takes a few times the memory of its
-//! text, and what is not known takes none.
+//! Invariant: a list of numbers uses at most a few times the memory of its JSON text, and unknown fields use
+//! none.
 
 use serde::{
     Deserialize, Deserializer,
@@ -12,7 +12,7 @@ use std::{fmt, marker::PhantomData};
 
 use super::Metric;
 
-/// A number, or what stands in its place.
+/// Any JSON value in a position where a number is expected.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum Loose {
     #[default]
@@ -25,7 +25,7 @@ pub(super) enum Loose {
 }
 
 impl Loose {
-    /// A count; zero when it is absent.
+    /// Converts the value to `u64`, treating an absent value as zero.
     pub(super) fn or_zero(&self) -> Option<u64> {
         if *self == Self::Absent { Some(0) } else { self.to_u64() }
     }
@@ -55,7 +55,7 @@ impl Loose {
             Self::Unsigned(number) => Some(*number as f64),
             Self::Signed(number) => Some(*number as f64),
             Self::Double(number) => Some(*number),
-            // Also "NaN", "Infinity" and "-Infinity", the names of those values in OTLP.
+            // This also parses OTLP's "NaN", "Infinity" and "-Infinity".
             Self::Text(text) => text.parse().ok(),
             Self::Absent | Self::Wrong => None,
         }
@@ -122,7 +122,7 @@ impl<'de> Deserialize<'de> for Extreme {
     }
 }
 
-/// A list of numbers; none when one of them is none.
+/// A list of numbers, or `None` if any element is not a valid number.
 #[derive(Debug)]
 pub(super) struct Numbers<T>(pub(super) Option<Vec<T>>);
 
@@ -132,7 +132,7 @@ impl<T> Default for Numbers<T> {
     }
 }
 
-/// A kind of number that lists hold.
+/// A numeric type that can be an element of [`Numbers`].
 pub(super) trait FromLoose: Sized {
     fn of(loose: &Loose) -> Option<Self>;
 }
@@ -178,7 +178,7 @@ impl<'de, T: FromLoose> Visitor<'de> for NumbersVisitor<T> {
     }
 }
 
-/// How many points something of an unknown kind has, if it has any.
+/// The number of data points in a metric of an unknown kind.
 #[derive(Debug, Default)]
 struct UnknownKind(u64);
 
@@ -188,7 +188,7 @@ impl<'de> Deserialize<'de> for UnknownKind {
     }
 }
 
-/// Goes through anything, and counts the elements of a list that is called `dataPoints`.
+/// A visitor that accepts any value and counts the elements of its `dataPoints` list.
 struct UnknownVisitor;
 
 impl<'de> Visitor<'de> for UnknownVisitor {
