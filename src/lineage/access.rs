@@ -1,6 +1,7 @@
-//! Who does what to each data set: inputs and outputs, refined by facets and SQL, under one name for each data set.
+//! Derives the accesses to each data set from the runs' inputs and outputs, refined by facets and SQL and
+//! grouped by canonical name.
 //!
-//! It compares no two runs' times. Invariant: a data set has at most one access for each run.
+//! This module does not compare the times of runs. Invariant: a data set has at most one access per run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,24 +17,28 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// How many earlier accesses of its workflow are searched for the first half of a write.
+/// The number of earlier accesses in the same workflow that are searched for the first half of a two-task
+/// change.
 const MAX_EARLIER: usize = 16;
 
-/// The end of what has not ended.
+/// The end time used for an access that has not ended.
 pub(crate) const NEVER: UnixMillis = UnixMillis::new(u64::MAX);
 
 pub(crate) struct Access<'a> {
     pub(crate) run: &'a Run,
-    /// How the run spells the data set. Unlike its usual name, no other run changes this.
+    /// The hash of the run's spelling of the data set name. Unlike the canonical name, it does not depend on
+    /// other runs.
     pub(crate) spelling: Key,
     pub(crate) from: UnixMillis,
     pub(crate) to: UnixMillis,
     pub(crate) effect: Effect,
     pub(crate) read_version: Option<&'a str>,
     pub(crate) written_version: Option<&'a str>,
-    /// An upstream task that read or deleted what this one writes. To other workflows the two are one access.
+    /// An upstream task that read or deleted the rows that this access writes. Other workflows see the two as
+    /// one access.
     pub(crate) opening: Option<Opening<'a>>,
-    /// It deletes, and is the opening of another access, which stands for both.
+    /// Whether this access is a delete that a downstream task refills. The downstream access then represents
+    /// both.
     pub(crate) is_refilled: bool,
     /// The run has not yet reported the statement that shows how it writes.
     pub(crate) awaits_sql: bool,
@@ -50,7 +55,8 @@ impl<'a> Access<'a> {
     fn of(runs: &Runs, run: &'a Run, script: Option<&Script>, mentions: &[&'a Mention]) -> Option<Self> {
         let (outputs, inputs): (Vec<&Mention>, Vec<&Mention>) =
             mentions.iter().partition(|it| it.write.is_some());
-        // Often only one of a run's events names partitions. Under rules 3, another spelling may name other rows.
+        // Often only one of a run's events names partitions. Under rules 3, a different spelling may select
+        // different rows.
         let rows = |side: &[&Mention]| {
             let mut by_spelling: BTreeMap<Option<Key>, Vec<Rows>> = BTreeMap::new();
             for it in side {
@@ -99,7 +105,8 @@ impl<'a> Access<'a> {
         self.opening.as_ref().map_or(self.from, |opening| opening.from)
     }
 
-    /// What this access and a later one of its workflow do together, if they are two halves of one change.
+    /// Returns the combined effect of this access and a later one in its workflow, if they are two halves of
+    /// one change.
     fn opens(&self, later: &Self) -> Option<Opening<'a>> {
         let (how, rows) = later.effect.write.clone()?;
         let mut together = Effect { is_locked: false, is_atomic: false, ..self.effect.clone() };
@@ -114,7 +121,7 @@ impl<'a> Access<'a> {
     }
 }
 
-/// The accesses to each data set, the earliest first.
+/// Returns the accesses to each data set, earliest first.
 pub(crate) fn accesses<'a>(
     runs: &'a Runs,
     order: &Order<'_>,
@@ -138,7 +145,8 @@ pub(crate) fn accesses<'a>(
     }
     note_names(&spellings, runs.is_of_rules_3(), flaws);
     for accesses in all.values_mut() {
-        // A task and the Spark job in it name the same output, and the job knows better.
+        // A task and its Spark job name the same output. The job's information is more precise, so the task's
+        // access is dropped.
         let writers = accesses.iter().filter(|access| access.how().is_some());
         let wrappers: BTreeSet<Key> = writers.flat_map(|access| order.ancestors(access.run)).collect();
         accesses.retain(|it| it.how() != Some(Write::Unknown) || !wrappers.contains(&it.run.name.key));
@@ -152,7 +160,8 @@ pub(crate) fn accesses<'a>(
     all
 }
 
-/// Under rules 2, the data set that each symlink stands for. Of two that name each other, the lesser one stays.
+/// Maps each symlink to its data set, under rules 2. If two names link to each other, the one that sorts
+/// first is kept.
 fn links(runs: &Runs) -> BTreeMap<&Dataset, &Dataset> {
     let mentions = runs.sound().flat_map(|run| &run.facts.mentions);
     let pairs: BTreeSet<_> =
@@ -174,7 +183,7 @@ fn note_names(spellings: &BTreeMap<&Dataset, BTreeSet<Key>>, is_of_rules_3: bool
         if spellings.len() > 1 {
             flaws.note(Flaw::TwoSpellings, dataset);
         }
-        // The name itself, without its database, and without its schema.
+        // Try the full name, then the name without its database, then without its schema.
         let shorter =
             std::iter::successors(Some(dataset.name.as_str()), |name| Some(name.split_once('.')?.1)).take(3);
         let directories = names::directories(dataset).filter(|_| is_of_rules_3);

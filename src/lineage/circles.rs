@@ -1,12 +1,16 @@
-//! Waiting circles: a wait-for graph over tasks and slots. Sensors' events say what they wait for; the engine's API says who holds
-//! slots and who waits for one.
+//! Detects deadlocks with a wait-for graph over tasks and pool slots. Sensor events show what each sensor
+//! waits for. The engine's API shows which tasks hold slots and which wait for one.
 //!
-//! - **CIRCLE-1** A running task can end unless it is a sensor that waits for a stuck task, or for one downstream of it.
-//! - **CIRCLE-2** A waiting task can start unless stuck tasks hold so many slots of its pool that the rest is too small.
-//! - **CIRCLE-3** What is left when nothing more can end or start is stuck (graph reduction, Holt 1972).
-//! - **CIRCLE-4** Without the API a circle shows only afterwards: a task that was ready for long starts just as its sensor gives up.
+//! - **CIRCLE-1** A running task can finish unless it is a sensor that waits for a stuck task, or for a task
+//!   downstream of one.
+//! - **CIRCLE-2** A waiting task can start unless stuck tasks hold so many of its pool's slots that too few
+//!   remain.
+//! - **CIRCLE-3** The tasks that remain when no further task can finish or start are stuck (graph reduction,
+//!   Holt 1972).
+//! - **CIRCLE-4** Without the API, a deadlock is only visible afterwards: a task that has long been ready
+//!   starts just as its sensor fails.
 //!
-//! Invariant: a pool that is merely full is no circle.
+//! Invariant: a pool that is merely full is not reported as a deadlock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +22,10 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// How soon a scheduler gives a free slot to a task that waits.
+/// The time within which a scheduler assigns a freed slot to a waiting task.
 const HANDOVER: Millis = Millis::from_secs(10);
 
-/// The most tasks that a witness shows.
+/// The maximum number of tasks in a hazard's example trace.
 const MAX_SHOWN: usize = 24;
 
 fn awaits(run: &Run) -> &[String] {
@@ -32,7 +36,7 @@ pub(crate) fn sensors(runs: &Runs) -> Vec<&Run> {
     runs.sound().filter(|run| !awaits(run).is_empty()).collect()
 }
 
-/// A job's name, and those of the groups and the workflow that it is in.
+/// Returns a job's name, followed by the names of its enclosing task groups and workflow.
 fn enclosing(job: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(job), |name| Some(name.rsplit_once('.')?.0))
 }
@@ -40,12 +44,12 @@ fn enclosing(job: &str) -> impl Iterator<Item = &str> {
 struct Node<'a> {
     pool: &'a Pool,
     claim: &'a Claim,
-    /// None for a task that waits for a slot.
+    /// The sensor's run, or `None` for a task that waits for a slot.
     sensor: Option<&'a Run>,
     waits_for: BTreeSet<usize>,
 }
 
-/// One hazard for each pool in which a task is stuck when the engine is asked.
+/// Returns one hazard for each pool that has a stuck task in a snapshot of the engine's pools.
 pub(crate) fn in_pools(asked: &Event, sensors: &[&Run]) -> Vec<Hazard> {
     let Content::Pools(pools) = &asked.content else { return Vec::new() };
     let nodes = graph(asked, pools, sensors);
@@ -54,7 +58,7 @@ pub(crate) fn in_pools(asked: &Event, sensors: &[&Run]) -> Vec<Hazard> {
     for pool in pools {
         let mut own: Vec<usize> =
             stuck.iter().copied().filter(|it| nodes[*it].pool.name == pool.name).collect();
-        // Tasks that a sensor waits for come first; others are only caught behind them.
+        // Tasks that a sensor waits for come first. The others are only blocked behind them.
         own.sort_by_cached_key(|it| {
             (nodes[*it].sensor.is_some(), !stuck.iter().any(|by| nodes[*by].waits_for.contains(it)))
         });
@@ -86,7 +90,7 @@ fn graph<'a>(asked: &Event, pools: &'a [Pool], sensors: &[&'a Run]) -> Vec<Node<
                 .filter_map(|claim| Some(node(claim, Some(*running.get(claim.job.as_str())?)))),
         );
         let holders = first..nodes.len();
-        // A task that needs more than the whole pool waits for nobody.
+        // A task that needs more slots than the pool has is not waiting for another task.
         let fitting = pool.waiting.iter().filter(|claim| claim.slots <= pool.slots);
         nodes.extend(fitting.map(|claim| Node { waits_for: holders.clone().collect(), ..node(claim, None) }));
     }
@@ -108,10 +112,11 @@ fn graph<'a>(asked: &Event, pools: &'a [Pool], sensors: &[&'a Run]) -> Vec<Node<
     nodes
 }
 
-/// CIRCLE-3
+/// Returns the indexes of the stuck tasks, by graph reduction (CIRCLE-3).
 fn reduce(nodes: &[Node<'_>]) -> BTreeSet<usize> {
     let mut stuck: BTreeSet<usize> = (0..nodes.len()).collect();
-    // For a sensor, how many stuck tasks it waits for; for another task, how many slots they hold.
+    // For a sensor, count the stuck tasks that it waits for. For any other task, count the slots that they
+    // hold.
     let share = |node: &Node<'_>, other: usize| {
         if node.sensor.is_some() { 1 } else { u64::from(nodes[other].claim.slots) }
     };
@@ -163,7 +168,7 @@ fn witness(asked: &Event, nodes: &[Node<'_>], stuck: &BTreeSet<usize>, first: us
     hazard
 }
 
-/// CIRCLE-4
+/// Infers past deadlocks from the timing of runs, without pool snapshots (CIRCLE-4).
 pub(crate) fn in_hindsight(runs: &Runs, sensors: &[&Run]) -> Vec<Hazard> {
     let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&Run>> = BTreeMap::new();
     for sensor in sensors {

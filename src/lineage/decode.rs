@@ -1,6 +1,6 @@
-//! From OpenLineage's JSON to events. Facets that are unknown, null or of another form are passed over.
+//! Decodes OpenLineage JSON into events. Facets that are unknown, null or of an unexpected type are ignored.
 //!
-//! Invariant: a bad event never stops another one, and no error repeats anything of the body.
+//! Invariant: an invalid event never blocks another event, and no error quotes the request body.
 
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use std::collections::BTreeMap;
@@ -20,52 +20,53 @@ use crate::{
     subset,
 };
 
-/// The most events of a body: more than fit into the largest one.
+/// The maximum number of events in a request body. The largest allowed body holds fewer valid events.
 const MAX_EVENTS: usize = 200_000;
 
-/// The most bytes of a smaller body's events: a sensor repeats its workflow's name for each task that it waits for.
+/// The maximum decoded size of a body's events, unless the body itself is larger. Decoding can expand a body,
+/// because a sensor repeats a workflow's name for each task that it waits for.
 const MAX_DECODED_BYTES: usize = 32 * 1024 * 1024;
 
-/// The most bytes of a name: what object stores allow for a key.
+/// The maximum length of a name in bytes. It matches the key length limit of object stores.
 const MAX_NAME_BYTES: usize = 1_024;
 
-/// The most bytes of SQL that are parsed for one request. This takes 0.3 to 2 s of CPU time.
+/// The maximum number of bytes of SQL parsed per request. Parsing this much takes 0.3 to 2 s of CPU time.
 const MAX_REQUEST_SQL_BYTES: usize = 1024 * 1024;
 
-/// Why a body is refused whole.
+/// The reason why a whole request body is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
-    /// It is not JSON from this line and column on.
+    /// The body is invalid JSON at this line and column.
     #[error("invalid JSON at line {0}, column {1}")]
     NotJson(usize, usize),
-    /// It is not text.
+    /// The body is not valid UTF-8.
     #[error("it is not UTF-8")]
     NotText,
-    /// It has too many events.
+    /// The body has too many events, or its decoded events are too large.
     #[error("it has more than {MAX_EVENTS} events, or 32 MiB of names; split it")]
     TooMany,
 }
 
-/// Why one event does not count.
+/// The reason why a single event is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEvent {
-    /// Its time is missing or wrong.
+    /// The `eventTime` is missing or malformed.
     #[error("it needs an eventTime such as 2026-03-01T12:00:00Z")]
     Time,
-    /// Its type is unknown.
+    /// The `eventType` is unknown.
     #[error(
         "its eventType must be START, RUNNING, COMPLETE, ABORT, FAIL, OTHER, ACQUIRE, RELEASE, READ or WRITE"
     )]
     Type,
-    /// This name is missing or too long.
+    /// The named field is missing or too long.
     #[error("it needs {0} of 1 to {MAX_NAME_BYTES} bytes")]
     Name(&'static str),
-    /// This list is too long.
+    /// The named list has too many items.
     #[error("it has more than {MAX_LISTED} {0}")]
     List(&'static str),
 }
 
-/// Why a replica rejects an event.
+/// The reason why a replica rejects an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RejectionCause {
     /// The event is invalid.
@@ -76,29 +77,31 @@ pub enum RejectionCause {
     TooMuchSql,
 }
 
-/// An event that does not count.
+/// A rejected event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// The reason.
+    /// The reason for the rejection.
     pub cause: RejectionCause,
-    /// Under rules 3, the event that makes its data sets unknown. It is `None` if it names neither a run nor a data set.
+    /// Under rules 3, the placeholder that marks the event's data sets as unknown. `None` if the event names
+    /// neither a run nor a data set.
     pub placeholder: Option<Box<Event>>,
 }
 
-/// The events of a body, which is one event or a list of them; `None` for one that describes a job or a data set and no run.
-/// A recording may wrap each event as `{"received": SECONDS, "event": ...}`.
+/// Decodes a body that holds one event or a list of events. An event that describes only a job or a data set,
+/// and no run, yields `None`. A recording may wrap each event as `{"received": SECONDS, "event": ...}`.
 ///
 /// # Errors
-/// [`BadBody`] when nothing of it can be read.
+/// Returns [`BadBody`] if the body as a whole cannot be decoded.
 pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<Event>, BadEvent>>, BadBody> {
     let mut decoder = Decoder { version: Version::default(), sql_left: usize::MAX };
     each_event(body, |fields| decoder.event(fields), |event| event.as_ref().map_or(0, weight))
 }
 
-/// Decodes the body of a request like [`decode`], by the rules of a cluster. Rules 3 limit its SQL.
+/// Decodes a request body like [`decode`], under the given rules version. Rules 3 limit the amount of SQL per
+/// request.
 ///
 /// # Errors
-/// Those of [`decode`].
+/// Returns the same errors as [`decode`].
 pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Event>, Rejection>>, BadBody> {
     let sql_left = if version >= Version::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
     let mut decoder = Decoder { version, sql_left };
@@ -108,7 +111,7 @@ pub fn decode_by(body: &[u8], version: Version) -> Result<Vec<Result<Option<Even
         let has_sql =
             |event: &Event| matches!(&event.content, Content::Run(_, facts) if facts.script.is_some());
         match event {
-            // Unread SQL counts as a harmful write, which would invent races.
+            // Unparsed SQL counts as a harmful write, which would cause false races.
             Ok(Some(event)) if was_exhausted && has_sql(&event) => Err(rejection(RejectionCause::TooMuchSql)),
             event => event.map_err(|error| rejection(error.into())),
         }
@@ -211,7 +214,8 @@ fn placeholder(fields: Fields<'_>, version: Version) -> Option<Event> {
 
 struct Decoder {
     version: Version,
-    /// How many more bytes of SQL may be parsed. The statement that reaches the limit is still parsed whole.
+    /// The remaining SQL parsing budget in bytes. The statement that reaches the limit is still parsed in
+    /// full.
     sql_left: usize,
 }
 
@@ -288,7 +292,7 @@ impl Decoder {
         let [query, dialect] = sql.fields(["query", "dialect"]);
         let script = query.text().map(|mut query| {
             let scheme = mentions.first().and_then(|first| first.dataset.namespace.split(':').next());
-            // Other databases commit some statements whatever the connection says.
+            // Other databases commit some statements regardless of the connection's autocommit setting.
             if scheme == Some("postgres")
                 && run_facets.field("airflow").field("task").field("autocommit").is_false()
             {
@@ -306,13 +310,14 @@ impl Decoder {
     }
 }
 
-/// A time without an offset is UTC.
+/// Parses a timestamp into nanoseconds since the Unix epoch. A time without an offset is treated as UTC.
 fn nanos(time: &str) -> Option<u64> {
     let instant = time.parse::<Timestamp>().or_else(|_| Offset::UTC.to_timestamp(time.parse::<DateTime>()?));
     instant.ok()?.as_nanosecond().try_into().ok()
 }
 
-/// Names end up on terminals and in Postgres, so control characters are replaced.
+/// Reads a name and replaces its control characters, because names are printed to terminals and stored in
+/// Postgres.
 fn name(json: Json<'_>, what: &'static str) -> Result<String, BadEvent> {
     let text = json.text().filter(|text| text.len() <= MAX_NAME_BYTES).ok_or(BadEvent::Name(what))?;
     Ok(text.replace(char::is_control, "?"))
@@ -371,13 +376,14 @@ fn place_in_graph(facets: Json<'_>) -> Result<Facts, BadEvent> {
     Ok(facts)
 }
 
-/// Under other trigger rules a task may start beside its upstream tasks.
+/// Returns whether a trigger rule waits for all upstream tasks. Under other rules, a task may run
+/// concurrently with them.
 fn waits_for_all(rule: Json<'_>) -> bool {
     let rule = rule.word();
     !rule.starts_with("ONE_") && rule != "ALWAYS"
 }
 
-/// Airflow writes a list as Python prints it: `"['a', 'b']"`.
+/// Parses a list of task IDs. Airflow may write it as a Python literal: `"['a', 'b']"`.
 fn task_ids(json: Json<'_>) -> Vec<String> {
     let items =
         || json.items(MAX_LISTED).unwrap_or_default().into_iter().filter_map(Json::text).collect::<Vec<_>>();
@@ -386,7 +392,7 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
     ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len())).take(MAX_LISTED).map(str::to_owned).collect()
 }
 
-/// Reads an input or output. It gives two mentions if it is a part of a directory and has symlinks.
+/// Reads an input or output. Returns two mentions if it is a partition of a directory and has symlinks.
 fn mentions(
     json: Json<'_>,
     write: Option<Write>,
@@ -439,7 +445,7 @@ fn symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
     Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::sql_name)).collect())
 }
 
-/// Returns the name of a data set, and the key of this spelling.
+/// Returns the canonical name of a data set and the hash of its original spelling.
 fn canonical([namespace, table]: [Json<'_>; 2], version: Version) -> Result<(Name, Key), BadEvent> {
     let (namespace, table) = (name(namespace, "a data set's namespace")?, name(table, "a data set's name")?);
     Ok((names::canonical(&namespace, &table, version), Key::exact(&format!("{namespace} {table}"))))

@@ -1,4 +1,5 @@
-//! What is kept of an event. It knows no JSON. Invariant: events sort by their own time first, and only equal ones compare equal.
+//! The decoded form of an event, independent of JSON. Invariant: events sort by event time first, and only
+//! identical events compare equal.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
@@ -12,15 +13,16 @@ use quorate_types::UnixMillis;
 
 pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// The most items of a list in an event: inputs, outputs, upstream tasks, tasks in pools.
+/// The maximum length of a list in an event: inputs, outputs, upstream tasks, or tasks in pools.
 pub(crate) const MAX_LISTED: usize = 1_024;
 
-/// One event, without what no rule asks for.
+/// An OpenLineage event, reduced to the fields that the detection rules use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Event {
-    /// Since 1970. A program's steps may lie within one millisecond.
+    /// The event time in nanoseconds since the Unix epoch. Several steps of a program may fall within one
+    /// millisecond.
     pub(crate) nanos: u64,
-    /// Orders steps of the same time.
+    /// The tie-breaker for steps with the same timestamp.
     pub(crate) sequence: u64,
     pub(crate) run: RunName,
     pub(crate) content: Content,
@@ -30,7 +32,8 @@ pub struct Event {
     pub(crate) is_from_dbt: bool,
 }
 
-/// The reason for which an event's run is left out. The first two are encoded like the boolean that rules 2 save.
+/// The reason why an event's run is excluded from detection. The first two variants are encoded like the
+/// boolean that rules 2 save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Exclusion {
     None,
@@ -38,21 +41,22 @@ pub(crate) enum Exclusion {
     ClockOff,
     /// The event arrived long after its time, which an open run may explain (LIVE-6).
     Late,
-    /// The run has been silent for an hour after events were missed (LIVE-4).
+    /// The run has sent no event for an hour after events were missed (LIVE-4).
     Unconfirmed,
     /// The event was rejected, and this is its placeholder.
     Rejected,
 }
 
 impl Event {
-    /// Its own time.
+    /// Returns the event time.
     #[must_use]
     pub const fn at(&self) -> UnixMillis {
         UnixMillis::new(self.nanos / NANOS_PER_MILLI)
     }
 }
 
-/// The bytes that a value counts for against a bound: those of its encoding, which are the same on every machine.
+/// Returns the size of a value for memory limits. It is the encoded length, which is the same on every
+/// machine.
 pub(crate) fn weight(value: &impl BorshSerialize) -> usize {
     borsh::object_length(value).expect("what fits into memory has a length")
 }
@@ -74,9 +78,9 @@ impl fmt::Display for RunName {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Content {
     Run(Phase, Box<Facts>),
-    /// What a program did to a named resource.
+    /// An operation that a program performed on a named resource.
     Step(Operation, String),
-    /// What an engine's API says of its pools.
+    /// A snapshot of an engine's pools, from its API.
     Pools(Vec<Pool>),
     /// The placeholder of lost events whose data sets cannot be read.
     Gap,
@@ -88,7 +92,7 @@ pub(crate) enum Phase {
     Running,
     Complete,
     Fail,
-    /// It adds facts and says nothing of whether the run runs.
+    /// The event adds metadata and does not indicate whether the run is running.
     Other,
 }
 
@@ -100,11 +104,11 @@ pub(crate) enum Operation {
     Release,
 }
 
-/// What events say of a run. Each may say a part.
+/// The metadata of a run, collected from its events. Each event may supply only a part.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Facts {
     pub(crate) parent: Option<Key>,
-    /// Runs that end before this one starts, and runs that start after it has ended.
+    /// The runs that end before this run starts. `before` holds the runs that start after this run ends.
     pub(crate) after: Vec<Key>,
     pub(crate) before: Vec<Key>,
     pub(crate) task: Option<Task>,
@@ -114,7 +118,7 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// Adds what another event says. Neither order nor repetition changes the result.
+    /// Merges the metadata of another event. The result does not depend on the order or repetition of events.
     pub(crate) fn merge(&mut self, other: Self) {
         self.parent = self.parent.max(other.parent);
         self.task = self.task.take().max(other.task);
@@ -130,16 +134,16 @@ fn unite<T: Ord>(list: &mut Vec<T>, more: Vec<T>) {
     list.extend(more);
     list.sort();
     list.dedup();
-    // Inputs and outputs, each as the start and as the end describe them.
+    // Allow for inputs and outputs, each described once by the start event and once by the end event.
     list.truncate(4 * MAX_LISTED);
     list.shrink_to_fit();
 }
 
-/// A run's place in an Airflow DAG.
+/// A run's position in an Airflow DAG.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Task {
     pub(crate) id: Key,
-    /// The tasks that end before it starts.
+    /// The tasks that end before this task starts.
     pub(crate) upstream: Vec<Key>,
     pub(crate) map_index: Option<u64>,
     pub(crate) attempt: Option<u64>,
@@ -150,14 +154,15 @@ pub(crate) struct Task {
 /// A table, a file, a pool, or a program's resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, Serialize)]
 pub struct Dataset {
-    /// The system that has it.
+    /// The system that stores the data set.
     pub namespace: String,
-    /// Its name there.
+    /// The name of the data set within its namespace.
     pub name: String,
 }
 
 impl Dataset {
-    /// Returns a symlink that only finds a data set in SQL, and joins no names. A real namespace is never empty.
+    /// Returns a symlink that only matches a data set in SQL and does not merge names. Its namespace is
+    /// empty, which a real one never is.
     pub(crate) fn sql_name(name: &str) -> Self {
         Self { namespace: String::new(), name: name.to_owned() }
     }
@@ -177,10 +182,10 @@ impl fmt::Display for Dataset {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Mention {
     pub(crate) dataset: Dataset,
-    /// Of the name as it was written.
+    /// The hash of the name as the event spelled it.
     pub(crate) spelling: Key,
     pub(crate) symlinks: Vec<Dataset>,
-    /// None for an input.
+    /// The kind of write, or `None` for an input.
     pub(crate) write: Option<Write>,
     pub(crate) version: Option<(Phase, String)>,
     pub(crate) rows: Rows,
@@ -194,11 +199,11 @@ pub(crate) struct Pool {
     pub(crate) waiting: Vec<Claim>,
 }
 
-/// The slots that the running tasks of a job hold together, or that one of its waiting tasks needs.
+/// The pool slots held by all running tasks of a job, or needed by one of its waiting tasks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Claim {
     pub(crate) job: String,
     pub(crate) slots: u32,
-    /// The jobs that cannot start before it has ended.
+    /// The jobs that cannot start until this job has ended.
     pub(crate) downstream: Vec<String>,
 }

@@ -1,19 +1,20 @@
-//! What is wrong with events, counted and named. A flaw is no hazard. Invariant: one example of each, the first.
+//! Counts data quality problems (flaws) in events. A flaw is not a hazard. Invariant: only the first example
+//! of each flaw is kept.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt};
 use strum::{EnumMessage, IntoStaticStr, VariantArray};
 
-/// Something wrong with events. The comments are shown to people.
+/// A data quality problem in the events. The doc comments of the variants are shown to users.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, EnumMessage, IntoStaticStr, VariantArray, Serialize,
 )]
 #[strum(serialize_all = "snake_case")]
 #[serde(rename_all = "snake_case")]
 pub enum Flaw {
-    /// not a valid event, so it is skipped
+    /// an event is invalid, so it is skipped
     BadEvent,
-    /// an event came again, and counts once
+    /// an event is a duplicate, and counts once
     Repeated,
     /// a run has no START, and counts from its first event
     NoStart,
@@ -23,30 +24,30 @@ pub enum Flaw {
     EndBeforeStart,
     /// a run's times contradict its workflow's or the receiver's clock, and it is left out
     ClockOff,
-    /// one run id stands for two jobs or two runs, which are left out
+    /// one run id is used for two jobs or two runs, which are left out
     ReusedRunId,
-    /// SQL cannot be read, so any write is taken for harmful
+    /// SQL cannot be parsed, so any write is treated as harmful
     UnreadableSql,
-    /// SQL writes, but the events name no output, so its races go unseen
+    /// SQL writes, but the events name no output, so its races are not detected
     NoOutputs,
     /// a data set is spelled in several ways, which count as one
     TwoSpellings,
     /// names that may mean one data set count as different ones
     SimilarNames,
-    /// too much runs at once to compare every pair
+    /// too many runs are concurrent to compare every pair
     TooManyAtOnce,
     /// a program's steps contradict each other or have the same time, so its hazards are only possible
     UnclearSteps,
 }
 
-/// How often there is a flaw.
+/// The number of occurrences of one flaw, with an example.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Flawed {
-    /// Which one.
+    /// The kind of flaw.
     pub flaw: Flaw,
-    /// How often.
+    /// The number of occurrences.
     pub count: usize,
-    /// The first place.
+    /// A description of the first occurrence.
     pub example: String,
 }
 
@@ -62,12 +63,12 @@ impl fmt::Display for Flawed {
     }
 }
 
-/// The flaws that were met.
+/// The flaws found in a set of events, counted by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flaws(BTreeMap<Flaw, Flawed>);
 
 impl Flaws {
-    /// Counts one.
+    /// Records one occurrence of a flaw.
     pub fn note(&mut self, flaw: Flaw, example: impl fmt::Display) {
         self.0
             .entry(flaw)
@@ -75,13 +76,13 @@ impl Flaws {
             .count += 1;
     }
 
-    /// How often one was met.
+    /// Returns the number of occurrences of a flaw.
     #[must_use]
     pub fn count(&self, flaw: Flaw) -> usize {
         self.0.get(&flaw).map_or(0, |flawed| flawed.count)
     }
 
-    /// Those that were met.
+    /// Returns the flaws that occurred at least once.
     pub fn iter(&self) -> impl Iterator<Item = &Flawed> {
         self.0.values()
     }

@@ -1,4 +1,5 @@
-//! A finding with its witness, for people and for programs. Invariant: it holds names and times, never SQL or a value of a table.
+//! A detected hazard with an example trace, as text and as JSON. Invariant: it holds names and times, never
+//! SQL or table values.
 
 use serde::Serialize;
 use std::fmt;
@@ -7,46 +8,46 @@ use strum::IntoStaticStr;
 use crate::event::{Dataset, RunName};
 use quorate_types::{UnixMillis, Utc};
 
-/// What went wrong.
+/// The kind of race or deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum HazardKind {
     /// Two runs wrote the same rows at once.
     TwoWriters,
-    /// A run wrote what it derived from rows that another one changed meanwhile.
+    /// A run wrote data derived from rows that another run had changed in the meantime.
     LostUpdate,
     /// A run read a table that was half written.
     ReadWhileWritten,
-    /// Sensors hold the slots of what they wait for.
+    /// A deadlock: sensors hold the pool slots needed by the tasks that they wait for.
     WaitingCircle,
     /// Runs take locks in orders that can deadlock.
     LockOrder,
-    /// Nothing orders a write and another access.
+    /// A write and another access are not ordered by any synchronization.
     UnprotectedAccess,
     /// Another run wrote between a read and the write that followed it.
     NonAtomicAccess,
 }
 
-/// How sure a finding is.
+/// The level of confidence in a hazard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Confidence {
-    /// It is usually harmless, or the events leave open whether it happened.
+    /// The overlap is usually harmless, or the events do not show whether it happened.
     Possible,
-    /// It happened at the same time, in a way that does harm.
+    /// The accesses overlapped in a harmful way.
     Observed,
-    /// Both runs began from one version and wrote.
+    /// Both runs started from the same version of the data set and wrote to it.
     Proven,
 }
 
-/// A run that takes part.
+/// A run involved in a hazard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Party {
-    /// Its job.
+    /// The name of the run's job.
     pub job: String,
-    /// None for a task that has not started.
+    /// The run ID, or `None` for a task that has not started.
     pub run_id: Option<String>,
 }
 
@@ -56,33 +57,33 @@ impl From<&RunName> for Party {
     }
 }
 
-/// A line of a timeline.
+/// An entry in a hazard's timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Moment {
-    /// When.
+    /// The time of the action.
     pub at_ms: UnixMillis,
-    /// Who, as a place in the hazard's runs.
+    /// The run that acted, as an index into the hazard's `runs`.
     pub run: usize,
-    /// What it did.
+    /// A description of the action.
     pub what: String,
 }
 
-/// A finding.
+/// A detected race or deadlock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Hazard {
-    /// What went wrong.
+    /// The kind of race or deadlock.
     pub kind: HazardKind,
-    /// How sure that is.
+    /// The level of confidence in the hazard.
     pub confidence: Confidence,
-    /// The table, pool or resource.
+    /// The affected table, pool or resource.
     pub dataset: Dataset,
-    /// Who takes part.
+    /// The runs involved.
     pub runs: Vec<Party>,
-    /// The interleaving, oldest first.
+    /// The interleaved actions of the runs, oldest first.
     pub timeline: Vec<Moment>,
-    /// What the events leave open.
+    /// Caveats about what the events do not show.
     pub notes: Vec<String>,
-    /// What prevents it.
+    /// Advice on how to prevent the hazard.
     pub remedy: String,
 }
 
@@ -97,7 +98,7 @@ impl Hazard {
         Self { kind, confidence, dataset, runs, timeline, notes, remedy: remedy.into() }
     }
 
-    /// The place of a run, which is added if it is new.
+    /// Returns the index of a run in `runs`, adding the run if it is new.
     pub(crate) fn place(&mut self, party: impl Into<Party>) -> usize {
         let party = party.into();
         self.runs.iter().position(|known| *known == party).unwrap_or_else(|| {
@@ -106,7 +107,7 @@ impl Hazard {
         })
     }
 
-    /// Adds a line to the timeline, after those of the same time.
+    /// Adds an entry to the timeline, after any entries with the same time.
     pub(crate) fn add(&mut self, at_ms: UnixMillis, party: impl Into<Party>, what: impl Into<String>) {
         let moment = Moment { at_ms, run: self.place(party), what: what.into() };
         self.timeline.insert(self.timeline.partition_point(|earlier| earlier.at_ms <= at_ms), moment);

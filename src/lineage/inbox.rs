@@ -1,4 +1,4 @@
-//! Holds events until they count (rules LIVE-1, LIVE-5, LIVE-6 and LIVE-8).
+//! Buffers events until they are due for processing (rules LIVE-1, LIVE-5, LIVE-6 and LIVE-8).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,23 +11,25 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// The most events that wait, and their bytes: a minute of 2,000 a second.
+/// The maximum number of buffered events: one minute at 2,000 events per second. The next constant limits
+/// their size.
 const MAX_WAITING: usize = 120_000;
 const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 
 /// The most events that are remembered to recognize duplicates. They add 2.4 MB to the saved state.
 const MAX_SEEN: usize = 100_000;
 
-/// How long a late START waits for its end at most. It is well within the time for which ended runs are kept.
+/// The maximum time that a late START is held while waiting for its end event. It is well within the
+/// retention time of ended runs.
 const MAX_HOLD: Millis = Millis::from_secs(300);
 
-/// The reason for which an event's time is rejected.
+/// The reason why an event's timestamp is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Untimely {
-    /// It is so many seconds old.
+    /// The event is too old. The value is its age in seconds.
     #[error("by this replica's clock the event is {0} s old")]
     Late(u64),
-    /// It lies so many seconds ahead.
+    /// The event is in the future by this number of seconds.
     #[error("by this replica's clock the event comes from {0} s ahead")]
     Future(u64),
 }
@@ -39,7 +41,7 @@ pub struct SeenEvents(BTreeSet<(UnixMillis, Key)>);
 /// The start of each run, or zero for a run that has only reported its end.
 type Starts = BTreeMap<Key, UnixMillis>;
 
-/// Events that do not count yet.
+/// A buffer of events that are not yet due for processing.
 #[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Inbox {
     events: BTreeSet<Event>,
@@ -66,7 +68,8 @@ impl Inbox {
         });
     }
 
-    /// Returns the events that it recognizes as duplicates. They are not part of its encoding, which rules 2 fix.
+    /// Returns the events remembered for duplicate detection. They are saved separately, because rules 2 fix
+    /// the inbox's encoding.
     #[must_use]
     pub const fn seen(&self) -> &SeenEvents {
         &self.seen
@@ -77,7 +80,7 @@ impl Inbox {
         self.seen = seen;
     }
 
-    /// Whether it can take these events.
+    /// Returns whether the inbox has capacity for these events.
     #[must_use]
     pub fn has_room(&self, events: &[Event]) -> bool {
         self.events.len() + events.len() <= MAX_WAITING && self.bytes + weight(&events) <= MAX_WAITING_BYTES
@@ -100,10 +103,10 @@ impl Inbox {
             .then_some(Untimely::Late(age.as_millis() / 1_000))
     }
 
-    /// Takes an event that arrives now.
+    /// Adds an event that arrives at `now`.
     ///
     /// # Errors
-    /// [`Untimely`] when its clock is off.
+    /// Returns [`Untimely`] if the event's timestamp is too far from `now`.
     pub fn add(&mut self, mut event: Event, now: UnixMillis) -> Result<(), Untimely> {
         let untimely = self.check_time(&event, now);
         match (untimely, &mut self.current) {
@@ -143,7 +146,7 @@ impl Inbox {
         untimely.map_or(Ok(()), Err)
     }
 
-    /// Takes out the events from before this time, the oldest first (LIVE-1).
+    /// Removes and returns the events from before `time`, oldest first (LIVE-1).
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<Event> {
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_HOLD);
         self.accept_explained();
@@ -177,7 +180,7 @@ impl Inbox {
         }
     }
 
-    /// Whether nothing waits.
+    /// Returns whether no events are buffered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
@@ -193,7 +196,7 @@ fn parent_of_job(event: &Event) -> Option<Key> {
 /// Returns the start of each run, by its events that are not excluded. The events must be sorted.
 fn starts<'a>(events: impl DoubleEndedIterator<Item = &'a Event>) -> Starts {
     let timely = events.filter(|event| event.exclusion == Exclusion::None);
-    // Of equal keys the last one stays.
+    // For duplicate keys, the last entry wins.
     timely.rev().map(|event| (event.run.key, earliest_start(event))).collect()
 }
 
@@ -201,19 +204,19 @@ const fn is_end(event: &Event) -> bool {
     matches!(event.content, Content::Run(Phase::Complete | Phase::Fail, _))
 }
 
-/// Returns when a run started, if this is its first event. An end does not limit that.
+/// Returns the earliest possible start of a run whose first event this is. An end event gives no lower bound.
 const fn earliest_start(event: &Event) -> UnixMillis {
     if is_end(event) { UnixMillis::ZERO } else { event.at() }
 }
 
-/// LIVE-6
+/// Returns whether an old event is explained by late delivery rather than a wrong clock (LIVE-6).
 fn is_only_late(current: &Starts, event: &Event) -> bool {
     let Content::Run(_, facts) = &event.content else { return false };
     let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
     starts.any(|start| *start <= event.at().plus(GRACE))
 }
 
-/// Applies LIVE-6 to the sorted events of a recording that has their times of arrival.
+/// Applies LIVE-6 to the sorted events of a recording that includes arrival times.
 pub(crate) fn excuse_late(events: &mut [Event]) {
     let timely = starts(events.iter());
     for event in events {

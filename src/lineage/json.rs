@@ -1,6 +1,7 @@
-//! JSON that is read only where somebody asks. Most of an event is facets that nobody here needs, so no tree is built.
+//! Lazy JSON access. Most of an event consists of unused facets, so no tree is built.
 //!
-//! Invariant: what is missing, null or of another type reads as absent, and no depth of nesting takes stack.
+//! Invariant: a value that is missing, null or of the wrong type reads as absent, and nesting depth does not
+//! use stack space.
 
 use serde::{
     Deserializer as _,
@@ -9,7 +10,7 @@ use serde::{
 use serde_json::{Deserializer, value::RawValue};
 use std::fmt;
 
-/// The text of one valid value; empty when there is none.
+/// The text of one valid JSON value, or an empty string if the value is absent.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Json<'a>(&'a str);
 
@@ -30,7 +31,7 @@ impl<'a> Json<'a> {
         self.0 == "false"
     }
 
-    /// These members of an object, in one pass.
+    /// Returns the named members of an object, in one pass.
     pub(crate) fn fields<const N: usize>(self, names: [&str; N]) -> [Self; N] {
         let mut found = [Self::default(); N];
         self.each(&mut |name, value| {
@@ -45,7 +46,7 @@ impl<'a> Json<'a> {
         self.fields([name])[0]
     }
 
-    /// The items of a list, unless there are more than `most`.
+    /// Returns the items of a list, or `None` if there are more than `most`.
     pub(crate) fn items(self, most: usize) -> Option<Vec<Self>> {
         let mut items = Vec::new();
         if self.is_list() {
@@ -61,12 +62,12 @@ impl<'a> Json<'a> {
     /// Visits the members of an object, or the items of a list under an empty name.
     pub(crate) fn each(self, visit: &mut dyn FnMut(&str, Self)) {
         if self.is_object() || self.is_list() {
-            // Only a name that is no Unicode fails here; what follows it is absent.
+            // Only a member name that is not valid Unicode fails here. The members after it read as absent.
             let _ = Deserializer::from_str(self.0).deserialize_any(Each(visit));
         }
     }
 
-    /// A text that is not empty, or a number as it is written.
+    /// Returns a non-empty string, or a number as written.
     pub(crate) fn text(self) -> Option<String> {
         match self.0.as_bytes().first()? {
             b'"' => serde_json::from_str(self.0).ok().filter(|text: &String| !text.is_empty()),
@@ -75,12 +76,12 @@ impl<'a> Json<'a> {
         }
     }
 
-    /// A name out of a fixed set, in upper case; empty when there is none.
+    /// Returns an enum-like string in upper case, or an empty string if there is none.
     pub(crate) fn word(self) -> String {
         self.text().unwrap_or_default().to_ascii_uppercase()
     }
 
-    /// The whole part of a number that is not negative.
+    /// Returns the integer part of a non-negative number.
     pub(crate) fn whole(self) -> Option<u64> {
         self.0.split('.').next().filter(|_| !self.0.contains(['e', 'E']))?.parse().ok()
     }

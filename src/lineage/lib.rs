@@ -1,20 +1,21 @@
-//! Races and waiting circles between workflows, found in OpenLineage events.
+//! Detects races and deadlocks between workflows from OpenLineage events.
 //!
-//! It reads no clock and no file, and knows nothing of reports or policies. `docs/hazards.md` has the rules in words.
-//! Invariants: what is found depends on the set of events, not on their order, and no SQL text outlives decoding.
+//! This crate reads no clock and no file, and does not depend on reports or policies. `docs/hazards.md`
+//! describes the detection rules. Invariants: the findings depend on the set of events, not on their order,
+//! and no SQL text is retained after decoding.
 //!
-//! | part | is |
+//! | module | purpose |
 //! |---|---|
-//! | `json`, `decode`, `event` | from a body to the few facts that matter |
-//! | `names`, `links` | one name for each data set |
-//! | `sql`, `statements`, `subset`, `rows` | what statements do to which rows of which tables |
-//! | `run`, `order` | when each run ran, and which runs the task graph orders |
-//! | `access`, `races` | which accesses harm each other, and the runs that made them at the same time |
-//! | `circles` | tasks and slots that wait for each other |
-//! | `locks` | happens-before over a program's own locks and accesses |
-//! | `lost`, `unknown` | placeholders for rejected events; the data sets on which a race may have been missed |
-//! | `hazard`, `flaws` | what is found, and what is wrong with the events |
-//! | `offline`; `inbox`, `live` | a whole recording at once; a stream, window by window, in bounded memory |
+//! | `json`, `decode`, `event` | extract the relevant fields from a request body |
+//! | `names`, `links` | give each data set one canonical name |
+//! | `sql`, `statements`, `subset`, `rows` | determine which tables and rows a statement reads or writes |
+//! | `run`, `order` | determine when each run ran, and which runs the task graph orders |
+//! | `access`, `races` | find conflicting accesses by concurrent runs |
+//! | `deadlocks` | find deadlocks between tasks and pool slots |
+//! | `locks` | check happens-before over a program's own locks and accesses |
+//! | `lost`, `unknown` | create placeholders for rejected events; find data sets on which a race may have been missed |
+//! | `hazard`, `flaws` | describe findings and data quality problems in the events |
+//! | `offline`; `inbox`, `live` | analyze a whole recording; analyze a stream window by window, in bounded memory |
 
 mod access;
 mod circles;
@@ -54,12 +55,13 @@ pub use lost::LossSummary;
 pub use names::respell;
 pub use offline::{Examined, examine};
 
-/// The cluster's rules that decide the names and values of series. All replicas must use the same.
+/// The version of the cluster's rules, which determines the names and values of series. All replicas must use
+/// the same version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
-    /// Rules 2.
+    /// Rules version 2.
     Two,
-    /// Rules 3. Recordings are examined by these.
+    /// Rules version 3. Offline analysis of recordings uses this version.
     #[default]
     Three,
 }

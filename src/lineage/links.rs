@@ -1,4 +1,5 @@
-//! The names that `symlinks` facets join, such as a table and its directory. They outlast the runs that showed them.
+//! Tracks the names that `symlinks` facets link, such as a table and its directory. Links are kept longer
+//! than the runs that reported them.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -12,7 +13,7 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// Each data set and symlink, with the last time at which an event showed them.
+/// The known pairs of data set and symlink, each with the last time an event reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Links(BTreeMap<(Dataset, Dataset), UnixMillis>);
 
@@ -33,14 +34,15 @@ impl Links {
         }
     }
 
-    /// Keeps the newest links, until `keeps` refuses one.
+    /// Keeps links from newest to oldest until `keeps` returns false, and drops the rest.
     pub(crate) fn keep(&mut self, mut keeps: impl FnMut(&(Dataset, Dataset), UnixMillis) -> bool) {
         let mut all = Vec::from_iter(std::mem::take(&mut self.0));
         all.sort_by_key(|(_, at)| Reverse(*at));
         self.0 = all.into_iter().take_while(|(pair, at)| keeps(pair, *at)).collect();
     }
 
-    /// Maps each linked name to the one that stands for all names of its data set. The links of `mentions` count too.
+    /// Maps each linked name to the representative name of its data set. The links in `mentions` are
+    /// included.
     pub(crate) fn groups<'a>(
         &'a self,
         mentions: impl Iterator<Item = &'a [Mention]>,

@@ -1,20 +1,27 @@
-//! Hazards of a stream of events, as gauges for each window.
+//! Detects hazards in a stream of events and reports them as gauges for each window.
 //!
-//! - **LIVE-1** An event waits in the [`Inbox`](crate::Inbox) and counts [`LAG`] after its own time. One that comes later counts in the next window.
-//! - **LIVE-2** A race counts in every window that its overlap touches, and in the one in which it becomes known.
-//! - **LIVE-3** Runs are closed and dropped by event time alone, the oldest first.
-//! - **LIVE-4** After events were missed, gauges are partial until the runs that were open then have ended or reported again. What was
-//!   missed may be such an end, so after [`MAX_DOUBT`] these runs are dropped, or under rules 3 left out.
-//! - **LIVE-5** An event whose clock is off is refused, and its run left out: the run's end may be what was refused.
-//! - **LIVE-6** Under rules 3, an old event is only late if its run or that run's parent is open or has just ended, and had started by then.
-//!   An old event of dbt waits for such an end, and its run is left out if none comes.
-//! - **LIVE-7** Under rules 3, a data set is unknown in a window in which a race on it may have been missed. That is when one of its runs
-//!   is left out and reports or has not ended, reports without a START, overlaps runs that are forgotten, or is dropped while open, and
-//!   when too many run at once to compare them all.
-//! - **LIVE-8** Under rules 3, a late event of a job without an end waits while more late events of its parent arrive. dbt sends all STARTs
-//!   before the first end, and the models would seem to run at once.
+//! - **LIVE-1** An event is buffered in the [`Inbox`](crate::Inbox) and processed [`LAG`] after its event
+//!   time. An event that arrives later is processed in the next window.
+//! - **LIVE-2** A race counts in every window that its overlap touches, and in the window in which it is
+//!   detected.
+//! - **LIVE-3** Runs are closed and evicted by event time alone, oldest first.
+//! - **LIVE-4** After events were missed, gauges are partial until the runs that were open at the time have
+//!   ended or reported again. A missed event may have been such an end, so after [`MAX_DOUBT`] these runs are
+//!   dropped, or under rules 3 excluded.
+//! - **LIVE-5** An event with a skewed clock is rejected and its run is excluded, because the rejected event
+//!   may have been the run's end.
+//! - **LIVE-6** Under rules 3, an old event is accepted as merely late if its run or that run's parent is
+//!   open or has just ended, and had started by the event's time. An old dbt event waits for such an end, and
+//!   its run is excluded if none arrives.
+//! - **LIVE-7** Under rules 3, a data set is unknown in any window in which a race on it may have been
+//!   missed. This happens when one of its runs is excluded and reports or has not ended, reports without a
+//!   START, overlaps evicted runs, or is dropped while open. It also happens when too many runs are
+//!   concurrent to compare them all.
+//! - **LIVE-8** Under rules 3, a late event of a job without an end is held while more late events of its
+//!   parent arrive. dbt sends all STARTs before the first end, so its models would otherwise appear to run
+//!   concurrently.
 //!
-//! Invariant: trackers that get the same events within [`LAG`], in any order, give the same gauges.
+//! Invariant: trackers that receive the same events within [`LAG`], in any order, produce the same gauges.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -39,62 +46,66 @@ use crate::{
 };
 use quorate_types::{Millis, UnixMillis};
 
-/// How long after its own time an event counts. Airflow posts a START some 3 s late.
+/// The delay between an event's time and its processing. Airflow posts a START about 3 s late.
 pub const LAG: Millis = Millis::from_secs(10);
 
-/// The most open runs and their bytes. Ended runs, programs' steps, engines' pools and known names each have as much again.
+/// The maximum number of open runs. The next constant limits their size. Ended runs, program steps, pool
+/// snapshots and known names each have the same limits.
 pub(crate) const MAX_KEPT: usize = 20_000;
 const MAX_KEPT_BYTES: usize = 16 * 1024 * 1024;
 
-/// The most data sets with series of their own, and as many resources and pools.
+/// The maximum number of data sets that get their own series. The same limit applies to resources and to
+/// pools.
 pub(crate) const MAX_DATASETS: usize = 1_000;
 
-/// How long a silent run stays open, and an unused data set keeps its series: longer than between two daily runs.
+/// How long a silent run stays open and an unused data set keeps its series. It exceeds the gap between two
+/// daily runs.
 pub(crate) const MAX_SILENCE: Millis = Millis::from_secs(25 * 3_600);
 
-/// How long an ended run is kept under rules 3. A dbt command may report nothing until it ends, and then needs all that ran beside it.
+/// How long an ended run is kept under rules 3. A dbt command may report nothing until it ends, and must then
+/// be compared with all concurrent runs.
 const RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
-/// How long gauges are partial at most after events were missed.
+/// The maximum time for which gauges stay partial after events were missed.
 pub(crate) const MAX_DOUBT: Millis = Millis::from_secs(3_600);
 
-/// How long an engine's answer about its pools stands.
+/// How long a snapshot of an engine's pools stays valid.
 const POOLS_STAND: Millis = Millis::from_secs(60);
 
-/// The most races that are remembered as counted.
+/// The maximum number of races remembered as already counted.
 const MAX_COUNTED: usize = 100_000;
 
 /// The gauge that is 1 while the other gauges with its attributes are only lower bounds (LIVE-7).
 pub const UNKNOWN_METRIC: &str = "lineage.unknown";
 
-/// The most witnesses of a window.
+/// The maximum number of example hazards per window.
 const MAX_WITNESSES: usize = 8;
 
-/// A series' value in a window.
+/// The value of one series in a window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gauge {
-    /// The metric.
+    /// The metric name.
     pub name: &'static str,
-    /// Its attributes.
+    /// The attributes that identify the series.
     pub attributes: Vec<(&'static str, String)>,
-    /// Its value.
+    /// The value in this window.
     pub value: usize,
 }
 
-/// What a window shows.
+/// The gauges, hazards and flaws of one window.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Measured {
-    /// None before the first event.
+    /// The gauges of the window. Empty until the first event is processed.
     pub gauges: Vec<Gauge>,
-    /// Events that they depend on may have been missed.
+    /// Whether events that the gauges depend on may have been missed.
     pub is_partial: bool,
-    /// Some of the hazards that are new.
+    /// Examples of the hazards that are new in this window.
     pub witnesses: Vec<Hazard>,
-    /// The flaws of the runs that are kept.
+    /// The flaws of the runs in memory.
     pub flaws: Flaws,
 }
 
-/// What series are about.
+/// The kind of object that a series describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 enum Subject {
     Table,
@@ -103,7 +114,7 @@ enum Subject {
 }
 
 impl Subject {
-    /// The attribute that names one, and its metrics.
+    /// Returns the attribute that names an object of this kind, and its metric names.
     const fn series(self) -> (&'static str, &'static [&'static str]) {
         match self {
             Self::Table => (
@@ -121,27 +132,28 @@ impl Subject {
     }
 }
 
-/// Values in the order of their subject's metrics.
+/// The gauge values of each table, resource or pool, in the order of its metrics.
 type Values = BTreeMap<(Subject, Dataset), [usize; 4]>;
 
-/// What one call of [`Tracker::advance`] collects.
+/// The working state of one call to [`Tracker::advance`].
 #[derive(Default)]
 struct Window {
     since: UnixMillis,
-    /// The runs whose events may have shown overlaps in the past.
+    /// The runs whose new events may reveal overlaps in the past.
     news: BTreeSet<Key>,
     first_step: Option<UnixMillis>,
     values: Values,
     unknown: BTreeSet<Dataset>,
 }
 
-/// What a tracker remembers under rules 3, beside its runs.
+/// The state that a tracker keeps under rules 3, in addition to its runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct History {
     pub(crate) links: Links,
     /// The races among the runs in memory, as of the last window.
     counted: BTreeSet<Key>,
-    /// The last time up to which events may have been missed. It outlasts the time in which lineage is partial.
+    /// The latest time up to which events may have been missed. It is kept after the gauges stop being
+    /// partial.
     last_loss: UnixMillis,
 }
 
@@ -152,24 +164,24 @@ struct Known {
     last_hazard: UnixMillis,
 }
 
-/// What is remembered from window to window.
+/// The live hazard detector, which keeps state from one window to the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Tracker {
-    /// Events from before this time count.
+    /// The time up to which events have been processed.
     now: UnixMillis,
     has_events: bool,
     runs: Runs,
-    /// Ended runs up to this time are forgotten, so a repeated START must not open one again.
+    /// The time up to which ended runs have been evicted. A repeated START must not reopen such a run.
     forgotten_until: UnixMillis,
     steps: BTreeSet<Event>,
-    /// The latest answer of each engine.
+    /// The latest pool snapshot of each engine.
     pools: BTreeMap<String, Event>,
     known: BTreeMap<(Subject, Dataset), Known>,
-    /// When events were last missed, while that matters.
+    /// The last time events were missed, for as long as it makes gauges partial.
     missed_at: Option<UnixMillis>,
 }
 
-/// Room for so many things, which is given out until the first one does not fit.
+/// A budget of items and bytes that admits values until one does not fit.
 #[derive(Default)]
 struct Room {
     count: usize,
@@ -185,28 +197,29 @@ impl Room {
 }
 
 impl Tracker {
-    /// Whether any event has counted.
+    /// Returns whether any event has been processed.
     #[must_use]
     pub const fn has_events(&self) -> bool {
         self.has_events
     }
 
-    /// Sets the rules by which it counts from now on.
+    /// Sets the rules version used from now on.
     pub fn use_rules(&mut self, version: Version) {
-        // The open runs keep their old names, under which new runs may not meet them.
+        // Open runs keep their old data set names, so races between them and new runs may be missed.
         if self.runs.1.version < version && self.has_events {
             self.miss(self.now);
         }
         self.runs.1.version = version;
     }
 
-    /// Returns its history, or `None` under rules 2. That is not part of its encoding, which rules 2 fix.
+    /// Returns the tracker's history, or `None` under rules 2. It is saved separately, because rules 2 fix
+    /// the tracker's encoding.
     #[must_use]
     pub fn history(&self) -> Option<&History> {
         self.runs.is_of_rules_3().then_some(&self.runs.1.history)
     }
 
-    /// Restores the saved [`Self::history`], and with it the rules by which it counted.
+    /// Restores the saved [`Self::history`] and the rules version that it implies.
     pub fn restore_history(&mut self, history: Option<History>) {
         self.runs.1.version = if history.is_some() { Version::Three } else { Version::Two };
         self.runs.1.history = history.unwrap_or_default();
@@ -226,13 +239,14 @@ impl Tracker {
         self.runs.0.values().filter(is_current)
     }
 
-    /// Notes that events from up to this time may have been missed.
+    /// Records that events up to this time may have been missed.
     pub fn miss(&mut self, at: UnixMillis) {
         self.missed_at = self.missed_at.max(Some(at));
         self.runs.1.history.last_loss = self.runs.1.history.last_loss.max(at);
     }
 
-    /// Counts the events from before `now`, and measures the time since the last call.
+    /// Processes the events from before `now`, and returns the measurements for the period since the last
+    /// call.
     pub fn advance(&mut self, events: Vec<Event>, now: UnixMillis) -> Measured {
         let since = self.now;
         self.now = now.max(since);
@@ -256,7 +270,7 @@ impl Tracker {
             return measured;
         }
         if self.is_of_rules_3() {
-            // After `is_partial`, which may leave runs out.
+            // This must follow `is_partial`, which may exclude runs.
             window.unknown.extend(self.doubts(&window.news).datasets());
         }
         self.runs.note_flaws(Some(self.now), &mut measured.flaws);
@@ -279,7 +293,7 @@ impl Tracker {
             ("lineage.runs_dropped", dropped),
         ];
         measured.gauges.extend(totals.map(|(name, value)| Gauge { name, attributes: Vec::new(), value }));
-        // The door counts bad events, and how often one is repeated differs between replicas.
+        // The ingest endpoint counts invalid events, and the number of duplicates differs between replicas.
         for flaw in Flaw::VARIANTS.iter().filter(|flaw| ![Flaw::BadEvent, Flaw::Repeated].contains(flaw)) {
             let attributes = vec![("flaw", <&str>::from(flaw).to_owned())];
             measured.gauges.push(Gauge {
@@ -343,7 +357,7 @@ impl Tracker {
         }
     }
 
-    /// LIVE-4
+    /// Returns whether missed events make this window partial, and expires runs that stay silent (LIVE-4).
     fn is_partial(&mut self, since: UnixMillis) -> bool {
         let (Some(missed_at), now) = (self.missed_at, self.now) else { return false };
         if since <= missed_at {
@@ -362,7 +376,7 @@ impl Tracker {
         is_partial
     }
 
-    /// LIVE-2
+    /// Counts the races on each data set in this window (LIVE-2).
     fn count_races(&mut self, window: &mut Window, measured: &mut Measured) {
         let Measured { flaws, witnesses, .. } = measured;
         let (before, mut counted) = (&self.runs.1.history.counted, BTreeSet::new());
@@ -376,7 +390,8 @@ impl Tracker {
             if counted.len() < MAX_COUNTED && (!is_uncertain || before.contains(&id)) {
                 counted.insert(id);
             }
-            // Any run can reveal a race between two others. But forgetting a run can invent one, and so can a full history.
+            // Any run can reveal a race between two others. But evicting a run can make a race appear
+            // falsely, and so can a full history.
             let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
             !before.contains(&id) && (has_news || is_recent && before.len() < MAX_COUNTED)
         };
@@ -405,7 +420,7 @@ impl Tracker {
                 stale.add(race, |_| race.kind == HazardKind::LostUpdate);
                 readers.add(race, |side| side.effect().write.is_none());
             }
-            // Of updates that overwrite each other, one survives.
+            // Of the updates that overwrite each other, one survives.
             let counts =
                 [writers.most_at_once(), stale.0.len().saturating_sub(1), readers.0.len(), unpooled.0.len()];
             window.values.insert((Subject::Table, dataset.clone()), counts);
@@ -416,7 +431,7 @@ impl Tracker {
         self.runs.1.history.counted = counted;
     }
 
-    /// Gives each unknown data set series, and all names of a data set the same values.
+    /// Creates series for each unknown data set, and copies a data set's values to all of its names.
     fn share_among_names(&self, window: &mut Window) {
         let groups = self.runs.groups();
         let firsts = window.unknown.iter().filter_map(|name| groups.get(name));
@@ -461,8 +476,9 @@ impl Tracker {
         }
     }
 
-    /// Adds the gauges of all that is known, and returns how many names have none. Those with the latest hazards come first, then the
-    /// oldest, so that series come and go as little as they can.
+    /// Adds the gauges of all known tables, resources and pools, and returns the number of names that exceed
+    /// the series limit. Names with the latest hazards take priority, then the oldest names, to minimize
+    /// series churn.
     fn report(&mut self, window: &Window, gauges: &mut Vec<Gauge>) -> usize {
         let (now, values) = (self.now, &window.values);
         for (name, counts) in values {
@@ -496,14 +512,15 @@ impl Tracker {
         counted.values().map(|count| count.saturating_sub(MAX_DATASETS)).sum()
     }
 
-    /// LIVE-3. Returns how many runs stay open, and how many open ones are dropped.
+    /// Evicts old state (LIVE-3). Returns the number of runs that stay open and the number of open runs
+    /// dropped.
     fn forget(&mut self, window: &mut Window) -> (usize, usize) {
         let now = self.now;
         let mut room = Room::default();
         let steps = std::mem::take(&mut self.steps).into_iter().rev();
         self.steps = steps.take_while(|step| now.since(step.at()) < MAX_DELAY && room.takes(step)).collect();
 
-        // A run may name its outputs only at its end, so what ran beside it stays until then.
+        // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
         let retention = if self.is_of_rules_3() { RETENTION } else { MAX_DELAY };
         let starts = self.current_runs().filter_map(|run| Some(run.seen()?.0));
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
@@ -539,7 +556,7 @@ impl Tracker {
     /// Returns the runs that may still decide a race under rules 3, even if they ended before this time.
     fn still_needed(&self, needed_from: UnixMillis) -> BTreeSet<Key> {
         let runs = || self.runs.0.values().filter(|_| self.is_of_rules_3());
-        // A run's children and upstream tasks decide how it writes, so a workflow is forgotten whole.
+        // A run's children and upstream tasks determine how it writes, so a workflow is evicted as a whole.
         let recent = runs().filter(|run| last(run) >= needed_from);
         let workflows: BTreeSet<Key> = recent.map(|run| self.runs.root(run)).collect();
         let is_needed = |run: &&Run| {
@@ -557,7 +574,7 @@ fn last(run: &Run) -> UnixMillis {
     run.end().map_or(run.heard_at, |(end, _)| end.max(run.heard_at))
 }
 
-/// Runs that take part in races, each with its span.
+/// The runs involved in races, each with the start and end of its access.
 #[derive(Default)]
 struct Sides(BTreeMap<Key, (UnixMillis, UnixMillis)>);
 
@@ -567,7 +584,8 @@ impl Sides {
         self.0.extend(sides.map(|side| (side.access.run.name.key, (side.from(), side.access.to))));
     }
 
-    /// At least two, if there are any: versions prove a race whatever the times are.
+    /// Returns the peak number of concurrent runs. A non-empty set gives at least two, because versions can
+    /// prove a race without any overlap.
     fn most_at_once(&self) -> usize {
         let (mut starts, mut ends): (Vec<_>, Vec<_>) = self.0.values().copied().unzip();
         starts.sort_unstable();

@@ -1,14 +1,18 @@
-//! A program's own locks and accesses, judged by happens-before with vector clocks (Djit+, Pozniansky and Schuster 2003).
+//! Checks a program's own locks and accesses for happens-before violations, using vector clocks (Djit+,
+//! Pozniansky and Schuster 2003).
 //!
-//! - **LOCK-1** A release happens before the next acquire of its lock. A run starts after what its parent did before, and ends before
-//!   what its parent does next. A run that has ended is before one that starts later.
-//! - **LOCK-2** A write and another run's access are unprotected if neither happens before the other and they share no lock.
-//! - **LOCK-3** A read and the next write of its run are not atomic if another run wrote between them.
-//! - **LOCK-4** Different runs that each hold a lock and take the next one's can deadlock, unless two of them hold a lock in common
-//!   (GoodLock, Havelund 2000).
-//! - **LOCK-5** Where steps are missing or their order is unknown, a hazard is only possible.
+//! - **LOCK-1** A release happens before the next acquire of the same lock. A run starts after its parent's
+//!   earlier steps, and ends before its parent's later steps. A run that has ended happens before a run that
+//!   starts later.
+//! - **LOCK-2** A write and another run's access are unprotected if neither happens before the other and they
+//!   share no lock.
+//! - **LOCK-3** A read and the next write by the same run are not atomic if another run wrote between them.
+//! - **LOCK-4** A cycle of runs, each holding a lock and acquiring the next run's lock, can deadlock unless
+//!   two of them hold a common lock (GoodLock, Havelund 2000).
+//! - **LOCK-5** If steps are missing or their order is unknown, a hazard is only reported as possible.
 //!
-//! Locks are exclusive and re-entrant. Invariant: reaching a bound may hide a hazard, and never makes one.
+//! Locks are exclusive and re-entrant. Invariant: reaching a limit may hide a hazard, but never causes a
+//! false one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,21 +25,22 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The length of a vector clock. With one run more, clocks and accesses begin anew.
+/// The maximum length of a vector clock. One more run resets all clocks and access histories.
 const MAX_RUNS: usize = 256;
 
-/// The most locks that a run holds at once.
+/// The maximum number of locks tracked per run at one time.
 const MAX_HELD: usize = 16;
 
-/// How many runs are remembered for each pair of locks, the most runs in a circle, and the most pairs that one search looks at.
+/// The number of runs remembered per pair of locks. The next two constants limit the runs in a cycle and the
+/// pairs visited per search.
 const MAX_TAKERS: usize = 4;
 const MAX_CIRCLE: usize = 8;
 const MAX_SEARCHED: usize = 128;
 
-/// The most hazards of one kind on one resource.
+/// The maximum number of hazards reported per kind and resource.
 const MAX_REPORTED: usize = 16;
 
-/// A namespace and a name.
+/// The namespace and name of a lock or shared resource.
 type Resource<'a> = (&'a str, &'a str);
 
 #[derive(Clone, Copy)]
@@ -46,7 +51,7 @@ struct Step<'a> {
     resource: Resource<'a>,
 }
 
-/// A step, with the acquires of the locks that its run held, and its run's own clock.
+/// A processed step, with the acquire steps of the locks that its run held and the run's own clock value.
 #[derive(Clone)]
 struct Done<'a> {
     step: Step<'a>,
@@ -77,10 +82,10 @@ struct History<'a> {
     reads: BTreeMap<Key, Done<'a>>,
 }
 
-/// What begins anew beyond [`MAX_RUNS`].
+/// The vector clocks and access histories. They are reset when the number of runs exceeds [`MAX_RUNS`].
 #[derive(Default)]
 struct Clocks<'a> {
-    /// Each with its place in all clocks.
+    /// Each run's index within the vector clocks, and its own clock.
     runs: BTreeMap<Key, (usize, Clock)>,
     locks: BTreeMap<Resource<'a>, Clock>,
     histories: BTreeMap<Resource<'a>, History<'a>>,
@@ -94,7 +99,8 @@ impl Clocks<'_> {
             .or_insert_with(|| (place, Clock((0..=place).map(|it| u32::from(it == place)).collect())))
     }
 
-    /// A run's clock for another one to join. What the run does next is not in it.
+    /// Returns a run's clock for another clock to join, then advances it so that the run's later steps are
+    /// not covered.
     fn publish(&mut self, run: Key) -> Clock {
         let (place, clock) = self.of(run);
         let published = clock.clone();
@@ -110,16 +116,17 @@ impl Clocks<'_> {
 struct Checker<'a> {
     runs: &'a Runs,
     since: UnixMillis,
-    /// Up to which of its steps a run is unclear; none for all of them.
+    /// The runs with missing or ambiguous steps, each with its last affected step. `None` means that all
+    /// steps are affected.
     unclear: BTreeMap<Key, Option<&'a Event>>,
     clocks: Clocks<'a>,
     held: BTreeMap<Key, Vec<Step<'a>>>,
-    /// By the lock that was held, and the one that was taken then.
+    /// The nested acquires, indexed by the lock that was held and then by the lock that was acquired.
     nested: BTreeMap<Resource<'a>, BTreeMap<Resource<'a>, Vec<Done<'a>>>>,
     found: BTreeMap<(HazardKind, Confidence, Resource<'a>), BTreeMap<BTreeSet<Key>, Hazard>>,
 }
 
-/// The hazards whose last step lies at `since` or later.
+/// Returns the hazards whose last step is at or after `since`.
 pub(crate) fn find(
     events: &BTreeSet<Event>,
     runs: &Runs,
@@ -159,8 +166,8 @@ pub(crate) fn find(
     checker.found.into_values().flat_map(BTreeMap::into_values).collect()
 }
 
-/// LOCK-1: before which step, and at what time, one run's clock passes to another. Runs' times are coarser than steps', so within a
-/// millisecond a start is put late and an end early.
+/// Returns the fork and join edges (LOCK-1) as step index, time, source run and target run. Run times are
+/// coarser than step times, so within a millisecond a start is ordered late and an end early.
 fn forks_and_joins(steps: &[Step<'_>], runs: &Runs) -> BTreeSet<(usize, UnixMillis, Key, Key)> {
     let mut spans: BTreeMap<Key, (usize, usize)> = BTreeMap::new();
     for (place, step) in steps.iter().enumerate() {
@@ -180,7 +187,7 @@ fn forks_and_joins(steps: &[Step<'_>], runs: &Runs) -> BTreeSet<(usize, UnixMill
     edges
 }
 
-/// LOCK-5
+/// Finds the runs whose steps are missing or ambiguously ordered (LOCK-5).
 fn unclear<'a>(steps: &[Step<'a>], flaws: &mut Flaws) -> BTreeMap<Key, Option<&'a Event>> {
     let mut unclear = BTreeMap::new();
     let mut holders: BTreeMap<Resource<'_>, (&Event, usize)> = BTreeMap::new();
@@ -241,7 +248,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// LOCK-2, LOCK-3
+    /// Checks a read or write for unprotected and non-atomic access (LOCK-2, LOCK-3).
     fn access(&mut self, done: Done<'a>) {
         let Step { run, resource, operation, .. } = done.step;
         let mut history = self.clocks.histories.remove(&resource).unwrap_or_default();
@@ -270,7 +277,7 @@ impl<'a> Checker<'a> {
         self.clocks.histories.insert(resource, history);
     }
 
-    /// LOCK-1: whether starts and ends alone put one step before another.
+    /// Returns whether run starts and ends alone order one step before another (LOCK-1).
     fn is_apart(&self, earlier: &Step<'_>, later: &Step<'_>) -> bool {
         let (first, second) = (self.runs.0.get(&earlier.run), self.runs.0.get(&later.run));
         let (end, start) =
@@ -282,7 +289,7 @@ impl<'a> Checker<'a> {
         is_forked || end.is_some_and(|end| is_first(end) || (is_child && end <= later.event.at()))
     }
 
-    /// LOCK-4
+    /// Records a nested acquire and checks it for a lock order cycle (LOCK-4).
     fn nest(&mut self, done: &Done<'a>) {
         let (mut path, mut budget) = (vec![done], MAX_SEARCHED);
         if done.step.event.at() >= self.since && self.closes(&mut path, &mut budget) {
@@ -297,7 +304,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Extends a path until its last run takes a lock that its first one holds.
+    /// Extends `path` until its last run acquires a lock that its first run holds. Returns whether it found
+    /// such a cycle.
     fn closes<'s>(&'s self, path: &mut Vec<&'s Done<'a>>, budget: &mut usize) -> bool {
         let wanted = path[path.len() - 1].step.resource;
         if path[0].held.iter().any(|lock| lock.resource == wanted) {
@@ -325,7 +333,7 @@ impl<'a> Checker<'a> {
         false
     }
 
-    /// The last of the witness is the step that is being taken.
+    /// Records a hazard. The last step in `witness` is the one being processed.
     fn report(&mut self, kind: HazardKind, witness: &[&Done<'a>]) {
         if witness.last().is_none_or(|last| last.step.event.at() < self.since) {
             return;

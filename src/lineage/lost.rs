@@ -1,6 +1,6 @@
-//! Placeholders for events that do not count, and the data sets that they leave unknown (rule LIVE-7).
+//! Placeholders for rejected events, and the data sets that they leave unknown (rule LIVE-7).
 //!
-//! A placeholder is an [`Event`], so it waits in the inbox and survives a restart like any other.
+//! A placeholder is an [`Event`], so it waits in the inbox and survives a restart like any other event.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The most data sets that a response or a log line names.
+/// The maximum number of data sets named in a response or log line.
 const MAX_NAMED: usize = 8;
 
 impl Event {
@@ -21,7 +21,7 @@ impl Event {
         Self::placeholder(RunName::unknown(), Content::Gap)
     }
 
-    /// Returns whether it only stands for a rejected event.
+    /// Returns whether this is the placeholder of a rejected event.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.exclusion == Exclusion::Rejected
@@ -31,7 +31,7 @@ impl Event {
         Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected, is_from_dbt: false }
     }
 
-    /// Returns a placeholder that only names data sets. It gets a run of its own, which ends at once.
+    /// Returns a placeholder that only names data sets. It uses a synthetic run that ends immediately.
     pub(crate) fn naming(mentions: Vec<Mention>) -> Self {
         let run = RunName { key: Key::of(&mentions), ..RunName::unknown() };
         Self::placeholder(run, Content::Run(Phase::Fail, Box::new(Facts { mentions, ..Facts::default() })))
@@ -49,13 +49,14 @@ impl Event {
         Self { exclusion: Exclusion::ClockOff, ..placeholder }
     }
 
-    /// Sets its time. Whole seconds make the placeholders of repeated requests equal.
+    /// Sets the event time, rounded up to whole seconds so that the placeholders of retried requests are
+    /// equal.
     pub(crate) const fn dated(mut self, now: UnixMillis) -> Self {
         self.nanos = (now.as_millis().div_ceil(1_000) * 1_000).saturating_mul(NANOS_PER_MILLI);
         self
     }
 
-    /// Returns the tables, resources or pools that it names.
+    /// Returns the tables, resources or pools that the event names.
     fn mentions(&self) -> Vec<Mention> {
         let named = |name: &String| Mention::of_subject(&self.run.namespace, name);
         match &self.content {
@@ -67,7 +68,8 @@ impl Event {
     }
 }
 
-/// Returns what a placeholder keeps of a run's event: whether the run has ended, its data sets, and whose statement it may be.
+/// Returns the parts of a run event that its placeholder keeps: whether the run ended, its data sets, and the
+/// parent that its SQL may belong to.
 pub(crate) fn lost_facts(phase: Phase, facts: Facts) -> Content {
     let phase = if matches!(phase, Phase::Complete | Phase::Fail) { phase } else { Phase::Other };
     let script = facts.script.filter(|_| facts.task.is_none()).map(|_| Script::empty());

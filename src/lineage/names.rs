@@ -1,16 +1,16 @@
-//! Gives the spellings of a data set one name, by OpenLineage's naming conventions.
+//! Maps the spellings of a data set to one canonical name, following OpenLineage's naming conventions.
 //!
-//! Invariant: the name depends on the spelling alone.
+//! Invariant: the canonical name depends only on the spelling.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Gauge, Version, event::Dataset, rows::Rows, subset};
 
-/// A data set, and the part of it that a spelling names.
+/// A canonical data set name, and the rows that the original spelling selects.
 pub(crate) struct Name {
     pub(crate) dataset: Dataset,
     pub(crate) rows: Rows,
-    /// The end of a path that named these rows.
+    /// The path suffix that selected these rows.
     partition: String,
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn directories(dataset: &Dataset) -> impl Iterator<Item = &str> {
     dataset.name.rmatch_indices('/').filter(move |_| is_path).map(|(end, _)| &dataset.name[..end])
 }
 
-/// Returns a namespace without its port. One server may answer at several.
+/// Returns a namespace without its port. One server may listen on several ports.
 pub(crate) fn server(namespace: &str) -> &str {
     let is_port = |text: &str| namespace.contains("://") && text.parse::<u16>().is_ok();
     namespace.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(namespace, |(server, _)| server)
@@ -104,7 +104,8 @@ pub(crate) fn server(namespace: &str) -> &str {
 pub(crate) fn canonical(namespace: &str, name: &str, version: Version) -> Name {
     let name = name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name);
     let address = namespace.split_once("://").map(|(scheme, rest)| {
-        // A login with a password goes. Azure names a container in the same place, without a colon.
+        // Remove credentials that include a password. Azure puts a container name in the same position,
+        // without a colon.
         let rest =
             rest.rsplit_once('@').filter(|(login, _)| login.contains(':')).map_or(rest, |(_, rest)| rest);
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -162,7 +163,8 @@ fn usual_host(scheme: &str, host: &str, default_port: &str) -> String {
     }
 }
 
-/// Returns how many parts of a path come before its partitions and their file. In `data/env=prod/orders`, all of them name the table.
+/// Returns the number of path components before the partitions and their file. In `data/env=prod/orders`, all
+/// components name the table.
 fn table_length(parts: &[&str]) -> usize {
     let is_file = |part: &&str| !part.contains('=') && (part.contains('.') || part.starts_with("part-"));
     let directories = &parts[..parts.len() - usize::from(parts.last().is_some_and(is_file))];
@@ -183,7 +185,7 @@ fn styled(namespace: String, name: &str) -> Name {
         }
         Style::Table => unquoted(name),
         Style::LowerTable => unquoted(name).to_lowercase(),
-        // Every second piece lies between quotes.
+        // Every second piece is inside quotes.
         Style::UpperTable => {
             let piece = |(place, text): (usize, &str)| {
                 if place % 2 == 0 { text.to_uppercase() } else { text.to_owned() }

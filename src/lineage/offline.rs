@@ -1,4 +1,5 @@
-//! All hazards of a recording at once. Nothing is dropped for its age. Invariant: findings are in the order of their times.
+//! Detects all hazards in a recording in one pass. No event is dropped for its age. Invariant: findings are
+//! sorted by time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,20 +14,20 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// What a recording shows.
+/// The result of analyzing a recording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Examined {
-    /// How many runs it has.
+    /// The number of runs in the recording.
     pub runs: usize,
-    /// How many data sets they write.
+    /// The number of data sets that the runs write.
     pub datasets: usize,
-    /// The findings.
+    /// The detected hazards, oldest first.
     pub hazards: Vec<Hazard>,
-    /// What is wrong with its events.
+    /// The data quality problems in the events.
     pub flaws: Flaws,
 }
 
-/// The hazards of at least this confidence.
+/// Analyzes a recording and returns the hazards with a confidence of at least `least`.
 #[must_use]
 pub fn examine(events: Vec<Event>, least: Confidence) -> Examined {
     examine_by(events, Search { least, is_live: false })
@@ -63,7 +64,7 @@ pub(crate) fn examine_by(mut events: Vec<Event>, search: Search) -> Examined {
     Examined { runs: all.len(), datasets, hazards, flaws }
 }
 
-/// Each circle once, however often the engine was asked while it lasted.
+/// Returns each deadlock once, even if it appears in several consecutive pool snapshots.
 fn waiting_circles(runs: &Runs, pools: &[Event]) -> Vec<Hazard> {
     let mut sensors = circles::sensors(runs);
     let mut hazards = Vec::new();

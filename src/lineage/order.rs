@@ -1,6 +1,7 @@
-//! What the task graph orders, whatever clocks say: upstream tasks, job dependencies, and the runs that a run is part of.
+//! The order between runs that the task graph implies, regardless of timestamps: upstream tasks, job
+//! dependencies and parent runs.
 //!
-//! Invariant: every search ends, also in a graph with circles.
+//! Invariant: every search terminates, even in a graph with cycles.
 
 use std::{
     cell::Cell,
@@ -12,10 +13,11 @@ use crate::{
     run::{Run, Runs},
 };
 
-/// How many parents are followed: workflow, task, application, job, and as many again.
+/// The maximum number of ancestors followed: twice the usual depth of workflow, task, application and job.
 pub(crate) const MAX_ANCESTORS: usize = 8;
 
-/// How many edges all searches follow together: so many, and so many more for each run.
+/// The base budget of graph edges that all searches together may follow. The next constant is added for each
+/// run.
 const EDGES: usize = 1_000_000;
 const EDGES_A_RUN: usize = 64;
 
@@ -28,7 +30,7 @@ enum Node {
 
 pub(crate) struct Order<'a> {
     runs: &'a Runs,
-    /// What has ended before a node starts.
+    /// For each node, the nodes that end before it starts.
     before: BTreeMap<Node, Vec<Node>>,
     edges_left: Cell<usize>,
 }
@@ -50,12 +52,13 @@ impl<'a> Order<'a> {
         Self { runs, before, edges_left: Cell::new(EDGES + EDGES_A_RUN * runs.0.len()) }
     }
 
-    /// The runs that a run is part of, the nearest first.
+    /// Returns the ancestors of a run, nearest first.
     pub(crate) fn ancestors(&self, run: &Run) -> impl Iterator<Item = Key> {
         std::iter::successors(run.facts.parent, |key| self.runs.0.get(key)?.facts.parent).take(MAX_ANCESTORS)
     }
 
-    /// Whether two runs cannot race. Once the searches are exhausted, that is assumed where there is a graph to search.
+    /// Returns whether the task graph rules out a race between two runs. Once the search budget is exhausted,
+    /// it returns true for any run with dependencies.
     pub(crate) fn separates(&self, one: &Run, other: &Run) -> bool {
         let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
         one.contains(&other[0])
@@ -72,7 +75,7 @@ impl<'a> Order<'a> {
         self.edges_left.get() == 0
     }
 
-    /// A run, and everything that it is part of.
+    /// Returns the graph nodes of a run and of all tasks and runs that contain it.
     fn nodes(&self, mut key: Key) -> Vec<Node> {
         let mut nodes = vec![Node::Run(key)];
         for _ in 0..MAX_ANCESTORS {

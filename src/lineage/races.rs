@@ -1,16 +1,21 @@
-//! Pairs of accesses that race.
+//! Finds pairs of accesses that race.
 //!
-//! - **RACE-1** Two accesses race only if they overlap in time, one writes, and the task graph does not order them.
-//! - **RACE-2** Not if their rows are disjoint, if both only append, if both hold a lock, or if the data set is a stream.
-//! - **RACE-3** A writer that read the table first loses the other's change: a lost update.
-//! - **RACE-4** Other writers do harm where one replaces rows, where both append what they found missing, or where nobody knows how one
-//!   writes. Changes in place are ordered by the database, and only possible races.
-//! - **RACE-5** A reader is harmed by a write that has steps outside a transaction, unless it reads a version.
-//! - **RACE-6** Two writers that began from one version and completed are a proven lost update, whatever their clocks say.
-//! - **RACE-7** A race is only possible where the overlap is a guess, a run failed that writes in one step, or a dbt model
-//!   has yet to report how it writes.
+//! - **RACE-1** Two accesses race only if they overlap in time, one writes, and the task graph does not order
+//!   them.
+//! - **RACE-2** They do not race if their rows are disjoint, if both only append, if both hold a lock, or if
+//!   the data set is a stream.
+//! - **RACE-3** A writer that read the table first overwrites the other writer's change: a lost update.
+//! - **RACE-4** Other pairs of writers are harmful if one replaces rows, if both append rows that they found
+//!   missing, or if one's kind of write is unknown. The database orders in-place changes, so those are only
+//!   possible races.
+//! - **RACE-5** A reader is harmed by a multi-step write outside a transaction, unless it reads a specific
+//!   version.
+//! - **RACE-6** Two writers that started from the same version and completed are a proven lost update,
+//!   regardless of their timestamps.
+//! - **RACE-7** A race is only reported as possible if the overlap is inferred, if a run that writes in one
+//!   step failed, or if a dbt model has not yet reported how it writes.
 //!
-//! Invariant: the work for each access is bounded, and what is left uncompared is counted.
+//! Invariant: the work per access is bounded, and skipped comparisons are counted.
 
 use std::collections::BTreeMap;
 
@@ -29,16 +34,18 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// With how many running accesses of each class a new one is compared: those that began last.
+/// The number of ongoing accesses per class that a new access is compared with. The most recently started
+/// ones are used.
 const MAX_COMPARED: usize = 256;
 
-/// With how many of them it is reported. One is enough to count it.
+/// The maximum number of races reported for a new access per class. One race is enough for the access to be
+/// counted.
 const MAX_PARTNERS: usize = 16;
 
-/// Airflow puts every task there that names no pool, so nobody can narrow it.
+/// The pool that Airflow uses for every task that names no pool. It therefore cannot be reduced to one slot.
 const DEFAULT_POOL: &str = "default_pool";
 
-/// An access as the other one of a pair sees it.
+/// One of the two accesses in a race, including its upstream half if that is visible to the other access.
 #[derive(Clone, Copy)]
 pub(crate) struct Side<'a> {
     pub(crate) access: &'a Access<'a>,
@@ -61,11 +68,11 @@ pub(crate) struct Race<'a> {
     pub(crate) sides: [Side<'a>; 2],
 }
 
-/// What is asked for.
+/// The options for a race search.
 #[derive(Clone, Copy)]
 pub(crate) struct Search {
     pub(crate) least: Confidence,
-    /// Runs without an end still run. In a recording nobody knows.
+    /// Whether runs without an end event are assumed to be still running. In a recording this is unknown.
     pub(crate) is_live: bool,
 }
 
@@ -78,7 +85,8 @@ pub(crate) fn find(
 ) {
     let order = Order::new(runs);
     for (dataset, accesses) in &mut accesses(runs, &order, flaws) {
-        // RACE-7: what an abandoned run overlaps later is only possible, so only such a search needs it.
+        // RACE-7: later overlaps of an abandoned run are only possible races, so only a search for those
+        // needs them.
         let is_abandoned =
             |access: &&mut Access<'_>| matches!(access.run.end(), Some((_, Ending::Abandoned)));
         if search.least == Possible {
@@ -99,9 +107,10 @@ pub(crate) fn find(
     }
 }
 
-/// The races among accesses, and whether pairs were left out.
+/// Returns the races among the accesses, and whether any comparisons were skipped.
 fn sweep<'a>(accesses: &'a [Access<'a>], order: &Order<'_>, search: Search) -> (Vec<Race<'a>>, bool) {
-    // Readers, plain appends, and all others: however many of the first two there are, none hides a third.
+    // Keep separate lists for readers, plain appends and all other writers, so that the first two cannot
+    // displace the third.
     let mut running: [Vec<&Access<'_>>; 3] = Default::default();
     let mut by_version: BTreeMap<&str, &Access<'_>> = BTreeMap::new();
     let (mut races, mut is_cut, mut is_full) = (Vec::new(), false, [false; 3]);
@@ -140,7 +149,7 @@ fn makes_a_version(access: &Access<'_>) -> bool {
     has_completed && access.how().is_some() && access.written_version != access.read_version
 }
 
-/// RACE-2 to RACE-5.
+/// Classifies the conflict between two accesses, if any (RACE-2 to RACE-5).
 fn harm([one, other]: [Side<'_>; 2]) -> Option<(HazardKind, Confidence)> {
     use Write::{Append, Replace, Unknown};
     let (a, b) = (one.effect(), other.effect());
@@ -202,7 +211,7 @@ impl<'a> Race<'a> {
             Some((_, Ending::Failed)) if !side.effect().is_stepwise || side.effect().is_atomic => true,
             Some((at, _)) => side.access.run.start().is_none() && at == side.access.from,
         };
-        // The second writer began from what the first one wrote.
+        // The second writer started from the version that the first one wrote.
         let follows = |a: &Access<'_>, b: &Access<'_>| {
             a.written_version.is_some() && a.written_version == b.read_version
         };
@@ -210,7 +219,8 @@ impl<'a> Race<'a> {
         Some(Self { kind, confidence: if is_doubtful { Possible } else { confidence }, sides })
     }
 
-    /// The pool whose single slot would have prevented it. A slot is free between two tasks, so none protects a change that spans them.
+    /// Returns the shared pool that would have prevented the race if it had one slot. A slot is released
+    /// between two tasks, so no pool protects a change that spans tasks.
     pub(crate) fn shared_pool(&self) -> Option<&'a str> {
         let [one, other] =
             self.sides.map(|side| side.access.run.facts.pool.as_deref().filter(|_| side.opening.is_none()));

@@ -1,6 +1,7 @@
-//! Which rows an access may touch, as ranges of values by column.
+//! Describes the rows that an access may touch, as value ranges per column.
 //!
-//! It holds no text: names and texts are digests. Invariant: it errs towards more rows, so that what is disjoint here is disjoint in the table.
+//! Column names and text values are stored only as hashes. Invariant: the description over-approximates, so
+//! rows that are disjoint here are disjoint in the table.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
@@ -8,13 +9,13 @@ use std::ops::Bound;
 
 use quorate_types::Digest;
 
-/// Beyond so many ranges of a column, one range covers them all.
+/// The maximum number of ranges per column. More ranges are merged into one that covers them all.
 const MAX_RANGES: usize = 32;
 
-/// Further columns do not narrow the rows.
+/// The maximum number of columns tracked. Conditions on further columns are ignored.
 const MAX_COLUMNS: usize = 16;
 
-/// Stands for a name that is only ever compared.
+/// A 128-bit hash of a name or value that is only used for comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Key(i128);
 
@@ -37,23 +38,24 @@ impl Key {
     }
 }
 
-/// Values of different scales cannot be compared.
+/// The type of a constant. Values of different scales cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 enum Scale {
     Number,
     LocalTime,
     Instant,
-    /// Without order: that depends on the collation.
+    /// Text, which is treated as unordered because its order depends on the collation.
     Text,
 }
 
-/// A constant as a point on its scale. Ordered ones are even, which leaves room for "just above" and "just below".
+/// Maps a constant to a point on its scale. Ordered values map to even numbers, so that odd numbers can
+/// represent exclusive bounds.
 fn point(constant: &str) -> Option<(Scale, i128)> {
     let constant = constant.trim();
     if let Ok(number) = constant.parse::<i64>() {
         Some((Scale::Number, 2 * i128::from(number)))
     } else if constant.parse::<f64>().is_ok() || constant.contains("{{") {
-        // A fraction has many spellings, and a template that nobody rendered has any value.
+        // A fraction has many spellings, and an unrendered template can have any value.
         None
     } else if let Ok(instant) = constant.parse::<Timestamp>() {
         Some((Scale::Instant, 2 * instant.as_nanosecond()))
@@ -66,7 +68,7 @@ fn point(constant: &str) -> Option<(Scale, i128)> {
     }
 }
 
-/// The rows whose columns all lie in their ranges; by default all rows.
+/// The set of rows whose columns all fall within the given ranges. The default is all rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Rows(Vec<Column>);
 
@@ -74,7 +76,7 @@ pub(crate) struct Rows(Vec<Column>);
 struct Column {
     name: Key,
     scale: Scale,
-    /// With both ends.
+    /// The inclusive ranges of values.
     ranges: Vec<(i128, i128)>,
 }
 
@@ -147,7 +149,8 @@ impl Rows {
         self.refilled(other)
     }
 
-    /// These rows are deleted and others inserted. In a column of which the insert says nothing, it puts back what was deleted.
+    /// Returns the rows affected when these rows are deleted and `inserted` are added. For a column that the
+    /// insert does not constrain, it is assumed to restore the deleted values.
     pub(crate) fn refilled(mut self, inserted: Self) -> Self {
         for column in inserted.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.is_like(&column)) {
@@ -157,7 +160,7 @@ impl Rows {
         self
     }
 
-    /// The rows after this column has been set to anything.
+    /// Removes the constraint on a column, for example because an update may set it to any value.
     pub(crate) fn without(mut self, name: Key) -> Self {
         self.0.retain(|column| column.name != name);
         self

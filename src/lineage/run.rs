@@ -1,6 +1,7 @@
-//! Runs, put together from their events: when each one ran, and whether its times can be believed.
+//! Assembles runs from their events: when each run ran, and whether its timestamps are trustworthy.
 //!
-//! It compares no two accesses. Invariant: neither the order of events nor their repetition changes a run.
+//! This module does not compare accesses. Invariant: a run does not depend on the order or repetition of its
+//! events.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ use quorate_types::{Millis, UnixMillis};
 /// How long after its workflow's end a task may still report, and by how much their clocks may differ.
 pub(crate) const GRACE: Millis = Millis::from_secs(30);
 
-/// The longest that an event takes to arrive: the relay's default `--max-age`. Beyond it a clock is off.
+/// The maximum delivery delay of an event, equal to the relay's default `--max-age`. A larger delay indicates
+/// a wrong clock.
 pub(crate) const MAX_DELAY: Millis = Millis::from_secs(600);
 
 /// How a run ended.
@@ -27,11 +29,11 @@ pub(crate) const MAX_DELAY: Millis = Millis::from_secs(600);
 pub(crate) enum Ending {
     Completed,
     Failed,
-    /// It reported no end, and its next attempt started.
+    /// The run reported no end, and its next attempt started.
     Retried,
-    /// It reported no end, and its workflow ended.
+    /// The run reported no end, and its workflow ended.
     Orphaned,
-    /// It has been silent since a run that it is part of failed, or its parent ended. It may still run.
+    /// The run has sent no event since an ancestor failed or its parent ended. It may still be running.
     Abandoned,
 }
 
@@ -39,14 +41,15 @@ pub(crate) enum Ending {
 pub(crate) struct Run {
     pub(crate) name: RunName,
     pub(crate) facts: Facts,
-    /// Of its latest event of any type.
+    /// The time of the run's latest event of any type.
     pub(crate) heard_at: UnixMillis,
-    /// The first and the last event of each type: Spark starts and completes a run several times.
+    /// The times of the first and last START. The next two fields cover RUNNING and end events. Spark starts
+    /// and completes a run several times.
     starts: Option<Span>,
     runs: Option<Span>,
     ends: Option<Span>,
     has_failed: bool,
-    /// What other runs say of an end that it did not report.
+    /// The end inferred from other runs, if this run reported none.
     presumed: Option<(UnixMillis, Ending)>,
     has_two_jobs: bool,
     exclusion: Exclusion,
@@ -64,7 +67,7 @@ impl Run {
         self.starts.map(|(first, _)| first)
     }
 
-    /// From the first to the last of its own events that show it running.
+    /// Returns the times of the first and last events that show the run as running.
     pub(crate) fn seen(&self) -> Option<Span> {
         Some((self.starts.or(self.runs).or(self.ends)?.0, self.ends.or(self.runs).or(self.starts)?.1))
     }
@@ -89,7 +92,7 @@ impl Run {
         self.seen().is_some() && self.defect().is_none() && self.end().is_none_or(may_report)
     }
 
-    /// Why its times say nothing.
+    /// Returns the flaw that makes the run's timestamps unusable, if any.
     pub(crate) fn defect(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
         if self.exclusion == Exclusion::Rejected {
@@ -111,7 +114,7 @@ impl Run {
         self.facts.task.as_ref()?.attempt
     }
 
-    /// What all attempts of one task have in common.
+    /// Returns the key shared by all attempts of a task: workflow run, job name and map index.
     fn instance(&self) -> Option<(Key, &str, Option<u64>)> {
         Some((self.facts.parent?, &self.name.job, self.facts.task.as_ref().and_then(|task| task.map_index)))
     }
@@ -120,7 +123,7 @@ impl Run {
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Runs(pub(crate) BTreeMap<Key, Run>, #[borsh(skip)] pub(crate) Context);
 
-/// What runs are judged by, beside their own events.
+/// The rules version and history used to evaluate runs, in addition to their own events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Context {
     pub(crate) version: Version,
@@ -132,13 +135,14 @@ impl Runs {
         self.1.version >= Version::Three
     }
 
-    /// Maps each linked name to the one that stands for its data set. It is empty under rules 2.
+    /// Maps each linked name to the representative name of its data set. The map is empty under rules 2.
     pub(crate) fn groups(&self) -> BTreeMap<&Dataset, &Dataset> {
         let runs = self.0.values().filter(|_| self.is_of_rules_3());
         self.1.history.links.groups(runs.map(|run| &run.facts.mentions[..]))
     }
 
-    /// Takes up an event of a run. Returns whether it may show an overlap in the past that was unknown.
+    /// Adds an event to its run. Returns whether the event may reveal a previously unknown overlap in the
+    /// past.
     pub(crate) fn add(&mut self, event: Event) -> bool {
         let at = event.at();
         let Content::Run(phase, facts) = event.content else { return false };
@@ -178,11 +182,12 @@ impl Runs {
         before != news(run)
     }
 
-    /// Notes in each run what its workflow and its retries say of it. An end stays noted when they are forgotten.
+    /// Updates each run with what its workflow and retries imply. An inferred end is kept after those runs
+    /// are evicted.
     pub(crate) fn settle(&mut self) {
         if self.is_of_rules_3() {
             let lost = self.0.values().filter(|run| run.exclusion != Exclusion::None);
-            // Without one of its statements, it is not known what a run does.
+            // If one of a run's statements is lost, the run's effect is unknown.
             let owners = lost.filter_map(|run| Some((statements::owner(self, run)?.name.key, run.exclusion)));
             for (owner, exclusion) in Vec::from_iter(owners) {
                 self.0.entry(owner).and_modify(|owner| owner.exclude(exclusion));
@@ -202,7 +207,7 @@ impl Runs {
         }
         let settle = |run: &Run| {
             let (first, last) = run.seen()?;
-            // What a task submits may outlive it.
+            // A job submitted by a task may outlive the task.
             let workflow =
                 self.parent(run).filter(|parent| parent.facts.task.is_none() && parent.defect().is_none());
             let ended = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
@@ -245,12 +250,12 @@ impl Runs {
         ancestors.take(MAX_ANCESTORS).last().unwrap_or(run.name.key)
     }
 
-    /// Those whose times can be believed.
+    /// Returns the runs whose timestamps are trustworthy.
     pub(crate) fn sound(&self) -> impl Iterator<Item = &Run> {
         self.0.values().filter(|run| run.defect().is_none())
     }
 
-    /// `now` is none for a recording, after which no end will come.
+    /// Records the flaws of all runs. `now` is `None` for a recording, where no more end events can arrive.
     pub(crate) fn note_flaws(&self, now: Option<UnixMillis>, flaws: &mut Flaws) {
         for run in self.0.values() {
             let Facts { script, mentions, .. } = &run.facts;

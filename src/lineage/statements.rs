@@ -31,14 +31,14 @@ pub(crate) fn awaits_sql(runs: &Runs, run: &Run, has_statements: bool) -> bool {
         && (has_statements || is_dbt_writer(run))
 }
 
-/// Returns the run whose data sets a run's SQL works on, if that is its parent.
+/// Returns the parent run if this run is a SQL statement that operates on the parent's data sets.
 pub(crate) fn owner<'a>(runs: &'a Runs, run: &Run) -> Option<&'a Run> {
     let is_statement = runs.is_of_rules_3() && run.facts.script.is_some() && run.facts.mentions.is_empty();
     runs.parent(run)
         .filter(|parent| is_statement && parent.facts.script.is_none() && !parent.facts.mentions.is_empty())
 }
 
-/// Returns the SQL of each run that has it in its children.
+/// Returns the combined SQL of each run whose statements are reported as child runs.
 pub(crate) fn scripts(runs: &Runs) -> BTreeMap<Key, Script> {
     let mut children: BTreeMap<Key, Vec<&Run>> = BTreeMap::new();
     for run in runs.0.values() {

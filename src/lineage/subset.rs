@@ -1,4 +1,5 @@
-//! Reads the `subset` facet and paths as rows. Invariant: what is not understood leaves all rows.
+//! Derives row sets from the `subset` facet and from paths. Invariant: an unrecognized condition matches all
+//! rows.
 
 use std::ops::Bound::{Excluded, Included};
 
@@ -8,7 +9,7 @@ use crate::{
     rows::{Key, Rows},
 };
 
-/// How deep `binary` conditions are followed. Each level reads the text below it again.
+/// The maximum nesting depth of `binary` conditions. Each level parses its nested JSON again.
 const MAX_DEPTH: usize = 16;
 
 /// Returns the rows of a condition of any kind: `partition`, `location`, `compare` or `binary`.
@@ -65,7 +66,8 @@ fn compared(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<Rows> {
     Some(if is_greater == is_mirrored { Rows::below(column, bound) } else { Rows::above(column, bound) })
 }
 
-/// A location outside the data set's directory cannot be compared with one inside.
+/// Returns the rows at a location, or `None` if it is outside the data set's directory and so cannot be
+/// compared.
 fn location(uri: &str, dataset: &Dataset) -> Option<Rows> {
     let path = uri.split_once("://").map_or(Some(uri), |(_, rest)| Some(rest.split_once('/')?.1))?;
     let below = path
@@ -77,7 +79,7 @@ fn location(uri: &str, dataset: &Dataset) -> Option<Rows> {
 
 /// Returns the rows under a path within a data set. `day=1` is a column, and any other part counts by its position.
 pub(crate) fn of_path(path: &str) -> Rows {
-    // A pattern or an escape stands for other texts than it shows.
+    // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
     let column = |(position, part): (usize, &str)| match part.split_once('=') {
         Some((column, value)) => Rows::equal(Key::caseless(column), value),

@@ -10,14 +10,14 @@ pub const fn at(second: u64) -> UnixMillis {
     UnixMillis::new(1_800_000_000_000).plus(Millis::from_secs(second))
 }
 
-/// An event of a run whose job has the same name.
+/// Returns an event of a run whose job has the same name as the run.
 pub fn event(second: u64, kind: &str, run: &str) -> Value {
     let time =
         jiff::Timestamp::from_millisecond(at(second).as_millis().cast_signed()).expect("it is in range");
     json!({"eventTime": time.to_string(), "eventType": kind, "run": {"runId": run}, "job": {"namespace": "shop", "name": run}})
 }
 
-/// The start of a run on the table `t`.
+/// Returns the START event of a run that accesses the table `t`.
 pub fn start(second: u64, run: &str, sql: &str) -> Value {
     let side = if sql.starts_with("SELECT") && !sql.contains(';') { "inputs" } else { "outputs" };
     let table = json!([{"namespace": "postgres://db:5432", "name": "shop.public.t"}]);
@@ -29,7 +29,7 @@ pub fn end(second: u64, run: &str) -> Value {
 }
 
 pub trait Edit: Sized {
-    /// Sets what a dotted path leads to.
+    /// Sets the value at a dotted path.
     fn with(self, path: &str, value: impl Into<Value>) -> Self;
 
     fn within(self, parent: &str) -> Self {

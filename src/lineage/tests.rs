@@ -1,4 +1,4 @@
-//! Events as clients write them, and what is found in them.
+//! Tests hazard detection on events in the form that clients send.
 
 mod bad_input;
 mod circles;
@@ -26,7 +26,7 @@ fn decoded(events: &[Value]) -> Vec<Event> {
     events.into_iter().filter_map(|event| event.expect("it is an event")).collect()
 }
 
-/// What is found, which must be the same in events that come backwards and twice.
+/// Analyzes the events, and checks that reversing and duplicating them gives the same hazards.
 fn examined(events: &[Value]) -> Examined {
     let events = decoded(events);
     let again = examine(events.iter().rev().chain(&events).cloned().collect(), Confidence::Possible);

@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The state of a tracker in one window, as far as it decides what is unknown.
+/// The parts of a tracker's state that determine which data sets are unknown in a window.
 pub(crate) struct Doubts<'a> {
     pub(crate) runs: &'a Runs,
     /// The runs with new facts in this window.
@@ -21,7 +21,7 @@ pub(crate) struct Doubts<'a> {
 }
 
 impl<'a> Doubts<'a> {
-    /// Returns the unknown data sets, some of them several times.
+    /// Returns the unknown data sets, possibly with duplicates.
     pub(crate) fn datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
         // A run without data sets may be a statement that works on its parent's.
         let owner =
@@ -33,7 +33,8 @@ impl<'a> Doubts<'a> {
         named.chain(self.shared_with_left_out()).cloned()
     }
 
-    /// Returns whether a statement is left out, or comes too late, whose parent is not known. It may have worked on any data set.
+    /// Returns whether a SQL statement with an unknown parent was excluded or arrived too late. It may have
+    /// accessed any data set.
     pub(crate) fn has_unattributed_loss(&self) -> bool {
         self.news.iter().filter_map(|key| self.runs.0.get(key)).any(|run| {
             let facts = &run.facts;
@@ -49,7 +50,8 @@ impl<'a> Doubts<'a> {
         if run.defect().is_some() {
             return has_news || !run.has_reported_end() && self.now.since(run.heard_at) <= MAX_DOUBT;
         }
-        // Its change may have started in an upstream task, and only a valid workflow keeps what overlapped that.
+        // The run's change may have started in an upstream task. The runs that overlapped that task are only
+        // retained if the workflow is valid.
         let lacks_workflow = || {
             run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty())
                 && self.runs.parent(run).is_some_and(|workflow| workflow.defect().is_some())
@@ -58,7 +60,7 @@ impl<'a> Doubts<'a> {
         has_news && run.seen().is_some() && (lacks_past || lacks_workflow())
     }
 
-    /// Returns the data sets on which a current run may overlap one that is left out.
+    /// Returns the data sets on which a current run may overlap an excluded run.
     fn shared_with_left_out(&self) -> Vec<&'a Dataset> {
         let left_out = Vec::from_iter(self.runs.0.values().filter(|run| run.defect().is_some()));
         if left_out.is_empty() {
@@ -66,7 +68,7 @@ impl<'a> Doubts<'a> {
         }
         let groups = self.runs.groups();
         let usual = |dataset: &'a Dataset| groups.get(dataset).copied().unwrap_or(dataset);
-        // The latest end of the runs that are left out, by data set and by whether they write it.
+        // The latest end of the excluded runs, by data set and by whether they write it.
         let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
         for run in left_out {
             let end = if run.has_reported_end() { run.heard_at } else { NEVER };

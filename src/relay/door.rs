@@ -1,8 +1,9 @@
-//! The relay's door: the forms and paths of a replica's, answered once the body is durable in the queue.
+//! The relay's ingest endpoint. It accepts the same formats and paths as a replica, and responds once the
+//! body is durable in the queue.
 //!
-//! The answers are those of a replica's door; what a replica's monitor will refuse is not known here. Invariant: an
-//! answer of success to telemetry that is not dropped means that the body is durable; the memory of all requests
-//! together is bounded.
+//! The responses match a replica's, except that the relay cannot predict what a replica's monitor will
+//! reject. Invariants: a success response means that the body is durable, unless it is a signal type that is
+//! always dropped. The total memory of all requests is bounded.
 
 use std::sync::{
     Arc,
@@ -46,7 +47,8 @@ use quorate_runtime::clock::wall_clock;
 
 const LOG_TARGET: &str = "quorate::relay::door";
 
-/// How many bytes of one speaker's bodies are read, decoded or wait for the disk at once: sixteen of the largest.
+/// The maximum bytes of one client's bodies that are being read, decoded or written at once: 16 bodies of the
+/// maximum size.
 const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
 
 #[derive(Debug, Default)]
@@ -59,7 +61,7 @@ struct Counters {
     refusal_logged: LastTold,
 }
 
-/// The door in front of a keeper. Clones share their counters.
+/// The ingest endpoint, which passes accepted bodies to the queue writer. Clones share their counters.
 #[derive(Clone, Debug)]
 pub(crate) struct Door {
     keeper: Keeper,
@@ -75,7 +77,7 @@ impl Door {
         Self { origins, ..Self::with_room(keeper, carried, MAX_BODIES_BYTES) }
     }
 
-    /// One with room for so many bytes of bodies.
+    /// Creates an endpoint that holds at most `bytes` bytes of request bodies in memory.
     pub(crate) fn with_room(keeper: Keeper, carried: Carried, bytes: usize) -> Self {
         let room = reading::room(bytes);
         Self {
@@ -88,7 +90,7 @@ impl Door {
         }
     }
 
-    /// The paths of a replica's own door.
+    /// Returns the ingest routes, which use the same paths as a replica.
     pub(crate) fn routes(&self) -> Router {
         let mut routes = Router::new();
         for protocol in Protocol::ALL {
@@ -152,7 +154,7 @@ impl Door {
             Err(error) => return RelayAnswer::Refused(None, status_of(&error), error.to_string()),
         };
         let refused = |status, why| RelayAnswer::Refused(Some(form), status, why);
-        // The room is held for as long as the body is in memory, also after its client was given up.
+        // The memory permit is held while the body is in memory, even after the request has timed out.
         let (body, room) = match read {
             Ok((body, room)) => (body, room.map(Arc::new)),
             Err(Unread::NoRoom) => return RelayAnswer::Overloaded(form),
@@ -210,7 +212,7 @@ impl Door {
         }
     }
 
-    /// Withdraws the confirmation of the sources that a request may have held.
+    /// Withdraws delivery confirmation for the sources that a failed request may have contained.
     fn note_lost(&self, protocol: Protocol, client: &Client, by: &Extensions) {
         if lineage::may_hold_events(protocol, by.get()) {
             self.carried.with(|carried| carried.miss_source(&lineage::source(), wall_clock()));
@@ -238,9 +240,9 @@ impl Door {
     }
 }
 
-/// Under which name a body waits for its turn: that of its token. Without tokens anybody may give any name, and
-/// a body waits under the one that it gives itself, the source of its first point: that keeps apart engines
-/// which run on one machine.
+/// Returns the client name under which a body is queued, which is the name of its token. Without a token, the
+/// name is the unauthenticated source of the body's first point. That separates engines that run on the same
+/// machine.
 fn speaker_of(by: &Extensions, batch: &Batch) -> Speaker {
     let token = by.get().map(TokenName::as_str);
     token.or_else(|| batch.sources().next()).map_or_else(Speaker::default, Speaker::named)
@@ -248,7 +250,7 @@ fn speaker_of(by: &Extensions, batch: &Batch) -> Speaker {
 
 enum RelayAnswer {
     Taken(Form, Ingested),
-    /// Lineage events, with what was lost of the client's earlier requests.
+    /// The outcome for lineage events, with a description of any losses from the client's earlier requests.
     Events(EventsOutcome, Option<String>),
     Refused(Option<Form>, StatusCode, String),
     Overloaded(Form),

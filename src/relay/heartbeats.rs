@@ -1,7 +1,8 @@
-//! Sends each replica a heartbeat that confirms up to when it has everything that clients gave the relay. Without it, a replica would
-//! take an engine whose relay is down for one that has stopped. [`quorate_monitor::delivery`] decides what a heartbeat confirms.
+//! Sends each replica heartbeats that confirm the time up to which it has received everything that clients
+//! sent to the relay. Without them, a replica would mistake an engine whose relay is down for an engine that
+//! has stopped. [`quorate_monitor::delivery`] determines what a heartbeat confirms.
 //!
-//! Nothing here sends telemetry.
+//! This module sends no telemetry.
 
 use std::{
     collections::BTreeMap,
@@ -27,19 +28,20 @@ use quorate_runtime::{
     http::client::{Bounds, HttpClient},
 };
 
-/// A replica that has not answered within this time is away; what a heartbeat says grows older meanwhile.
+/// The limits for a heartbeat request. The timeout is short because the heartbeat grows stale while it waits.
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(1), body_bytes: 256 * 1_024 };
 
-/// The time to the next heartbeat where the replica does not say.
+/// The interval between heartbeats if the replica does not request one.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The same for a replica that knows no heartbeats: it may be upgraded.
+/// The interval for a replica that does not support heartbeats. The relay keeps trying because the replica
+/// may be upgraded.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
 
-/// The shortest time that a replica may ask for, so that none keeps the relay busy.
+/// The shortest interval that a replica may request, so that no replica can keep the relay busy.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 
-/// What the ingest endpoint and the heartbeat tasks share. Clones refer to the same state.
+/// The delivery state shared by the ingest endpoint and the heartbeat tasks. Clones refer to the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Carried {
     shared: Arc<Mutex<Shared>>,
@@ -49,35 +51,36 @@ pub(crate) struct Carried {
 #[derive(Debug, Default)]
 struct Shared {
     sources: delivery::Carried<Speaker>,
-    /// The quotas in each lane's newest response.
+    /// The exceeded quotas in each replica's latest heartbeat response, by replica index.
     over_quota: BTreeMap<usize, OverQuotas>,
 }
 
 impl Carried {
-    /// Reads or changes what clients have sent.
+    /// Runs `access` on the record of the sources that clients have sent.
     pub(crate) fn with<T>(&self, access: impl FnOnce(&mut delivery::Carried<Speaker>) -> T) -> T {
         access(&mut self.lock().sources)
     }
 
-    /// The sources of a batch that reached a quota at any replica. It is only a warning, so one replica's word is enough.
+    /// Returns the sources of a batch that reached a quota at any replica. This is only a warning, so one
+    /// replica's report is enough.
     pub(crate) fn over_quota(&self, batch: &Batch) -> OverQuotas {
         let all = self.lock().over_quota.values().flat_map(OverQuotas::clone).collect();
         batch.over_quota(&all)
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        // Each change is whole by itself, so it is also after a panic.
+        // Each update leaves the state consistent, so a poisoned lock is safe to use.
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What a lane's heartbeats are started with.
+/// The inputs of one replica's heartbeat task.
 #[derive(Debug)]
 pub(crate) struct HeartbeatParts {
-    /// By which replicas know the relay.
+    /// The ID by which replicas identify the relay.
     pub(crate) relay: String,
     pub(crate) lane: usize,
-    /// Where the replica takes heartbeats.
+    /// The URL of the replica's heartbeat endpoint.
     pub(crate) address: String,
     pub(crate) keeper: Keeper,
     pub(crate) client: HttpClient,
@@ -85,7 +88,7 @@ pub(crate) struct HeartbeatParts {
     pub(crate) ending: watch::Receiver<bool>,
 }
 
-/// Sends a lane's heartbeats until the relay ends.
+/// Sends heartbeats to one replica until the relay stops.
 pub(crate) async fn run(parts: HeartbeatParts) {
     let HeartbeatParts { relay, lane, address, keeper, client, carried, mut ending } = parts;
     let mut delivery = Delivery::new(wall_clock());
@@ -110,7 +113,7 @@ pub(crate) async fn run(parts: HeartbeatParts) {
             {
                 UNKNOWN_PAUSE
             }
-            // A replica that is away or refuses is the lane's to tell of.
+            // The sender task reports a replica that is down or rejects requests.
             Ok(answer) => serde_json::from_slice(&answer.body).map_or(
                 PAUSE,
                 |HeartbeatAnswer { again_in_ms, over_quota }| {
@@ -123,7 +126,7 @@ pub(crate) async fn run(parts: HeartbeatParts) {
         carried.lock().over_quota.insert(lane, reached);
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            // Whoever changes it ends the relay; whoever is gone has ended it.
+            // Both a changed value and a closed channel mean that the relay is stopping.
             _ = ending.changed() => return,
         }
     }

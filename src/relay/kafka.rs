@@ -1,9 +1,11 @@
-//! Reads a Kafka topic, and hands each record to the relay's door as if it had been posted.
+//! Reads a Kafka topic, and passes each record to the relay's ingest endpoint as if it had been posted.
 //!
-//! It joins no consumer group and commits no offsets. Every owner's relay needs all partitions, which a group would split. And
-//! replicas take only samples of open windows and count a repeated one once, so starting a little in the past does all that stored
-//! offsets could. Invariant: the relay vouches for a time only when every record that the topic had then has passed the door, so a
-//! broker that is away or a backlog is never taken for an engine's silence.
+//! The reader joins no consumer group and commits no offsets. Every owner's relay needs all partitions, which
+//! a group would split. Stored offsets are unnecessary: replicas accept only samples of open windows and
+//! count duplicates once, so starting slightly in the past has the same effect.
+//!
+//! Invariant: the relay confirms delivery up to a time only after it has ingested every record that the topic
+//! held at that time. A broker outage or a backlog is therefore never mistaken for a silent engine.
 
 use std::{collections::BTreeMap, fmt, io, time::Duration};
 
@@ -36,19 +38,21 @@ use quorate_types::{Millis, UnixMillis};
 
 const LOG_TARGET: &str = "quorate::relay::kafka";
 
-/// How long brokers may take to answer a question.
+/// The timeout for metadata and offset requests to the brokers.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long records that are known to be there may take.
+/// How long to wait for records that are known to exist before the read counts as stalled.
 const STALLED_AFTER: Millis = Millis::from_secs(30);
-/// How often the ends of the partitions are asked for: well within the grace after which replicas report on a window.
+/// The interval between requests for the partitions' end offsets. It is well within the grace period after
+/// which replicas report on a window.
 const ROUND: Millis = Millis::new(200);
-/// How often new partitions are looked for.
+/// The interval between checks for new partitions.
 const PARTITIONS_EVERY: Millis = Millis::from_secs(5);
-/// How long one wait for a record, or for room at the door, lasts.
+/// The timeout of one poll for a record, and the retry delay when the ingest endpoint is overloaded.
 const POLL: Duration = Duration::from_millis(50);
-/// How many records are at the door at once, sharing the queue's flushes. It has so many places for large bodies.
+/// The maximum number of records being ingested at once, so that they share disk syncs. It matches the
+/// endpoint's permits for large bodies.
 const AT_ONCE: usize = 8;
-/// The door's refusals are a line.
+/// The maximum size read of an error response from the ingest endpoint, which is a single line.
 const REFUSAL_BYTES: usize = 4_096;
 const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 1,
@@ -57,32 +61,32 @@ const LIMITS: EdgeLimits = EdgeLimits {
     longest_asked: Millis::ZERO,
 };
 
-/// Properties that may be overridden.
+/// The default client properties, which the operator may override.
 const DEFAULTS: [(&str, &str); 5] = [
     ("client.id", "quorate-relay"),
-    // librdkafka wants one, though it is never joined.
+    // librdkafka requires a group ID, although the group is never joined.
     ("group.id", "quorate-relay"),
-    // Questions wait behind a fetch on its connection.
+    // Metadata and offset requests queue behind a fetch on the same connection.
     ("fetch.wait.max.ms", "100"),
     ("fetch.queue.backoff.ms", "100"),
     ("queued.max.messages.kbytes", "16384"),
 ];
-/// Those that the invariant needs.
+/// The client properties that cannot be overridden, because the module's invariant depends on them.
 const FIXED: [(&str, &str); 3] =
     [("enable.auto.commit", "false"), ("auto.offset.reset", "error"), ("enable.partition.eof", "false")];
 
-/// Which topic is read, and how.
+/// The Kafka topic to read, and how to ingest its records.
 #[derive(Clone, Debug)]
 pub struct TopicSettings {
-    /// Brokers to begin with, separated by commas.
+    /// The bootstrap brokers, separated by commas.
     pub brokers: String,
-    /// The topic.
+    /// The name of the topic.
     pub name: String,
-    /// The door's path for its records.
+    /// The ingest path to which the records are posted.
     pub path: &'static str,
-    /// Their media type.
+    /// The media type of the records.
     pub content_type: &'static str,
-    /// How far in the past reading begins, at the start and after a failure.
+    /// How far in the past reading starts, at startup and after a failure.
     pub rewind: Millis,
 }
 
@@ -92,12 +96,12 @@ pub struct Topic {
     client: ClientConfig,
 }
 
-/// Why the client's properties are refused.
+/// An error in the Kafka client properties.
 #[derive(Debug, thiserror::Error)]
 #[error("the Kafka client's properties: {0}")]
 pub struct PropertiesError(String);
 
-/// Why reading begins anew.
+/// An error that makes the reader restart.
 #[derive(Debug, thiserror::Error)]
 enum ReadError {
     #[error(transparent)]
@@ -112,10 +116,11 @@ enum ReadError {
 type Offsets = BTreeMap<i32, i64>;
 
 impl Topic {
-    /// Checks librdkafka's properties, given as lines of `key=value`. It connects to nobody.
+    /// Validates librdkafka properties, given as `key=value` lines. Does not connect to a broker.
     ///
     /// # Errors
-    /// [`PropertiesError`].
+    /// Returns [`PropertiesError`] if a line is malformed, sets a fixed property, or is rejected by
+    /// librdkafka.
     pub fn new(settings: TopicSettings, properties: &str) -> Result<Self, PropertiesError> {
         let mut client = ClientConfig::new();
         for (key, value) in DEFAULTS.into_iter().chain(FIXED) {
@@ -132,7 +137,7 @@ impl Topic {
             }
         }
         client.remove("bootstrap.servers").create::<BaseConsumer>().map_err(|error| {
-            // The whole error repeats the value, which may be a password under a misspelt key.
+            // The full error includes the value, which may be a password under a misspelled key.
             PropertiesError(if let KafkaError::ClientConfig(_, why, ..) = error {
                 why
             } else {
@@ -143,7 +148,8 @@ impl Topic {
         Ok(Self { settings, client })
     }
 
-    /// Starts the thread that reads. Returns whether the brokers answer, and what is ready once the thread has ended.
+    /// Starts the reader thread. Returns the brokers' circuit breaker, and a receiver that completes when the
+    /// thread exits.
     pub(crate) fn read_into(
         self,
         door: &Door,
@@ -177,7 +183,7 @@ impl Topic {
         Ok(partitions.map(MetadataPartition::id).collect())
     }
 
-    /// The partitions' ends, or their first records since a time.
+    /// Returns each partition's end offset, or the offset of its first record since a given time.
     fn offsets(
         &self,
         consumer: &BaseConsumer,
@@ -222,7 +228,7 @@ struct Reader {
     max_age: Millis,
     ending: watch::Receiver<bool>,
     runtime: Handle,
-    /// Each ends with the reason why its record is skipped, if it is.
+    /// The records being ingested. Each task returns the reason if its record is skipped.
     at_door: JoinSet<Option<String>>,
     skipped: u64,
     _running: oneshot::Sender<()>,
@@ -239,7 +245,7 @@ impl Reader {
             let trouble = match self.topic.client.create::<BaseConsumer>() {
                 Ok(consumer) => match self.read(&consumer, &mut attempt) {
                     Ok(()) => return,
-                    // A refused login shows only here; the question itself just times out.
+                    // An authentication failure only shows up in a poll. The request itself just times out.
                     Err(error) => match consumer.poll(POLL) {
                         Some(Err(cause)) => format!("{error}; {cause}"),
                         Some(Ok(_)) | None => error.to_string(),
@@ -261,7 +267,8 @@ impl Reader {
         }
     }
 
-    /// Reads until the relay ends or something fails. The attempt has succeeded with the first round.
+    /// Reads until the relay stops or an error occurs. Marks the attempt as successful once it first catches
+    /// up.
     fn read(&mut self, consumer: &BaseConsumer, attempt: &mut Option<UnderWay>) -> Result<(), ReadError> {
         let partitions = self.topic.partitions(consumer)?;
         let since = wall_clock().minus(self.topic.settings.rewind).as_millis().cast_signed();
@@ -270,7 +277,7 @@ impl Reader {
         consumer.assign(
             &self.topic.list(next.iter().map(|(partition, at)| (*partition, Offset::Offset(*at))))?,
         )?;
-        // Producers may have lost what they could not send while the brokers were away.
+        // Producers may have lost records that they could not send while the brokers were down.
         self.carried.with(|carried| carried.miss(None, wall_clock()));
         let mut listed = Stopwatch::start();
         loop {
@@ -300,7 +307,7 @@ impl Reader {
         }
     }
 
-    /// Reads for at least a round, and until these offsets are reached.
+    /// Reads for at least [`ROUND`], and until the offsets in `ends` are reached.
     fn read_to(
         &mut self,
         consumer: &BaseConsumer,
@@ -322,7 +329,7 @@ impl Reader {
                 Some(Err(error)) => return Err(error.into()),
             }
             if round.elapsed() >= ROUND {
-                // Unlike records' offsets, positions also pass the markers of transactions.
+                // Unlike record offsets, consumer positions also advance past transaction markers.
                 next.extend(known_offsets(&consumer.position()?)?);
                 if ends.iter().all(|(partition, end)| next.get(partition) >= Some(end)) {
                     break;
@@ -368,7 +375,7 @@ impl Reader {
         self.at_door.spawn_on(posting, &self.runtime);
     }
 
-    /// Waits until at most so many records are at the door.
+    /// Waits until at most `most` records are in flight.
     fn wait_for_door(&mut self, most: usize) {
         while self.at_door.len() > most {
             if let Some(Ok(Some(why))) = self.runtime.block_on(self.at_door.join_next()) {
@@ -377,7 +384,8 @@ impl Reader {
         }
     }
 
-    /// Unlike a client that posts, a producer never hears of this. So its engine must not look silent.
+    /// Records a skipped record as a loss. Unlike an HTTP client, the producer gets no error, so its engine
+    /// must not appear silent.
     fn skip(&mut self, why: &str) {
         self.carried.with(|carried| carried.miss(None, wall_clock()));
         self.skipped += 1;
@@ -389,7 +397,7 @@ impl Reader {
     }
 }
 
-/// A relay that was dropped has ended too.
+/// Returns whether the relay is stopping or has been dropped.
 fn is_ending(ending: &watch::Receiver<bool>) -> bool {
     *ending.borrow() || ending.has_changed().is_err()
 }

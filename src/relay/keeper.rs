@@ -1,7 +1,9 @@
-//! The keeper: the one thread that owns the queue. Everything that waits is done in one turn: bodies are given
-//! out and settled, then all bodies that came are made durable with one sync, then they are acknowledged.
+//! The queue writer: the single thread that owns the queue. It handles pending requests in batches. It first
+//! serves reads and delivery outcomes, then makes all new bodies durable with one sync, then acknowledges
+//! them.
 //!
-//! It sends nothing anywhere. Invariant: an acknowledgement is sent only after the commit that covers it.
+//! The writer does no network I/O. Invariant: an acknowledgement is sent only after the commit that covers
+//! it.
 
 use std::{
     sync::{
@@ -21,28 +23,29 @@ use quorate_types::UnixMillis;
 
 const LOG_TARGET: &str = "quorate::relay::keeper";
 
-/// How many requests wait for the keeper: those of all lanes, and bodies within the door's own bound.
+/// The capacity of the writer's request channel. It covers the requests of all senders and the bodies within
+/// the ingest endpoint's own limit.
 const MAX_WAITING: usize = 4_096;
 
-/// How many requests are done in one turn, so that nobody's answer waits for an endless one.
+/// The maximum number of requests per batch, which bounds the wait for a response.
 const MAX_TURN: usize = 1_024;
 
-/// How many bytes of bodies one commit takes: it is held in memory twice while it is written.
+/// The body bytes after which a batch is committed. The data is held in memory twice while it is written.
 const MAX_COMMIT_BYTES: usize = 8 * 1024 * 1024;
 
-/// How long a client waits for the disk. A commit takes milliseconds; a disk that hangs would hold an engine's
-/// slots for as long as its exporters' patience of ten seconds lasts.
+/// How long a client waits for the disk. A commit normally takes milliseconds. Without this timeout, a hung
+/// disk would block an engine's slots for its exporters' full 10 s timeout.
 const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A body's share of the memory for bodies: given back when the body is out of memory, however long that takes and
-/// whether or not anybody still waits.
+/// A body's memory permit. It is released when the body leaves memory, even if the request has already timed
+/// out.
 pub(crate) type Room = Option<Arc<Held>>;
 
 #[derive(Debug)]
 enum QueueRequest {
     Commit {
         body: Kept,
-        /// Its share of the memory for bodies.
+        /// The body's memory permit.
         room: Room,
         committed: oneshot::Sender<Result<(), DiskError>>,
     },
@@ -65,64 +68,66 @@ enum QueueRequest {
         seen: oneshot::Sender<LaneProgress>,
     },
     Tick,
-    /// Takes no more requests; those that wait are still done.
+    /// Stops accepting requests. Pending requests are still handled.
     End,
 }
 
-/// How far a lane's replica is.
+/// A snapshot of the delivery progress for one replica.
 #[derive(Clone, Debug)]
 pub(crate) struct LaneProgress {
-    /// When this was so. What came before has a number up to `durable`.
+    /// The time of the snapshot. Every body committed earlier has a sequence number of at most `durable`.
     pub(crate) at: UnixMillis,
-    /// The newest durable body.
+    /// The sequence number of the newest durable body.
     pub(crate) durable: u64,
     pub(crate) speakers: Vec<SpeakerProgress>,
 }
 
-/// Why a body was not made durable.
+/// The reason why a request to the queue writer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum KeepError {
-    /// The disk refuses.
+    /// A disk operation failed.
     #[error("the relay cannot write to its queue: {0}")]
     Disk(#[from] DiskError),
-    /// The disk has not answered for longer than anybody should wait. What was asked may become durable yet.
+    /// The disk did not respond within the commit timeout. The body may still become durable.
     #[error("the relay's disk does not answer")]
     Stalled,
-    /// Too much waits for the disk already.
+    /// The writer's request channel is full.
     #[error("too much telemetry is waiting already")]
     Overloaded,
-    /// The relay is ending.
+    /// The relay is shutting down.
     #[error("the relay is ending")]
     Ended,
 }
 
-/// A handle to the keeper.
+/// A handle to the queue writer thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Keeper {
     requests: mpsc::Sender<QueueRequest>,
     status: watch::Receiver<QueueStatus>,
     durable: watch::Receiver<u64>,
-    /// Set by a waiter who lost patience, cleared by the keeper after each turn.
+    /// Whether the disk appears hung. A request that times out sets it, and the writer clears it after each
+    /// batch.
     stalled: Arc<AtomicBool>,
 }
 
-/// The keeper's thread; it ends when it is asked to, or when all handles are gone.
+/// The join handle of the writer thread. The thread exits on request, or when all handles are dropped.
 #[derive(Debug)]
 pub(crate) struct KeeperThread(std::thread::JoinHandle<()>);
 
 impl KeeperThread {
-    /// Waits until the queue is closed, its cursors durable.
+    /// Waits until the queue is closed and its cursors are durable.
     pub(crate) async fn ended(self) {
-        // A panic there has been told on standard error, and there is nothing left to end.
+        // A panic in the thread has already been printed to standard error, and there is nothing left to
+        // stop.
         let _ = tokio::task::spawn_blocking(|| self.0.join()).await;
     }
 }
 
 impl Keeper {
-    /// Starts the thread.
+    /// Starts the writer thread.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// Returns an error if the thread cannot be spawned.
     pub(crate) fn start<D: Disk + Send + 'static>(queue: Queue<D>) -> std::io::Result<(Self, KeeperThread)> {
         let (requests, inbox) = mpsc::channel(MAX_WAITING);
         let (status_sender, status) = watch::channel(queue.status());
@@ -139,11 +144,11 @@ impl Keeper {
         Ok((Self { requests, status, durable, stalled }, KeeperThread(thread)))
     }
 
-    /// Makes a body durable. It waits for the disk no longer than [`COMMIT_PATIENCE`], and not at all when
-    /// somebody has just waited so long in vain.
+    /// Makes a body durable. Waits at most [`COMMIT_PATIENCE`] for the disk, and fails immediately if the
+    /// writer is already stalled.
     ///
     /// # Errors
-    /// [`KeepError`]: there is no acknowledgement.
+    /// Returns [`KeepError`] if the body cannot be acknowledged.
     pub(crate) async fn commit(&self, body: Kept, room: Room) -> Result<(), KeepError> {
         if self.is_stalled() {
             return Err(KeepError::Stalled);
@@ -155,7 +160,7 @@ impl Keeper {
         })
     }
 
-    /// As [`Self::commit`], and waits for as long as it takes.
+    /// Makes a body durable like [`Self::commit`], but without a timeout.
     pub(crate) async fn ask_to_commit(&self, body: Kept, room: Room) -> Result<(), KeepError> {
         let (committed, answer) = oneshot::channel();
         self.requests.try_send(QueueRequest::Commit { body, room, committed }).map_err(
@@ -167,10 +172,10 @@ impl Keeper {
         Ok(answer.await.map_err(|_| KeepError::Ended)??)
     }
 
-    /// The next bodies for a lane.
+    /// Returns the next bodies to send to a replica.
     ///
     /// # Errors
-    /// [`KeepError`].
+    /// Returns [`KeepError`] if the queue cannot be read or the writer has stopped.
     pub(crate) async fn take(&self, lane: usize, wanted: Wanted) -> Result<Vec<Taken>, KeepError> {
         let (taken, answer) = oneshot::channel();
         let request = QueueRequest::Take { lane, wanted, taken };
@@ -178,40 +183,40 @@ impl Keeper {
         Ok(answer.await.map_err(|_| KeepError::Ended)??)
     }
 
-    /// Says what became of a body.
+    /// Records the final delivery outcome of a body.
     pub(crate) async fn settle(&self, lane: usize, sequence: u64, outcome: Outcome) {
-        // Without a keeper the body is given out again at the next start.
+        // If the writer has stopped, the body is sent again after the next start.
         let _ = self.requests.send(QueueRequest::Settle { lane, sequence, outcome }).await;
     }
 
-    /// Gives bodies back that a lane took: they are given out again when their speaker's turn comes.
+    /// Returns unsent bodies to the queue. They are handed out again on their client's next turn.
     pub(crate) async fn give_back(&self, lane: usize, sequences: Vec<u64>) {
-        // As above.
+        // If the writer has stopped, the bodies are sent again after the next start.
         let _ = self.requests.send(QueueRequest::GiveBack { lane, sequences }).await;
     }
 
-    /// How far a lane's replica is with each speaker's bodies.
+    /// Returns a replica's delivery progress for each client.
     ///
     /// # Errors
-    /// [`KeepError::Ended`].
+    /// Returns [`KeepError::Ended`] if the writer has stopped.
     pub(crate) async fn look(&self, lane: usize) -> Result<LaneProgress, KeepError> {
         let (seen, answer) = oneshot::channel();
         self.requests.send(QueueRequest::Look { lane, seen }).await.map_err(|_| KeepError::Ended)?;
         answer.await.map_err(|_| KeepError::Ended)
     }
 
-    /// Says that time has passed. A keeper that is busy does not need to be told twice.
+    /// Triggers periodic maintenance. The tick is skipped if the request channel is full.
     pub(crate) fn tick(&self) {
         let _ = self.requests.try_send(QueueRequest::Tick);
     }
 
-    /// Asks it to end; what was asked before is still done.
+    /// Asks the writer to stop after it has handled the pending requests.
     pub(crate) async fn end(&self) {
-        // One that has ended needs no asking.
+        // An error means that the writer has already stopped.
         let _ = self.requests.send(QueueRequest::End).await;
     }
 
-    /// The newest durable body, as it grows.
+    /// Returns a receiver for the sequence number of the newest durable body.
     pub(crate) fn durable(&self) -> watch::Receiver<u64> {
         self.durable.clone()
     }
@@ -220,12 +225,12 @@ impl Keeper {
         self.status.borrow().clone()
     }
 
-    /// Whether the thread runs.
+    /// Returns whether the writer thread is running.
     pub(crate) fn is_live(&self) -> bool {
         !self.requests.is_closed()
     }
 
-    /// Whether somebody waited in vain and no turn has ended since: the disk hangs.
+    /// Returns whether the disk appears hung: a commit timed out and no batch has completed since.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.load(Relaxed)
     }
@@ -245,10 +250,10 @@ impl<D: Disk> Turns<D> {
     fn run(&mut self) {
         while let Some(first) = self.inbox.blocking_recv() {
             let (committed, waiting) = self.turn(first);
-            // Whoever hears of a commit finds it in the status.
+            // Publish first, so that the status already includes a commit when it is acknowledged.
             self.publish();
             for waiting in waiting {
-                // A client that has left does not hear it; its body is in the queue all the same.
+                // The client may have disconnected. Its body stays in the queue regardless.
                 let _ = waiting.send(committed.clone());
             }
         }
@@ -256,7 +261,7 @@ impl<D: Disk> Turns<D> {
         self.publish();
     }
 
-    /// Does what waits; what became of the bodies, and who is to be told.
+    /// Handles one batch of requests. Returns the result of the commit and the channels to notify.
     fn turn(&mut self, first: QueueRequest) -> (Result<(), DiskError>, Vec<Acknowledgement>) {
         let now = wall_clock();
         let (mut bodies, mut rooms) = (Vec::new(), Vec::new());
@@ -271,7 +276,8 @@ impl<D: Disk> Turns<D> {
                     waiting.push(committed);
                 }
                 QueueRequest::Take { lane, wanted, taken } => {
-                    // A lane that has ended does not settle what it never saw: it is given out again.
+                    // If the sender has stopped, these bodies stay unsettled and are sent again after a
+                    // restart.
                     let _ = taken.send(self.queue.take(lane, wanted, now));
                 }
                 QueueRequest::Settle { lane, sequence, outcome } => {
@@ -279,9 +285,10 @@ impl<D: Disk> Turns<D> {
                 }
                 QueueRequest::GiveBack { lane, sequences } => self.queue.give_back(lane, &sequences),
                 QueueRequest::Look { lane, seen } => {
-                    // What is committed in this turn carries its time, so it is not told of yet.
+                    // Bodies committed in this batch have the same timestamp as the snapshot, and are not
+                    // included in it.
                     let (durable, speakers) = (self.queue.durable(), self.queue.progress(lane));
-                    // A relay that ends does not wait for it.
+                    // The receiver may be gone if the relay is stopping.
                     let _ = seen.send(LaneProgress { at: now, durable, speakers });
                 }
                 QueueRequest::Tick => self.queue.tick(now),

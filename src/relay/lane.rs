@@ -1,16 +1,18 @@
-//! A lane: the task that sends a replica its bodies.
+//! The sender: the task that forwards queued bodies to one replica.
 //!
-//! While the replica answers, several bodies are on their way at once; their order makes no difference to it.
-//! What the OTLP specification calls retryable is sent again (no answer, 408, 429, 502, 503, 504); any other
-//! answer settles the body. Two kinds of trouble are told apart:
+//! While the replica responds, several bodies are in flight at once, because their order does not matter to
+//! it. Failures that the OTLP specification calls retryable are retried (no response, 408, 429, 502, 503,
+//! 504), as are 401 and 403. Any other response settles the body. The sender distinguishes two kinds of
+//! failure:
 //!
-//! - The replica is away: it does not answer, or something before it does. The lane waits, longer each time,
-//!   and then sends one body alone until that is answered.
-//! - The replica has no room for one speaker: it answers 503 or 429, and says for how long (`Retry-After`).
-//!   Then only this speaker waits, in the same way. What the lane holds of it goes back to the queue, so that
-//!   memory and senders are there for the others.
+//! - The replica is down: it does not respond, or a proxy responds in its place. The sender backs off for
+//!   increasing periods, and then sends one body at a time until it gets a response.
+//! - The replica has no capacity for one client: it responds with 503 or 429 and a `Retry-After` header. Only
+//!   that client backs off, in the same way. The sender returns the client's buffered bodies to the queue, to
+//!   free memory and connections for other clients.
 //!
-//! Whose turn it is the queue decides. Invariant: a body leaves the lane only settled, given back, or with the process.
+//! The queue schedules the clients. Invariant: a body leaves the sender only when it is settled or requeued,
+//! or when the process exits.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -43,9 +45,9 @@ use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::relay::lane";
 
-/// How many bodies are on their way to one replica at once, and how soon one that is away is tried again. A replica's door asks for
-/// longer than exporters wait, so that these go on with their work at once; here what was acknowledged waits for its window, which
-/// closes soon.
+/// The concurrency and backoff limits for one replica. `Retry-After` is capped at 1 s. A replica requests a
+/// longer delay than exporters wait, so that they give up and resume work immediately. The relay's bodies are
+/// already acknowledged, and must arrive before their window closes.
 pub(crate) const LIMITS: EdgeLimits = EdgeLimits {
     at_once: 8,
     first: Millis::new(100),
@@ -53,37 +55,38 @@ pub(crate) const LIMITS: EdgeLimits = EdgeLimits {
     longest_asked: Millis::from_secs(1),
 };
 
-/// How many bodies a lane asks for at once, and about how many bytes of them: enough to keep its senders busy while the
-/// keeper syncs, and little enough for thirteen lanes.
+/// The maximum number of bodies that a sender takes from the queue at once. The next constant is their
+/// approximate size limit. The limits keep the sender busy while the writer syncs, and are small enough for
+/// 13 senders.
 const MAX_HELD: usize = 64;
 const MAX_HELD_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How long an answer may take, and how large it may be: those of a door are a few bytes.
+/// The timeout and size limit for a replica's response, which is normally a few bytes.
 pub(crate) const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
-/// How often a lane looks at its clock: for bodies that became too old, and for what is to be logged.
+/// The interval at which a sender checks for expired bodies and logs changes in reachability.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// How long before a queue that could not be read is read again.
+/// The delay before retrying a failed read of the queue.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long a replica that takes nothing any more counts as one that takes something.
+/// How long a replica that applies backpressure still counts as up after it last accepted a body.
 const LATELY: Duration = Duration::from_secs(60);
 
-/// How long between two lines of the log about one replica.
+/// The minimum interval between two log lines about one replica.
 const QUIET: Millis = Millis::from_secs(10);
 
-/// What others may know of a lane.
+/// The state of a sender, as shown in the relay's status.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LaneView {
     pub(crate) reach: Reach,
     pub(crate) trouble: Option<String>,
     pub(crate) retries: u64,
-    /// How many speakers wait because the replica has no room for them.
+    /// The number of clients in backoff because the replica has no capacity for them.
     pub(crate) postponed: usize,
 }
 
-/// Shared with whoever asks.
+/// A sender's state, shared with the status and metrics endpoints.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LaneWindow(Arc<Mutex<LaneView>>);
 
@@ -98,12 +101,12 @@ impl LaneWindow {
     }
 }
 
-/// What a lane is started with.
+/// The inputs of a sender task.
 #[derive(Debug)]
 pub(crate) struct LaneParts {
-    /// The identifier by which replicas know the relay.
+    /// The ID by which replicas identify the relay.
     pub(crate) relay: String,
-    /// Its place in the queue's list.
+    /// The replica's index in the queue's list of replicas.
     pub(crate) lane: usize,
     pub(crate) replica: Replica,
     pub(crate) keeper: Keeper,
@@ -112,11 +115,12 @@ pub(crate) struct LaneParts {
     pub(crate) window: LaneWindow,
     pub(crate) notices: LossNotices,
     pub(crate) max_age: Millis,
-    /// True once the relay ends: what can be sent is sent, and nothing is waited for.
+    /// The shutdown signal. Once it is true, the sender sends what it can and does not wait for a replica
+    /// that is down.
     pub(crate) ending: watch::Receiver<bool>,
 }
 
-/// Runs a lane until the relay ends or the lane is dropped.
+/// Runs a sender until the relay stops or the task is dropped.
 pub(crate) async fn run(parts: LaneParts) {
     let durable = parts.keeper.durable();
     let ending = parts.ending.clone();
@@ -136,9 +140,9 @@ pub(crate) async fn run(parts: LaneParts) {
 enum Attempt {
     /// The replica responded with this status and body.
     Settled(Outcome, StatusCode, Vec<u8>),
-    /// The replica has no room for its speaker.
+    /// The replica has no capacity for the body's client.
     Later { why: String, asked: Duration },
-    /// The replica is away.
+    /// The replica is down, or the request failed with a retryable error.
     Again { why: String, asked: Option<Duration> },
 }
 
@@ -148,19 +152,19 @@ struct Lane {
     held: VecDeque<Taken>,
     sends: JoinSet<(Taken, Attempt, UnderWay)>,
     postponed: BTreeMap<Speaker, Postponed>,
-    /// When the replica last took something of a speaker who is not postponed.
+    /// The last time the replica accepted a body, for each client that is not in backoff.
     served: BTreeMap<Speaker, Instant>,
     next_read: Instant,
     announced: Announced,
 }
 
-/// A speaker for whom the replica has no room.
+/// The backoff state of a client for which the replica has no capacity.
 #[derive(Debug)]
 struct Postponed {
-    /// In a row.
+    /// The number of consecutive failures.
     failures: u32,
     next_try: Instant,
-    /// The body that is sent alone to find out.
+    /// The sequence number of the single body that is sent to probe for capacity.
     probe: Option<u64>,
 }
 
@@ -170,7 +174,7 @@ impl Postponed {
     }
 }
 
-/// What the log last said of the replica.
+/// The replica's last logged reachability, and when it was logged.
 #[derive(Debug)]
 struct Announced {
     reach: Reach,
@@ -183,7 +187,7 @@ impl Lane {
         let mut may_have_more = true;
         loop {
             self.settle_too_old().await;
-            // Seen before the queue is asked, so that what comes in between is asked for again.
+            // Check this before reading the queue, so that a body committed in between triggers another read.
             if durable.has_changed().unwrap_or(false) {
                 durable.mark_unchanged();
                 may_have_more = true;
@@ -228,7 +232,8 @@ impl Lane {
         self.held.len() < MAX_HELD / 2
     }
 
-    /// Asks the queue for more; whether there was any. Of a speaker who is postponed it wants one body at most.
+    /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
+    /// client in backoff.
     async fn take(&mut self) -> Result<bool, KeepError> {
         let most = |(speaker, it): (&Speaker, &Postponed)| (speaker.clone(), usize::from(it.is_due()));
         let of: BTreeMap<Speaker, usize> = self.postponed.iter().map(most).collect();
@@ -240,7 +245,7 @@ impl Lane {
             }
         }
         if taken.is_empty() {
-            // Nothing of them is left to find out with.
+            // The clients that are due for a probe have no bodies left, so end their backoff.
             self.postponed.retain(|speaker, _| of.get(speaker) == Some(&0));
             let postponed = self.postponed.len();
             self.parts.window.change(|view| view.postponed = postponed);
@@ -250,7 +255,8 @@ impl Lane {
         Ok(has_taken)
     }
 
-    /// Takes out what it holds and does not send. What was to be a probe is none.
+    /// Removes and returns the buffered bodies that match the predicate. A removed body no longer counts as a
+    /// probe.
     fn withdraw(&mut self, is_withdrawn: impl Fn(&Taken) -> bool) -> Vec<Taken> {
         if !self.held.iter().any(&is_withdrawn) {
             return Vec::new();
@@ -290,9 +296,9 @@ impl Lane {
         }
     }
 
-    /// Heeds an answer. Whether the queue may have more now.
+    /// Handles the result of a send. Returns whether the queue may now have more bodies to take.
     async fn done(&mut self, done: Result<(Taken, Attempt, UnderWay), tokio::task::JoinError>) -> bool {
-        // A send neither panics nor is aborted while its lane runs.
+        // A send task neither panics nor is aborted while its sender runs.
         let Ok((body, attempt, under_way)) = done else { return false };
         let mut has_more = false;
         match attempt {
@@ -316,14 +322,14 @@ impl Lane {
                 let held = self.withdraw(|other| other.kept.speaker == *speaker);
                 let sequences = held.iter().chain([&body]).map(|body| body.sequence).collect();
                 self.parts.keeper.give_back(self.parts.lane, sequences).await;
-                // The others' are wanted now.
+                // There is now capacity for other clients' bodies.
                 has_more = true;
             }
             Attempt::Again { why, asked } => {
                 self.served.clear();
                 under_way.failed(&why, asked);
                 self.note_trouble(why);
-                // Another one finds out next, in case it is the body's fault.
+                // Probe with a different body next, in case this body caused the failure.
                 self.held.push_back(body);
             }
         }
@@ -340,7 +346,8 @@ impl Lane {
         self.parts.window.change(|view| (view.reach, view.postponed) = (Reach::Up, postponed));
     }
 
-    /// A replica that lately took nothing of anybody is away for whoever asks.
+    /// Records a failed send. Marks the replica as down if it has not recently accepted a body from any
+    /// client.
     fn note_trouble(&mut self, why: String) {
         let now = Instant::now();
         self.served.retain(|_, at| now.duration_since(*at) < LATELY);
@@ -355,7 +362,8 @@ impl Lane {
         });
     }
 
-    /// As for the replica: what was on its way together is one failure.
+    /// Starts or extends the backoff of a body's client. Requests that were in flight together count as one
+    /// failure.
     fn postpone(&mut self, body: &Taken, asked: Duration) {
         let speaker = body.kept.speaker.clone();
         self.served.remove(&speaker);
@@ -365,7 +373,7 @@ impl Lane {
         if !is_known || postponed.probe == Some(body.sequence) {
             postponed.failures = postponed.failures.saturating_add(1);
             let asked = Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX));
-            // Without randomness lanes only pause alike.
+            // Without randomness, the backoff only loses its jitter.
             let random = getrandom::u64().unwrap_or_default();
             let pause = LIMITS.pause(postponed.failures, Some(asked), random);
             postponed.next_try = Instant::now() + Duration::from_millis(pause.as_millis());
@@ -373,7 +381,7 @@ impl Lane {
         }
     }
 
-    /// Logs that the replica went away or returned, once in a while.
+    /// Logs that the replica went down or came back, subject to a rate limit.
     fn announce(&mut self) {
         let view = self.parts.window.view();
         let is_news = view.reach != self.announced.reach;
@@ -385,7 +393,7 @@ impl Lane {
         match view.reach {
             Reach::Untried => return,
             Reach::Up if self.announced.reach == Reach::Untried => {
-                // Nobody needs to be told what is expected.
+                // The first successful contact is expected, so it is not logged.
                 self.announced.reach = Reach::Up;
                 return;
             }
@@ -419,7 +427,7 @@ async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &
         Ok(HttpAnswer { status, retry_after: Some(asked), .. }) if is_want_of_room(status) => {
             Attempt::Later { why: format!("it answered {status}"), asked }
         }
-        // Lineage is never told how long to wait.
+        // Responses on the lineage path never include `Retry-After`.
         Ok(HttpAnswer { status: status @ StatusCode::TOO_MANY_REQUESTS, .. })
             if kept.protocol == Protocol::Lineage =>
         {
@@ -433,7 +441,7 @@ async fn attempt(client: &HttpClient, address: &str, headers: HeaderMap, kept: &
     }
 }
 
-/// Where a replica takes what speaks this protocol, given its address for OTLP.
+/// Returns the replica's URL for a protocol, given its OTLP URL.
 fn address_for(door: &str, protocol: Protocol) -> String {
     match protocol {
         Protocol::Otlp => door.to_owned(),
@@ -443,20 +451,21 @@ fn address_for(door: &str, protocol: Protocol) -> String {
     }
 }
 
-/// The address of another path of a replica, given that for OTLP.
+/// Returns the URL of another path on a replica, given its OTLP URL.
 pub(crate) fn beside(door: &str, path: &str) -> String {
     let own = Protocol::Otlp.paths().first().copied().unwrap_or_default();
     let base = door.trim_end_matches('/');
     format!("{}{path}", base.strip_suffix(own).unwrap_or(base))
 }
 
-/// What a door answers, with the time to wait, to somebody who has more than a share there.
+/// Returns whether a replica uses this status, together with `Retry-After`, for a client that exceeds its
+/// quota.
 fn is_want_of_room(status: StatusCode) -> bool {
     [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status)
 }
 
-/// What the OTLP specification names, the client's own timeout as a server sees it, and a missing right: that is the
-/// token's fault and not the body's, and a new token mends it.
+/// Returns whether a status is retryable. This covers the statuses in the OTLP specification, 408, 401 and 403.
+/// The last two are caused by the token rather than the body, and a new token fixes them.
 fn is_retryable(status: StatusCode) -> bool {
     [
         StatusCode::UNAUTHORIZED,
@@ -476,7 +485,8 @@ fn headers(kept: &Kept, relay: &str) -> HeaderMap {
         (header::CONTENT_TYPE, Some(kept.content_type.as_str())),
         (header::CONTENT_ENCODING, kept.content_encoding.as_deref()),
     ];
-    // A value that is none was never taken by the door; without it the replica says what it lacks.
+    // The ingest endpoint never accepts an invalid header value. If one is skipped here, the replica reports
+    // the missing header.
     named.into_iter().filter_map(|(name, value)| Some((name, HeaderValue::from_str(value?).ok()?))).collect()
 }
 
@@ -492,7 +502,7 @@ mod tests {
     use quorate_monitor::{Batch, Measure, MetricKind, Sample, UnixNanos};
     use quorate_types::{Quantity, SourceId};
 
-    /// One body that no replica will ever take would otherwise keep all after it waiting.
+    /// Retrying a body that no replica will ever accept would block all later bodies.
     #[test]
     fn a_missing_right_is_waited_for_and_a_wrong_source_is_not() {
         assert!(is_retryable(StatusCode::UNAUTHORIZED) && is_retryable(StatusCode::FORBIDDEN));

@@ -1,22 +1,25 @@
-//! The relay: one telemetry door for an engine, whose bodies go to every replica.
+//! The relay: a single telemetry ingest endpoint for an engine, which forwards each request body to every
+//! replica.
 //!
-//! It decodes a body only to refuse what no replica would take; what it forwards are the client's own bytes. It
-//! waits for no replica: an answer of 200 says that the body is durable in the relay's queue, from which each
-//! replica's lane sends it until the replica has answered, so that one that is down costs the others nothing.
-//! Clients take turns in each lane and share the queue, so that none costs the others much either.
-//! It decides nothing about telemetry. Invariant: every body that was answered with 200 is, for each replica,
-//! sent, refused, dropped and counted, or still in the queue, also after a crash.
+//! The relay decodes a body only to reject what no replica would accept, and forwards the client's original
+//! bytes. It does not wait for replicas: a 200 response means that the body is durable in the relay's queue.
+//! One sender per replica retries the body until that replica responds, so a replica that is down does not
+//! delay the others. Each sender serves clients round-robin, and clients share the queue fairly, so one
+//! client has little effect on the others. The relay makes no decisions about telemetry.
 //!
-//! | part | is |
+//! Invariant: for each replica, every body acknowledged with 200 is sent, refused, dropped and counted, or
+//! still queued, even after a crash.
+//!
+//! | module | purpose |
 //! |---|---|
-//! | `door` | the HTTP door: what is taken, and what is answered under overload |
-//! | `queue` | the format on disk, recovery, bounds, and whose turn it is; pure over a disk |
-//! | `keeper` | the one thread that owns the queue; group commit |
-//! | `lane` | one task a replica: sending, pauses, whether it is there and for whom it has room |
-//! | `heartbeats` | another one: up to when the replica has everything |
-//! | `kafka` | with that feature: hands the records of a topic to the door |
-//! | `metrics`, `status` | what is told of all this |
-//! | `run` | the parts together |
+//! | `endpoint` | the HTTP ingest endpoint: validation and backpressure |
+//! | `queue` | on-disk format, recovery, limits and fair scheduling; its only I/O is through a disk trait |
+//! | `writer` | the thread that owns the queue; group commit |
+//! | `sender` | one task per replica: sending, backoff, reachability and per-client backpressure |
+//! | `heartbeats` | a second task per replica: confirms the time up to which all data was delivered |
+//! | `kafka` | with the `kafka` feature: passes the records of a topic to the ingest endpoint |
+//! | `metrics`, `status` | Prometheus metrics and status output |
+//! | `run` | starts and connects the components |
 
 mod door;
 mod heartbeats;

@@ -1,7 +1,8 @@
-//! `GET /metrics`: the relay's figures for Prometheus, all named `quorate_relay_*`, and its entrance's.
+//! Serves `GET /metrics`: the relay's Prometheus metrics, all named `quorate_relay_*`, and those of its
+//! listener.
 //!
-//! Everything is read, at the moment of the scrape, from where the status has it too, so that the two cannot
-//! disagree. Invariant: labels come from closed sets and the replicas' configured names.
+//! Each scrape reads the same data as the status endpoint, so the two cannot disagree. Invariant: label
+//! values come from fixed sets and the configured replica names.
 
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ use quorate_api::{
 };
 use quorate_runtime::edges::encode_edges;
 
-/// `GET /metrics`.
+/// Returns the router for `GET /metrics`.
 pub(crate) fn router(insight: Insight, entrance: EntranceMetrics) -> Router {
     let mut registry = Registry::with_prefix("quorate");
     registry.register_collector(Box::new(Shared(entrance.clone(), insight.clone())));
@@ -53,7 +54,8 @@ async fn answer(State(registry): State<Arc<Registry>>) -> Response {
     }
 }
 
-/// What replicas serve by the same names: what of the entrance expires, and the edges.
+/// The collector of the metrics that replicas also serve under the same names: the listener's expiry times
+/// and the state of dependencies.
 #[derive(Debug)]
 struct Shared(EntranceMetrics, Insight);
 

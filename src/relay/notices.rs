@@ -1,4 +1,5 @@
-//! Keeps what was lost of each client's lineage events after the relay had accepted them, for its next response to that client.
+//! Records lineage events that were lost after the relay accepted them, so that the relay can report the loss
+//! in its next response to the client.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,13 +8,13 @@ use std::{
 
 use crate::queue::{MAX_SPEAKERS, Speaker};
 
-/// The most characters of a replica's message that are passed on.
+/// The maximum number of characters forwarded from a replica's message.
 const MAX_MESSAGE_CHARS: usize = 1_024;
 
-/// The most losses that one response describes.
+/// The maximum number of losses described in one response.
 const MAX_MESSAGES: usize = 8;
 
-/// The most requests of a client that are remembered as reported.
+/// The maximum number of requests per client that are remembered as already reported.
 const MAX_REPORTED: usize = 1_024;
 
 /// The unreported losses of each client. Clones share it.
@@ -29,7 +30,8 @@ struct Notice {
 }
 
 impl LossNotices {
-    /// Records the events that a replica rejected for their time. The relay has already reported all other rejections itself.
+    /// Records the events that a replica rejected for their timestamps. The relay has already reported all
+    /// other rejections itself.
     pub(crate) fn note_response(&self, client: &Speaker, sequence: u64, response: &[u8]) {
         let Ok(response) = serde_json::from_slice::<serde_json::Value>(response) else { return };
         if ["late", "future"].iter().all(|reason| response["rejected"].get(reason).is_none()) {
@@ -55,7 +57,7 @@ impl LossNotices {
         self.update(client, |notice| notice.has_dropped = true);
     }
 
-    /// Returns a client's losses, once.
+    /// Returns and clears a client's unreported losses.
     pub(crate) fn take(&self, client: &Speaker) -> Option<String> {
         let mut notices = self.lock();
         let notice = notices.get_mut(client)?;

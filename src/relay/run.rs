@@ -1,6 +1,8 @@
-//! The relay's parts together: the queue's folder, the keeper, the lanes, the door and what is told of them.
+//! Starts and connects the relay's components: the queue directory, writer, senders, ingest endpoint and
+//! status routes.
 //!
-//! Invariant: when [`Relay::stop`] returns, the cursors are durable and the folder is free for another relay.
+//! Invariant: when [`Relay::stop`] returns, the cursors are durable and the directory is free for another
+//! relay.
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -30,18 +32,18 @@ use quorate_runtime::{
 };
 use quorate_types::Millis;
 
-/// How often the queue looks at its bounds, its cursors, and whether it can be written again.
+/// The interval of queue maintenance: enforcing limits, saving cursors and retrying after a write failure.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long a shutdown waits for replicas that answer.
+/// How long a shutdown waits for reachable replicas to drain the queue.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replica to forward to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replica {
-    /// What it is called in status, metrics and logs, and by which the queue knows it after a restart.
+    /// The name used in status, metrics and logs. It also identifies the replica's cursor after a restart.
     pub name: String,
-    /// Its door: a full address, path included.
+    /// The full URL of the replica's ingest endpoint, including the path.
     pub address: String,
 }
 
@@ -53,57 +55,57 @@ impl Replica {
     }
 }
 
-/// What a relay is started with.
+/// The settings for starting a relay.
 #[derive(Clone, Debug)]
 pub struct RelayConfig {
-    /// Where to forward to; no name twice.
+    /// The replicas to forward to. Their names must be unique.
     pub replicas: Vec<Replica>,
-    /// The queue's folder; it is created when it is missing.
+    /// The queue directory, which is created if it is missing.
     pub folder: PathBuf,
-    /// How many bytes the queue may take there.
+    /// The maximum size of the queue in bytes.
     pub queue_bytes: u64,
-    /// How old a body may become.
+    /// The age after which an undelivered body is dropped.
     pub max_age: Millis,
 }
 
-/// Why a relay cannot start.
+/// The reason why a relay cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
-    /// Another relay uses the folder.
+    /// Another relay is using the queue directory.
     #[error("{} is the queue of another relay that runs: stop that one, or give this one another folder with --queue", folder.display())]
     InUse {
-        /// The folder.
+        /// The queue directory.
         folder: PathBuf,
     },
-    /// The folder cannot be used.
+    /// An operation on the queue directory failed.
     #[error("the queue's folder {} cannot be {action}", folder.display())]
     Folder {
-        /// The folder.
+        /// The queue directory.
         folder: PathBuf,
-        /// What was tried.
+        /// The operation that failed, as a past participle.
         action: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// What is in the folder cannot be used.
+    /// The queue in the directory cannot be opened.
     #[error("{}: {error}", folder.display())]
     Queue {
-        /// The folder.
+        /// The queue directory.
         folder: PathBuf,
-        /// Why not.
+        /// The reason why the queue cannot be opened.
         #[source]
         error: OpenError,
     },
-    /// The system gives no randomness.
+    /// The operating system's random number generator failed.
     #[error("the system gives no random bytes: {0}")]
     Random(getrandom::Error),
-    /// The system gives no thread.
+    /// A thread could not be spawned.
     #[error("no thread for the queue")]
     Thread(#[source] io::Error),
 }
 
-/// A running relay. Its lanes end when it is dropped; what they hold stays in the queue.
+/// A running relay. Dropping it stops its senders, and their unsettled bodies stay in the queue.
 #[derive(Debug)]
 pub struct Relay {
     insight: Insight,
@@ -115,16 +117,17 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// Opens the queue and starts to forward with this client. To be called inside the tokio runtime.
+    /// Opens the queue and starts forwarding with the given HTTP client. Must be called inside a Tokio
+    /// runtime.
     ///
     /// # Errors
-    /// [`RelayError`].
+    /// Returns [`RelayError`] if the queue cannot be opened or the writer thread cannot start.
     pub fn start(config: RelayConfig, client: &HttpClient) -> Result<Self, RelayError> {
         let (queue, recovery) = open(&config)?;
         Self::start_on(queue, recovery, config, client)
     }
 
-    /// As [`Self::start`], on a queue that is open.
+    /// Starts a relay like [`Self::start`], on a queue that is already open.
     pub(crate) fn start_on<D: Disk + Send + 'static>(
         queue: Queue<D>,
         recovery: Recovery,
@@ -182,10 +185,10 @@ impl Relay {
         Ok(Self { insight, thread, lanes, ticks, ending, recovery })
     }
 
-    /// Reads a Kafka topic too, until the relay ends. To be called before [`Self::routes`].
+    /// Also ingests a Kafka topic until the relay stops. Must be called before [`Self::routes`].
     ///
     /// # Errors
-    /// [`RelayError::Thread`].
+    /// Returns [`RelayError::Thread`] if the reader thread cannot start.
     #[cfg(feature = "kafka")]
     pub fn read(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
         let reading =
@@ -196,13 +199,14 @@ impl Relay {
         Ok(())
     }
 
-    /// What was found in the folder.
+    /// Returns what was recovered from the queue directory at startup.
     #[must_use]
     pub const fn recovery(&self) -> &Recovery {
         &self.recovery
     }
 
-    /// The door, and what is told: `/v1/status`, `/metrics` with those of the entrance, `/livez`, `/readyz`.
+    /// Returns the ingest routes plus `/v1/status`, `/livez`, `/readyz` and `/metrics`, which includes the
+    /// listener's metrics.
     pub fn routes(&self, entrance: EntranceMetrics) -> Router {
         let told = Router::new()
             .route(routes::STATUS, get(async |State(insight): State<Insight>| Json(insight.status())))
@@ -212,25 +216,25 @@ impl Relay {
         self.insight.door.routes().merge(told).merge(metrics::router(self.insight.clone(), entrance))
     }
 
-    /// How things stand.
+    /// Returns the relay's current status.
     #[must_use]
     pub fn status(&self) -> RelayStatus {
         self.insight.status()
     }
 
-    /// Sends, for a bounded time, what replicas that answer still take, and ends. What is left waits in the
-    /// queue for the next start; the status says how much that is.
+    /// Drains the queue to reachable replicas for a bounded time, then stops. The remaining bodies stay
+    /// queued for the next start, and the returned status shows how many there are.
     pub async fn stop(mut self) -> RelayStatus {
         self.ending.send_replace(true);
         let all = async { while self.lanes.join_next().await.is_some() {} };
-        // Time is up or the lanes have ended; both end it.
+        // Shutdown continues whether the senders finished or the timeout expired.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await;
         self.lanes.shutdown().await;
         self.ticks.abort();
-        // The ticks hold a handle of the keeper until they have ended.
+        // The tick task holds a handle to the writer until it has exited.
         let _ = self.ticks.await;
         let Insight { config, door, keeper, windows, topic } = self.insight;
-        // The door's routes hold handles as long as a connection lives; the keeper ends without them.
+        // The ingest routes hold writer handles while a connection is open, so stop the writer explicitly.
         keeper.end().await;
         self.thread.ended().await;
         Insight { config, door, keeper, windows, topic }.status()
@@ -254,14 +258,14 @@ fn open(config: &RelayConfig) -> Result<(Queue<FileDisk>, Recovery), RelayError>
         .map_err(|error| RelayError::Queue { folder: config.folder.clone(), error })
 }
 
-/// What can be known of a running relay.
+/// The handles from which the status and metrics of a running relay are read.
 #[derive(Clone, Debug)]
 pub(crate) struct Insight {
     config: std::sync::Arc<RelayConfig>,
     door: Door,
     keeper: Keeper,
     windows: std::sync::Arc<[(LaneWindow, SharedEdge)]>,
-    /// Whether the brokers answer, where a topic is read.
+    /// The circuit breaker for the Kafka brokers, if a topic is read.
     topic: Option<SharedEdge>,
 }
 
@@ -334,7 +338,8 @@ struct Ready {
     reasons: Vec<String>,
 }
 
-/// Ready means that the door takes bodies; a replica that is away is the queue's business.
+/// Serves `/readyz`. The relay is ready if it accepts bodies. A replica that is down does not affect
+/// readiness, because its bodies are queued.
 async fn ready(State(insight): State<Insight>) -> (StatusCode, Json<Ready>) {
     let trouble = insight.status().queue.trouble;
     let reasons: Vec<String> =

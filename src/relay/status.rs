@@ -1,7 +1,6 @@
-//! What the relay tells of itself, in JSON at `GET /v1/status` and to the command line.
+//! The relay's status, served as JSON at `GET /v1/status` and shown on the command line.
 //!
-//! It is read at the moment of the question from where the metrics have it too. Invariant: nothing here holds
-//! text from telemetry.
+//! Each request reads the same data as the metrics. Invariant: the status contains no text from telemetry.
 
 use serde::Serialize;
 
@@ -9,95 +8,95 @@ use crate::queue::{Dropped, Lag};
 use quorate_runtime::edges::EdgeStatus;
 use quorate_types::UnixMillis;
 
-/// Whether a replica answers.
+/// The reachability of a replica, as seen by the relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reach {
-    /// Nothing was sent to it yet.
+    /// Nothing has been sent to the replica yet.
     #[default]
     Untried,
-    /// It answered the last time.
+    /// The replica responded to the last request.
     Up,
-    /// It did not answer the last time, or said that it cannot take anything.
+    /// The replica did not respond to the last request, or is rejecting the requests of all clients.
     Away,
 }
 
-/// One replica, as the relay sees it. Counts are since the start.
+/// The relay's status for one replica. Counters start at zero when the relay starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReplicaStatus {
-    /// Its name.
+    /// The name of the replica.
     pub name: String,
-    /// Where its door is.
+    /// The URL of the replica's ingest endpoint.
     pub address: String,
-    /// Whether it answers.
+    /// Whether the replica is reachable.
     pub reach: Reach,
-    /// When it is tried next; absent while it answers.
+    /// The time of the next retry. Absent while the replica is reachable.
     pub next_try_ms: Option<UnixMillis>,
-    /// What was wrong the last time that something was: why it did not answer, or what it refused with.
+    /// The most recent error: a connection failure, or the status with which the replica rejected a request.
     pub trouble: Option<String>,
-    /// What waits for it.
+    /// The backlog queued for the replica.
     pub lag: Lag,
-    /// How long the oldest of it has waited, in milliseconds; 0 when nothing waits.
+    /// The age of the oldest queued body in milliseconds, or 0 if there is none.
     pub lag_ms: u64,
-    /// Bodies that it took.
+    /// The number of bodies that the replica accepted.
     pub sent: u64,
-    /// Bodies that it refused for good.
+    /// The number of bodies that the replica permanently rejected.
     pub refused: u64,
-    /// Attempts that have to be repeated.
+    /// The number of failed sends that had to be retried.
     pub retries: u64,
-    /// Bodies that it never got.
+    /// The number of bodies dropped before delivery, by reason.
     pub dropped: Dropped,
-    /// Clients whose bodies wait because it answered that it has no room for them now.
+    /// The number of clients in backoff because the replica has no capacity for them.
     pub postponed: usize,
 }
 
-/// How the queue is.
+/// The health and size of the relay's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct QueueHealth {
-    /// Whether bodies are taken.
+    /// Whether the queue accepts new bodies.
     pub writable: bool,
-    /// Why not.
+    /// The reason why the queue is not writable, if any.
     pub trouble: Option<String>,
-    /// How long its files are together.
+    /// The total size of the queue's files in bytes.
     pub bytes: u64,
-    /// How long they may be.
+    /// The maximum total size of the queue's files in bytes.
     pub most_bytes: u64,
-    /// How many files there are.
+    /// The number of segment files.
     pub segments: u64,
-    /// How old a body may become, in milliseconds.
+    /// The age in milliseconds after which an undelivered body is dropped.
     pub max_age_ms: u64,
-    /// Writes that failed.
+    /// The number of failed writes.
     pub failures: u64,
-    /// Reads that failed.
+    /// The number of failed reads.
     pub read_failures: u64,
-    /// The newest place of the files that was given up because it cannot be read.
+    /// The most recent file range that was skipped as unreadable.
     pub unreadable: Option<String>,
 }
 
-/// What the door answered, in requests.
+/// The number of requests to the relay's ingest endpoint, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct DoorStatus {
-    /// Durable, and answered with 200.
+    /// Requests that were made durable and acknowledged.
     pub taken: u64,
-    /// Traces and logs, answered with 200 and dropped.
+    /// Requests with traces or logs, which are acknowledged and then dropped.
     pub dropped: u64,
-    /// No OTLP metrics, or too large.
+    /// Requests rejected as invalid or too large.
     pub refused: u64,
-    /// Refused because too much waited.
+    /// Requests rejected because too many were already pending.
     pub overloaded: u64,
-    /// Refused because the queue cannot be written.
+    /// Requests rejected because the queue is not writable.
     pub unwritable: u64,
 }
 
-/// The relay.
+/// The status of a running relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RelayStatus {
-    /// Its door.
+    /// The request counters of the ingest endpoint.
     pub door: DoorStatus,
-    /// Its queue.
+    /// The health and size of the queue.
     pub queue: QueueHealth,
-    /// Each replica, in the order given.
+    /// The status of each replica, in configuration order.
     pub replicas: Vec<ReplicaStatus>,
-    /// The ways to them.
+    /// The circuit breaker state of each replica and, if a topic is read, of Kafka.
     pub edges: Vec<EdgeStatus>,
 }

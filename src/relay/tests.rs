@@ -1,5 +1,5 @@
-//! The relay between real sockets and on real files: every replica gets every body, one that is down costs the
-//! others nothing, and a disk that fails is told of.
+//! Tests the relay with real sockets and files: every replica gets every body, a replica that is down does
+//! not delay the others, and disk failures are reported.
 
 use axum::{
     Router,
@@ -39,9 +39,9 @@ use quorate_runtime::{
 use quorate_types::{Millis, WindowIndex};
 
 type Seen = Arc<Mutex<Vec<(Option<HeaderValue>, Bytes)>>>;
-/// Where each body came, with its type and encoding.
+/// The received bodies, each with its path, content type and encoding.
 type Posted = Arc<Mutex<Vec<(String, Bytes)>>>;
-/// The sources of the bodies that came.
+/// The sources of the received bodies.
 type Sources = Arc<Mutex<Vec<String>>>;
 type Answers = Arc<Mutex<Vec<(StatusCode, &'static str)>>>;
 
@@ -55,13 +55,13 @@ async fn free_port() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.expect("a free port")
 }
 
-/// The address of a door behind which nobody is.
+/// Returns a URL on which nothing is listening.
 async fn nobody() -> String {
     format!("http://{}/v1/metrics", free_port().await.local_addr().expect("it is bound"))
 }
 
-/// A replica that answers with these statuses and `Retry-After`s in turn, the last one first, then 200, and
-/// notes what it got.
+/// Starts a mock replica that records its requests. It responds with the given statuses and `Retry-After`
+/// values in reverse order, then with 200.
 async fn replica(answers: &[(StatusCode, &'static str)]) -> (String, Seen) {
     replica_at(free_port().await, answers).await
 }
@@ -80,7 +80,7 @@ async fn replica_at(listener: TcpListener, answers: &[(StatusCode, &'static str)
     (serve_at(listener, router).await, seen)
 }
 
-/// A replica of an earlier release.
+/// Returns the routes of a replica from an earlier release, which does not support heartbeats.
 fn without_heartbeats<S: Clone + Send + Sync + 'static>() -> Router<S> {
     Router::new().route(HEARTBEATS_PATH, post(async || StatusCode::NOT_FOUND))
 }
@@ -162,7 +162,8 @@ async fn every_replica_gets_the_clients_own_bytes_and_a_refusal_is_not_repeated(
     assert_eq!(status.replicas[2].trouble.as_deref(), Some("it answered 400 Bad Request"));
 }
 
-/// A replica that takes bodies at the paths of all protocols, and notes where each came and in which encoding.
+/// Starts a mock replica that accepts all protocols, and records each request's path, content type and
+/// encoding.
 async fn replica_of_all_protocols() -> (String, Posted) {
     let seen = Posted::default();
     let take = async |State(seen): State<Posted>, uri: axum::http::Uri, headers: HeaderMap, body: Bytes| {
@@ -182,7 +183,7 @@ async fn bodies_of_every_protocol_go_to_their_own_path_also_after_a_restart() {
     let away = nobody().await;
     let relay = start(config(folder.path(), [away.clone()])).expect("it starts");
     let door = door(&relay).await;
-    // A `WriteRequest` with one sample of the series `m`, as snappy.
+    // A Snappy-compressed `WriteRequest` with one sample of the series `m`.
     let plain =
         b"\x0a\x20\x0a\x0d\x0a\x08__name__\x12\x01m\x12\x0f\x09\0\0\0\0\0\0\xf0\x3f\x10\x80\xa0\xe9\xb8\x05";
     let written = snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written");
@@ -313,7 +314,8 @@ async fn a_replica_that_asks_for_time_is_left_alone_for_it() {
     assert_eq!(seen.lock().expect("nobody panics").len(), 2);
 }
 
-/// A replica that has no room for the source `loud` until it is told so, and notes which sources it took from.
+/// Starts a mock replica that throttles the source `loud` until `has_room` is set, and records the sources
+/// that it accepted.
 async fn replica_without_room(has_room: Arc<AtomicBool>) -> (String, Sources) {
     let taken = Sources::default();
     let take = async |State((has_room, taken)): State<(Arc<AtomicBool>, Sources)>, body: Bytes| {
@@ -340,7 +342,7 @@ async fn post_sample(door: &str, source: &str, number: usize) {
 
 #[tokio::test]
 async fn a_source_for_which_a_replica_has_no_room_holds_up_no_other_and_loses_nothing() {
-    // More than a lane holds.
+    // More bodies than a sender buffers.
     const FLOOD: usize = 150;
     let (folder, has_room) = (folder(), Arc::new(AtomicBool::new(false)));
     let (busy, taken) = replica_without_room(Arc::clone(&has_room)).await;
@@ -397,18 +399,18 @@ async fn what_becomes_too_old_while_a_replica_is_away_is_dropped_and_counted() {
     assert_eq!((replica.sent, replica.dropped.age, replica.dropped.total()), (0, 2, 2));
 }
 
-/// What becomes of a disk.
+/// The switches for injecting disk faults, and a sync counter.
 #[derive(Clone, Debug, Default)]
 struct Fate {
-    /// Nothing can be appended.
+    /// Whether appends fail because the disk is full.
     full: Arc<AtomicBool>,
-    /// Syncs do not return.
+    /// Whether syncs block.
     hangs: Arc<AtomicBool>,
-    /// How many syncs have begun.
+    /// The number of syncs started.
     syncs: Arc<AtomicUsize>,
 }
 
-/// Files on a disk with a fate.
+/// A real disk with injected faults.
 struct FatedDisk(FileDisk, Fate);
 
 impl Disk for FatedDisk {
@@ -448,7 +450,7 @@ impl Disk for FatedDisk {
     }
 }
 
-/// A queue for one replica on a disk with this fate.
+/// Opens a queue for one replica on a disk with injected faults.
 fn fated_queue(folder: &Path, fate: &Fate) -> (Queue<FatedDisk>, Recovery) {
     let disk = FatedDisk(FileDisk::open(folder).expect("it is ours"), fate.clone());
     let config = QueueConfig {
@@ -466,7 +468,8 @@ fn fated_relay(folder: &Path, fate: &Fate, replica: String) -> Relay {
     Relay::start_on(queue, recovery, config, &HttpClient::new()).expect("it starts")
 }
 
-/// Posts a body that is refused, for good as far as the client is concerned; the text.
+/// Posts a body, asserts that it is rejected with 429 and a 30 s `Retry-After`, and returns the response
+/// text.
 async fn refused(door: &str) -> String {
     let answer = HttpClient::new().post(door, "application/json", "{}", BOUNDS).await.expect("it answers");
     assert_eq!(answer.status, StatusCode::TOO_MANY_REQUESTS);
@@ -570,7 +573,7 @@ async fn bodies_that_wait_together_share_a_sync() {
         let keeper = keeper.clone();
         commits.spawn(async move { keeper.ask_to_commit(body, None).await });
     }
-    // All of them have asked when this task, on the one thread, goes on.
+    // The runtime has one thread, so all commits are submitted by the time this task resumes.
     tokio::task::yield_now().await;
     eventually("syncing", || fate.syncs.load(Relaxed) > before).await;
     fate.hangs.store(false, Relaxed);

@@ -1,6 +1,7 @@
-//! From `WHERE`, `VALUES` and `PARTITION` to rows. It knows no schema.
+//! Derives row sets from `WHERE`, `VALUES` and `PARTITION` clauses, without a schema.
 //!
-//! Invariant: whatever is not a comparison of the table's own column with a constant leaves all rows.
+//! Invariant: any condition other than a comparison of the table's own column with a constant matches all
+//! rows.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the parser's enums have hundreds of variants")]
 
@@ -13,14 +14,15 @@ use std::ops::Bound::{Excluded, Included};
 use super::tokens::parts;
 use crate::rows::{Key, Rows};
 
-/// How deep a chain of `AND` and `OR`, or of casts, is followed.
+/// The maximum depth to which a chain of `AND`, `OR` or casts is followed.
 const MAX_DEPTH: usize = 64;
 
 pub(super) fn name_of(name: &ObjectName) -> Vec<Key> {
     name.0.iter().filter_map(|part| part.as_ident()).flat_map(|part| parts(&part.value)).collect()
 }
 
-/// A table and its rows that meet a condition. `has_others` says that the statement names more tables elsewhere.
+/// Returns a table's name and the rows that match a condition. `has_others` is true if the statement also
+/// names other tables.
 pub(super) fn selected(
     table: &TableWithJoins,
     has_others: bool,
@@ -41,7 +43,7 @@ pub(super) fn matching(
     Some((name, condition.map(|condition| columns.rows(condition, MAX_DEPTH)).unwrap_or_default()))
 }
 
-/// The first table of a plain query, and the rows that it reads of it.
+/// Returns the first table of a plain `SELECT`, and the rows that the query reads from it.
 pub(super) fn queried(query: &Query) -> Option<(Vec<Key>, Rows)> {
     let SetExpr::Select(select) = &*query.body else { return None };
     selected(select.from.first()?, select.from.len() > 1, select.selection.as_ref())
@@ -52,7 +54,7 @@ pub(super) fn partition(conditions: Option<&Vec<Expr>>) -> Rows {
     conditions.into_iter().flatten().map(|it| columns.rows(it, MAX_DEPTH)).fold(Rows::default(), Rows::and)
 }
 
-/// The rows that an insert adds, as far as it names columns and gives them constants.
+/// Returns the rows that an insert adds, constrained by the named columns that have constant values.
 pub(super) fn inserted(insert: &Insert) -> Rows {
     let columns: Vec<Option<Key>> = insert.columns.iter().map(|column| name_of(column).pop()).collect();
     let row = |values: &mut dyn Iterator<Item = &Expr>| {
@@ -77,10 +79,10 @@ pub(super) fn inserted(insert: &Insert) -> Rows {
     }
 }
 
-/// How a condition names the columns of one table.
+/// Resolves the column references in a condition that belong to one table.
 struct Columns {
     qualifier: Option<Key>,
-    /// A bare name may then be another table's.
+    /// Whether the statement names other tables, so that an unqualified column may belong to one of them.
     has_others: bool,
 }
 

@@ -1,7 +1,7 @@
-//! What a run's SQL does to each table, read with `sqlparser`.
+//! Determines the effect of a run's SQL on each table, using `sqlparser`.
 //!
-//! It knows no schema, and no transaction but one that the text begins.
-//! Invariant: no text leaves here, not even in an error, since the parser's errors quote it.
+//! The analysis has no schema, and only recognizes transactions that the SQL text starts. Invariant: no SQL
+//! text leaves this module, not even in an error, because the parser's errors quote it.
 
 mod conditions;
 mod tokens;
@@ -25,13 +25,14 @@ use self::{
 };
 use crate::rows::{Key, Rows};
 
-/// Longer SQL is not read: its tokens take a hundred times its size.
+/// The maximum size of SQL that is parsed. Its tokens take about 100 times as much memory.
 const MAX_SQL_BYTES: usize = 256 * 1024;
 
-/// The most tables of one run's SQL.
+/// The maximum number of tables in one run's SQL.
 const MAX_TABLES: usize = 256;
 
-/// How deep the parser descends. Subqueries are cut out before, and it backtracks at some levels.
+/// The parser's recursion limit. It is low because subqueries are removed first and the parser backtracks at
+/// some levels.
 const MAX_RECURSION: usize = 16;
 
 /// How a table is written.
@@ -48,17 +49,18 @@ pub(crate) enum Write {
     Replace,
 }
 
-/// What a run does to one table.
+/// The reads and writes of one run on one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Effect {
-    /// What it reads before its last write, or without writing. A change in place, such as `SET n = n + 1`, is no read.
+    /// The rows read before the last write, or all rows read if there is no write. An in-place change such as
+    /// `SET n = n + 1` is not a read.
     pub(crate) read: Option<Rows>,
     pub(crate) write: Option<(Write, Rows)>,
-    /// Others may see a state between two of its writes.
+    /// Whether other runs may see an intermediate state between two writes.
     pub(crate) is_stepwise: bool,
-    /// All of it happens in one transaction that the text begins.
+    /// Whether all accesses happen in one transaction that the SQL text starts.
     pub(crate) is_atomic: bool,
-    /// This transaction keeps other writers out from its first access on.
+    /// Whether that transaction excludes other writers from its first access onwards.
     pub(crate) is_locked: bool,
 }
 
@@ -83,9 +85,9 @@ impl Effect {
 /// The effects of a run's statements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Script {
-    /// Every statement was understood.
+    /// Whether every statement was parsed and analyzed.
     pub(crate) is_whole: bool,
-    /// By the parts of the table's name.
+    /// The effect on each table, keyed by the hashed parts of its name.
     tables: Vec<(Vec<Key>, Effect)>,
 }
 
@@ -95,8 +97,9 @@ impl Script {
         Self { is_whole: true, tables: Vec::new() }
     }
 
-    /// Reads SQL in the dialect of this name, if there is one, and else or failing that in the generic one. The run's data sets
-    /// tell whether `orders` and `staging.orders` are one table. Each attempt is subtracted from `bytes_left`.
+    /// Parses SQL in the named dialect, and falls back to the generic dialect if that is unknown or fails.
+    /// `datasets` determines whether `orders` and `staging.orders` are the same table. Each attempt subtracts
+    /// the SQL's length from `bytes_left`.
     pub(crate) fn read(sql: &str, dialect: &str, datasets: &[&str], bytes_left: &mut usize) -> Self {
         if sql.len() > MAX_SQL_BYTES || *bytes_left == 0 {
             return Self::default();
@@ -124,7 +127,7 @@ impl Script {
         Some(Self { is_whole: true, tables: reader.tables.into_iter().map(Table::finish).collect() })
     }
 
-    /// Returns what these scripts do, one after the other. No transaction spans two of them.
+    /// Returns the combined effect of running these scripts in sequence. No transaction spans two scripts.
     pub(crate) fn join<'a>(scripts: impl Iterator<Item = &'a Self>) -> Self {
         let mut tables: Vec<Table> = Vec::new();
         for script in scripts {
@@ -153,7 +156,7 @@ impl Script {
         Self { is_whole: true, tables: tables.into_iter().map(Table::finish).collect() }
     }
 
-    /// What it does to the table with this full name, which SQL may shorten from the left.
+    /// Returns the effect on the table with this fully qualified name. The SQL may omit leading qualifiers.
     pub(crate) fn effect(&self, name: &str) -> Option<&Effect> {
         let name: Vec<Key> = tokens::parts(name).collect();
         self.tables
@@ -175,12 +178,12 @@ fn is_same(one: &[Key], other: &[Key]) -> bool {
 #[derive(Default)]
 struct Reader {
     tables: Vec<Table>,
-    /// Names that several of the run's data sets end with.
+    /// The unqualified table names that several of the run's data sets share.
     namesakes: BTreeSet<Key>,
     /// The number of the open transaction.
     transaction: Option<usize>,
     transactions: usize,
-    /// The open transaction is serializable, or holds an advisory lock.
+    /// Whether the open transaction is serializable or holds an advisory lock.
     is_serial: bool,
 }
 
@@ -188,7 +191,7 @@ struct Table {
     name: Vec<Key>,
     effect: Effect,
     read: Option<Rows>,
-    /// That of its first access.
+    /// The transaction in which the table was first accessed.
     transaction: Option<usize>,
 }
 
@@ -207,7 +210,7 @@ impl Reader {
     fn statement(&mut self, tokens: &[Token], dialect: &dyn Dialect) -> Option<()> {
         use Keyword as K;
         let first = keyword(tokens.first()?);
-        // They change no row, and every database has options of its own for them.
+        // These statements change no rows, and their options differ between databases.
         if [K::ANALYZE, K::VACUUM, K::GRANT, K::REVOKE, K::COMMENT, K::USE].contains(&first) {
             return Some(());
         }
@@ -227,7 +230,7 @@ impl Reader {
             Statement::CreateTable(create) => create.query.as_ref(),
             _ => None,
         };
-        // It narrows one mention of its table; another one reads all rows.
+        // The condition narrows only one reference to its table. Any other reference reads all rows.
         let mut narrowed = query.and_then(|query| queried(query));
         for name in tokens::sources(tokens) {
             let rows = narrowed.take_if(|(own, _)| *own == name).map(|(_, rows)| rows);
@@ -257,7 +260,7 @@ impl Reader {
             }
             Statement::Merge(merge) => {
                 let (name, rows) = matching(&merge.table, true, Some(&merge.on))?;
-                // Two of them may both find that a row is missing.
+                // Two concurrent merges may both find that a row is missing.
                 if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
                     self.read(name.clone(), rows.clone(), false)?;
                 }
@@ -298,7 +301,7 @@ impl Reader {
             Statement::Commit { .. } | Statement::Rollback { .. } => {
                 (self.transaction, self.is_serial) = (None, false);
             }
-            // They run code that the text does not show.
+            // These statements run code that is not visible in the SQL text.
             Statement::Call(_)
             | Statement::Execute { .. }
             | Statement::StartTransaction { .. }
@@ -309,7 +312,7 @@ impl Reader {
         Some(())
     }
 
-    /// `WITH` may stand before a write, and hold writes itself.
+    /// Records the writes in a query. A `WITH` clause may precede a write, and may contain writes itself.
     fn query(&mut self, query: &Query) -> Option<()> {
         query.with.iter().flat_map(|with| &with.cte_tables).try_for_each(|table| self.query(&table.query))?;
         match &*query.body {
@@ -333,7 +336,7 @@ impl Reader {
         } else if only_adds && !insert.replace_into {
             self.write(Write::Append, (name_of(name), rows.and(inserted(insert))))
         } else {
-            // The row that it changes may differ from the new one in every column but its key.
+            // The updated row may differ from the inserted one in every column except its key.
             self.write(Write::Change, (name_of(name), rows))
         }
     }
@@ -353,7 +356,8 @@ impl Reader {
         Some(())
     }
 
-    /// The table with this name. Only a lock that comes with its first access protects it.
+    /// Returns the state of the named table, creating it if needed. Only a lock taken at the first access
+    /// protects the table.
     fn table(&mut self, name: Vec<Key>, locks: bool) -> Option<&mut Table> {
         let is_unique = !self.namesakes.contains(name.last()?);
         let is_it = |table: &Table| table.name == name || (is_unique && is_same(&table.name, &name));

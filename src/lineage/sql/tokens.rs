@@ -1,15 +1,18 @@
-//! What needs no grammar: where statements end, which tables they read, and whether the parser can take them.
+//! Token-level SQL analysis: where statements end, which tables they read, and whether they are safe to
+//! parse.
 //!
-//! Invariant: what `for_parser` lets through is small and flat enough for a thread's stack.
+//! Invariant: the output of `for_parser` is small and shallow enough not to overflow a thread's stack.
 
 use sqlparser::{keywords::Keyword, tokenizer::Token};
 
 use crate::rows::Key;
 
-/// The most tokens of a statement without its subqueries. A chain of operators is a tree half as deep, which is dropped recursively.
+/// The maximum number of tokens in a statement, excluding subqueries. A chain of operators parses to a tree
+/// half that deep, which is dropped recursively.
 const MAX_TOKENS: usize = 4_096;
 
-/// The parser's own limit does not count every parenthesis and join that it descends into.
+/// The maximum parenthesis depth. This limit and the join limits are needed because the parser's recursion
+/// limit misses some parentheses and joins.
 const MAX_DEPTH: usize = 16;
 const MAX_JOINS: usize = 32;
 const MAX_NESTED_JOINS: usize = 4;
@@ -18,12 +21,12 @@ pub(super) fn keyword(token: &Token) -> Keyword {
     if let Token::Word(word) = token { word.keyword } else { Keyword::NoKeyword }
 }
 
-/// The parts of a dotted name, which BigQuery puts into one pair of quotes.
+/// Returns the hashed parts of a dotted name. BigQuery puts the whole name in one pair of quotes.
 pub(super) fn parts(name: &str) -> impl Iterator<Item = Key> {
     name.split('.').map(Key::caseless)
 }
 
-/// Drops white space, and makes placeholders of the `%s` and `%(name)s` of Python's drivers.
+/// Removes whitespace, and converts the `%s` and `%(name)s` parameters of Python drivers into placeholders.
 pub(super) fn clean(tokens: Vec<Token>) -> Vec<Token> {
     let mut cleaned = Vec::new();
     for token in tokens {
@@ -46,7 +49,8 @@ pub(super) fn clean(tokens: Vec<Token>) -> Vec<Token> {
     cleaned
 }
 
-/// The names in a statement's `FROM` clauses, at any depth. Some may be no tables, which is harmless: only data sets are looked up.
+/// Returns the names in a statement's `FROM` clauses, at any depth. Some may not be tables, which is harmless
+/// because only data sets are looked up.
 pub(super) fn sources(statement: &[Token]) -> Vec<Vec<Key>> {
     use Keyword as K;
     let (mut names, mut is_in_from, mut outer) = (Vec::new(), false, Vec::new());
@@ -83,7 +87,8 @@ fn name_at(tokens: &[Token]) -> Vec<Key> {
     name
 }
 
-/// The statement with empty subqueries, and without its values if they are too many. Neither changes how it writes.
+/// Simplifies a statement for the parser by emptying its subqueries and, if it is too long, its value lists.
+/// Neither changes how it writes.
 pub(super) fn for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     let is_long = statement.len() > MAX_TOKENS;
     let (mut kept, mut rest, mut depth) = (Vec::new(), statement, 0_usize);
@@ -117,10 +122,11 @@ pub(super) fn for_parser(statement: &[Token]) -> Option<Vec<Token>> {
     has_flat_joins(&kept).then_some(kept)
 }
 
-/// A join that begins before the last one has its condition lies inside that one.
+/// Returns whether the number and nesting of joins are within the limits. A join is nested if it starts
+/// before the previous join's condition.
 fn has_flat_joins(tokens: &[Token]) -> bool {
     use Keyword as K;
-    // Each with its depth in parentheses, and whether it needs no condition.
+    // Each open join has its parenthesis depth, and whether it needs no condition.
     let mut open: Vec<(i32, bool)> = Vec::new();
     let (mut depth, mut joins) = (0, 0);
     tokens.iter().zip(tokens.iter().skip(1)).all(|(before, token)| {
@@ -138,7 +144,7 @@ fn has_flat_joins(tokens: &[Token]) -> bool {
     })
 }
 
-/// What follows the parentheses that the tokens begin with.
+/// Returns the tokens after the leading parenthesized group.
 fn after_group(tokens: &[Token]) -> Option<&[Token]> {
     let mut depth = 0_i32;
     let end = tokens.iter().position(|token| {

@@ -1,4 +1,4 @@
-//! Events that are wrong: counted and named, and never the cause of a race.
+//! Tests that invalid events are counted and reported, and never cause a race.
 
 use serde_json::{Value, json};
 

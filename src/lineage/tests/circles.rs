@@ -1,4 +1,4 @@
-//! Which full pools are waiting circles.
+//! Tests which full pools are reported as deadlocks.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Events in the shapes of dbt and Spark.
+//! Tests the event patterns that dbt and Spark produce.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{Flaw, Inbox, Tracker, Untimely, Version};
 
-/// A dbt node with one child run for each statement.
+/// Returns the events of a dbt node with one child run per statement.
 fn node(name: &str, second: u64, kind: &str, statements: &[&str]) -> Vec<Value> {
     let mut events =
         vec![start(second, name, "").with("job.facets.jobType.jobType", kind), end(second + 9, name)];

@@ -1,6 +1,7 @@
 //! Compares live and offline detection on random streams of Airflow, Spark and dbt events.
 //!
-//! Live detection cannot see the future. So it must report all that the whole recording shows, and only what the events so far show.
+//! Live detection cannot see future events. It must report every hazard in the whole recording, but only
+//! hazards that the events so far support.
 
 use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ const SQL: [&str; 7] = [REBUILD, TAKE, APPEND, READ, "", "DELETE FROM t", "UPDAT
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shape {
     Plain,
-    /// Only its end names its data set.
+    /// A run that names its data set only in its end event.
     NamedAtEnd,
     Versioned,
     /// Two tasks of a DAG run, the second downstream of the first.
@@ -27,9 +28,9 @@ enum Shape {
     Retried,
     /// A task, and a Spark job in it that has the SQL.
     Wrapped,
-    /// Two models, which are sent when the command ends.
+    /// Two dbt models whose events are sent when the command ends.
     Dbt,
-    /// The same, and the command sends its own START then too.
+    /// Like `Dbt`, but the command's own START is also sent at the end.
     DbtAtEnd,
     /// A model with its SQL in two children.
     DbtStatements,
@@ -43,7 +44,7 @@ struct Workflow {
     sql: [&'static str; 2],
     /// The type of the last event, or none if the run is killed.
     ending: Option<&'static str>,
-    /// How many seconds all of its events take to arrive.
+    /// The delivery delay of all of the workflow's events, in seconds.
     delay: u64,
 }
 
@@ -217,7 +218,7 @@ proptest! {
             counted.extend(events.iter().cloned());
             let measured = replica.tracker.advance(events, at(close - 10));
             replica.inbox.follow(&replica.tracker);
-            // A window shows no more than eight.
+            // A window reports at most eight example hazards.
             prop_assume!(measured.witnesses.len() < 8);
             let (new, is_unknown) = (races(&measured.witnesses), !unknown(&measured).is_empty());
             prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");

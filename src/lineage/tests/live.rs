@@ -1,4 +1,4 @@
-//! Gauges from window to window, and the bounds of what is kept.
+//! Tests the gauges across windows, and the limits on retained state.
 
 use serde_json::Value;
 
@@ -15,13 +15,13 @@ use crate::{
     rows::Key,
 };
 
-/// The sum of a metric's series, of which there must be one.
+/// Returns the sum of a metric's series. Panics if the metric has none.
 pub(super) fn sum(measured: &Measured, name: &str) -> usize {
     let gauges = measured.gauges.iter().filter(|gauge| gauge.name.strip_prefix("lineage.") == Some(name));
     gauges.map(|gauge| gauge.value).reduce(|all, one| all + one).expect("the metric has a series")
 }
 
-/// A metric in the first windows of ten seconds.
+/// Returns a metric's values in the first `N` ten-second windows.
 pub(super) fn windows<const N: usize>(events: &[Value], name: &str) -> [usize; N] {
     let (mut inbox, mut tracker) = (Inbox::default(), Tracker::default());
     for event in decoded(events) {

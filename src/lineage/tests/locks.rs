@@ -1,12 +1,12 @@
-//! Programs' own locks and accesses.
+//! Tests hazard detection on a program's own locks and accesses.
 
 use proptest::{collection::vec, prop_assert_eq, proptest};
 use serde_json::Value;
 
 use super::{Edit as _, end, event, examined, found};
 
-/// Steps, a second apart. Run `a` acquires with `a+L`, releases with `a-L`, reads with `a?x`, writes with `a!x`, starts as a child
-/// of `b` with `a<b`, and ends with `a.`.
+/// Parses a compact notation into steps one second apart. Run `a` acquires with `a+L`, releases with `a-L`,
+/// reads with `a?x`, writes with `a!x`, starts as a child of `b` with `a<b`, and ends with `a.`.
 pub(super) fn steps(text: &str) -> Vec<Value> {
     let step = |(second, word): (u64, &str)| {
         let (run, name) = (&word[..1], &word[2..]);
@@ -63,7 +63,7 @@ fn the_witness_is_the_interleaving() {
 }
 
 proptest! {
-    /// Restates happens-before as paths in a graph.
+    /// Checks the detector against a reference model that defines happens-before as paths in a graph.
     #[test]
     fn an_access_is_unprotected_just_when_no_path_orders_it(program in vec((0..3_usize, 0..6_usize), 0..12)) {
         let words = ["@?x", "@!x", "@+L @-L", "@+M @-M", "@+L @-L", "@+M @-M"];

@@ -1,4 +1,4 @@
-//! The data sets that lost events leave unknown, and the events that lose nothing.
+//! Tests which data sets become unknown when events are lost, and which events cause no loss.
 
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ impl Replica {
         replica
     }
 
-    /// Returns how many of the events are rejected.
+    /// Posts the events, and returns the number rejected.
     pub(super) fn post(&mut self, second: u64, events: &[Value]) -> usize {
         let events = decode_by(json!(events).to_string().as_bytes(), Version::Three).expect("it is a list");
         let mut rejected = events.iter().filter(|event| event.is_err()).count();
@@ -39,7 +39,7 @@ impl Replica {
         measured
     }
 
-    /// Closes a window, and returns its unknown names. `*` stands for all.
+    /// Closes a window, and returns the names of its unknown data sets. `*` means all data sets.
     fn unknown(&mut self, second: u64) -> String {
         unknown(&self.close(second)).join(" ").replace("shop.public.", "")
     }

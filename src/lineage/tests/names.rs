@@ -1,4 +1,4 @@
-//! The spellings of one data set, and the parts of it that events name.
+//! Tests the spellings of a data set name, and the subsets that events select.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use crate::{Flaw, Gauge, Measured, Tracker, Version, names::canonical, respell};
 
 const WRITERS: &str = "observed two_writers";
 
-/// `NAMESPACE NAME`
+/// Builds a data set from a `NAMESPACE NAME` string.
 fn dataset(spelling: &str) -> Value {
     let (namespace, name) = spelling.split_once(' ').expect("it has both");
     json!({"namespace": namespace, "name": name})

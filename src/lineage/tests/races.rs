@@ -1,4 +1,4 @@
-//! Which overlaps are races.
+//! Tests which overlapping accesses are reported as races.
 
 use serde_json::{Value, json};
 

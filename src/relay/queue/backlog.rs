@@ -1,6 +1,8 @@
-//! [`Lane`]: what of each speaker waits for one replica, and whose turn it is. Rules RELAY-9 and RELAY-12.
+//! Tracks the pending bodies of each client for one replica, and schedules the clients round-robin. See
+//! [`Lane`], RELAY-9 and RELAY-12.
 //!
-//! It reads no file. Invariant: of every speaker of whom bodies wait, it knows the number of the first.
+//! This module does no I/O. Invariant: for every client with pending bodies, it stores the sequence number of
+//! the first one.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -14,28 +16,30 @@ use super::{
 };
 use quorate_types::UnixMillis;
 
-/// A body that was given out and is not settled.
+/// A body that was handed to a sender and is not yet settled.
 #[derive(Clone, Debug)]
 struct InHand {
     speaker: Speaker,
     bytes: u64,
     at: UnixMillis,
-    /// Where it was written again, because its segment went while the lane held it.
+    /// The body's new location, if it was rewritten because its segment was deleted while the sender held it.
     again: Option<Located>,
 }
 
-/// What of one speaker was not given out.
+/// One client's bodies that are waiting to be handed to the sender.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// The number of the first body, when there is any.
+    /// The sequence number of the first pending body, if there is one.
     from: u64,
     bodies: u64,
     bytes: u64,
-    /// Numbers of bodies in hand that come before all those: the lane gave them back, or they were written again.
+    /// The sequence numbers of requeued or rewritten bodies. They are handed out before the other pending
+    /// bodies.
     returned: BTreeSet<u64>,
-    /// Which was given back last: another one finds out next whether there is room, in case it was the body's fault.
+    /// The sequence number of the last requeued body. The next probe uses a different body, in case this one
+    /// caused the failure.
     tried: u64,
-    /// How many the replica never got, or waits for under another number.
+    /// The number of bodies that the replica never received, or that are pending under a new sequence number.
     lost: u64,
 }
 
@@ -45,12 +49,12 @@ impl Backlog {
     }
 }
 
-/// The bodies in hand, by number.
+/// The bodies that were handed out and are not yet settled, by sequence number.
 #[derive(Debug, Default)]
 struct Hand {
     bodies: BTreeMap<u64, InHand>,
     bytes: u64,
-    /// Their numbers, by those under which they were written again.
+    /// A map from the new sequence number of each rewritten body to its original one.
     again: BTreeMap<u64, u64>,
 }
 
@@ -72,13 +76,13 @@ impl Hand {
     }
 }
 
-/// One replica's side of the queue.
+/// The queue's delivery state for one replica.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     pub(super) name: String,
     backlogs: BTreeMap<Speaker, Backlog>,
     in_hand: Hand,
-    /// Whose turn was the last.
+    /// The client that was served last.
     last: Speaker,
     pub(super) sent: u64,
     pub(super) refused: u64,
@@ -86,7 +90,8 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    /// One that lacks a speaker's bodies from the number on that `from` gives.
+    /// Creates the state of a replica that needs each client's bodies starting at the sequence number that
+    /// `from` returns.
     pub(super) fn new(name: String, segments: &VecDeque<Segment>, from: impl Fn(&Speaker) -> u64) -> Self {
         let mut lane = Self { name, ..Self::default() };
         for segment in segments {
@@ -104,7 +109,7 @@ impl Lane {
         lane
     }
 
-    /// A new body waits, the newest of all.
+    /// Adds a newly committed body to its client's backlog.
     pub(super) fn add(&mut self, speaker: &Speaker, body: Located) {
         let backlog = self.backlogs.entry(speaker.clone()).or_default();
         if backlog.bodies == 0 {
@@ -114,7 +119,8 @@ impl Lane {
         backlog.bytes += body.bytes;
     }
 
-    /// Who is next, of those whom `may` lets speak, and the number of the body.
+    /// Returns the next client in round-robin order that `may` allows, and the sequence number of its next
+    /// body.
     pub(super) fn next(&self, may: impl Fn(&Speaker) -> bool) -> Option<(Speaker, u64)> {
         let after = self.backlogs.range((Bound::Excluded(&self.last), Bound::Unbounded));
         let mut all = after.chain(self.backlogs.range(..=&self.last));
@@ -125,7 +131,8 @@ impl Lane {
         Some((speaker.clone(), next.or_else(|| returned.first().copied())?))
     }
 
-    /// The body that was next is given out, or gone when it is not `in_hand`.
+    /// Advances past a client's next body. The body is tracked as unsettled if `in_hand` holds its arrival
+    /// time, and otherwise counted as lost.
     pub(super) fn pass(
         &mut self,
         segments: &VecDeque<Segment>,
@@ -153,7 +160,7 @@ impl Lane {
         }
     }
 
-    /// A body in hand is settled, whether the replica had its say or not; whether it was in hand.
+    /// Settles a body that was handed out, as delivered or lost. Returns whether the body was unsettled.
     pub(super) fn settle(&mut self, sequence: u64, is_lost: bool) -> bool {
         let settled = self.in_hand.remove(sequence);
         if let Some(backlog) = settled.as_ref().and_then(|body| self.backlogs.get_mut(&body.speaker)) {
@@ -163,7 +170,8 @@ impl Lane {
         settled.is_some()
     }
 
-    /// A body in hand is to be given out again; how many are gone meanwhile.
+    /// Requeues a body that was handed out. Returns 1 if the body has since been deleted from disk, and
+    /// otherwise 0.
     pub(super) fn give_back(&mut self, segments: &VecDeque<Segment>, sequence: u64) -> u64 {
         let Some(body) = self.in_hand.bodies.get(&sequence) else { return 0 };
         let speaker = body.speaker.clone();
@@ -187,7 +195,8 @@ impl Lane {
         0
     }
 
-    /// Whether a body is not settled here. One that was written again is not wanted by lanes that do not know it.
+    /// Returns whether this replica still needs a body. A rewritten body is only needed by the replicas that
+    /// track its new sequence number.
     pub(super) fn needs(&self, speaker: &Speaker, sequence: u64, is_again: bool) -> bool {
         let backlog = self.backlogs.get(speaker);
         let waits = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
@@ -195,7 +204,7 @@ impl Lane {
         bodies.contains_key(&sequence) || again.contains_key(&sequence) || (waits && !is_again)
     }
 
-    /// A body that it needs was written again, under another number.
+    /// Records that a body that this replica needs was rewritten under a new sequence number.
     pub(super) fn renumber(&mut self, speaker: &Speaker, old: u64, new: Located) {
         let old = self.in_hand.again.remove(&old).unwrap_or(old);
         let backlog = self.backlogs.entry(speaker.clone()).or_default();
@@ -218,7 +227,7 @@ impl Lane {
         self.in_hand.insert(sequence, InHand { speaker: speaker.clone(), bytes, at, again: None });
     }
 
-    /// How many bodies it loses with a segment that `segments` does not hold any more.
+    /// Drops the pending bodies of a segment that was removed from `segments`, and returns their number.
     pub(super) fn lose(&mut self, segments: &VecDeque<Segment>, gone: &Segment) -> u64 {
         let mut lost = 0;
         for (speaker, backlog) in &mut self.backlogs {
@@ -240,18 +249,18 @@ impl Lane {
         lost
     }
 
-    /// Forgets speakers of whom nothing waits and whom nobody knows any more.
+    /// Removes the clients that have no pending bodies and no longer have a slot.
     pub(super) fn forget(&mut self, is_known: impl Fn(&Speaker) -> bool) {
         self.backlogs.retain(|speaker, backlog| !backlog.is_empty() || is_known(speaker));
     }
 
-    /// The first body that is not settled; `end` when all are.
+    /// Returns the sequence number of the first unsettled body, or `end` if all are settled.
     pub(super) fn cursor(&self, end: u64) -> u64 {
         let waiting = self.backlogs.values().filter(|backlog| backlog.bodies > 0).map(|backlog| backlog.from);
         waiting.chain(self.in_hand.bodies.keys().next().copied()).min().unwrap_or(end)
     }
 
-    /// The same for each speaker.
+    /// Returns the first unsettled body and the number of lost bodies for each client.
     pub(super) fn progress(&self, end: u64) -> Vec<SpeakerProgress> {
         let from = |backlog: &Backlog| if backlog.bodies > 0 { backlog.from } else { end };
         let mut all: BTreeMap<&Speaker, (u64, u64)> =
@@ -265,7 +274,7 @@ impl Lane {
         all.into_iter().map(progress).collect()
     }
 
-    /// What waits.
+    /// Returns the number, size and oldest arrival time of the unsettled bodies.
     pub(super) fn lag(&self, segments: &VecDeque<Segment>) -> Lag {
         let mut lag = Lag {
             bodies: self.in_hand.bodies.len() as u64,

@@ -1,7 +1,7 @@
-//! The bytes of a segment and their checks. Rules RELAY-1 to RELAY-4 and RELAY-14.
+//! The binary format of segments and their checksums (RELAY-1 to RELAY-4 and RELAY-14).
 //!
-//! No reading or writing of files here, and no judgement about what a failed check means. Invariant: nothing
-//! that these functions return comes from bytes whose check did not hold.
+//! This module does no file I/O and does not decide how to handle a checksum failure. Invariant: it never
+//! returns data that failed its checksum.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -10,34 +10,35 @@ use quorate_disk::{HeaderError, Salt, decode_header, encode_header};
 use quorate_ingest::{body::MAX_BODY_BYTES, form::Protocol};
 use quorate_types::UnixMillis;
 
-/// The longest value of a header that is kept with a body.
+/// The maximum length of an HTTP header value stored with a body.
 pub(crate) const MAX_HEADER_BYTES: usize = 256;
 
-/// The most bytes of a record's payload: the largest body, two headers, the lengths of all three, and the protocol.
+/// The maximum size of a record's payload: the largest body, two HTTP headers, the lengths of all three, and
+/// the protocol.
 const MAX_PAYLOAD_BYTES: usize = MAX_BODY_BYTES + 2 * MAX_HEADER_BYTES + 16;
 
-/// Bytes of a segment's header.
+/// The size of a segment header in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 16 + 4 + 8 + 8 + 8 + 16 + 16;
 
-/// Bytes of a record's head.
+/// The size of a record header in bytes.
 pub(super) const RECORD_HEAD_BYTES: usize = 4 + 1 + 4 + 8 + 8 + 16 + 8;
 
-/// The most bytes of a record.
+/// The maximum size of a record in bytes.
 pub(super) const MAX_RECORD_BYTES: usize = RECORD_HEAD_BYTES + MAX_PAYLOAD_BYTES;
 
 const SEGMENT_MAGIC: [u8; 16] = *b"quorate relay q\n";
 const RECORD_MAGIC: [u8; 4] = *b"QrR\x01";
-/// Version 1 held no protocol beside a body.
+/// The format version. Version 1 did not store a body's protocol.
 const VERSION: u32 = 2;
 
-/// What stands at the beginning of a segment.
+/// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct SegmentHeader {
-    /// The file's own number.
+    /// The number of the segment file.
     pub(super) segment: u64,
-    /// The number of the first body in it.
+    /// The sequence number of the segment's first body.
     pub(super) first: u64,
-    /// The newest body that was durable when the segment was begun; 0 for none.
+    /// The sequence number of the newest durable body when the segment was created, or 0 if there was none.
     pub(super) durable: u64,
     pub(super) salt: Salt,
 }
@@ -47,8 +48,8 @@ impl SegmentHeader {
         encode_header(SEGMENT_MAGIC, VERSION, self)
     }
 
-    /// The header at the beginning of these bytes, which may go on. The version is looked at first: another
-    /// one may have its check elsewhere. Zero is not a version but what a torn write leaves.
+    /// Decodes the header at the start of `bytes`. The version is checked first, because another version may
+    /// store its checksum elsewhere. Version 0 is treated as a torn write.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         if let Some(version) = bytes.strip_prefix(&SEGMENT_MAGIC).and_then(<[u8]>::first_chunk::<4>) {
             match u32::from_le_bytes(*version) {
@@ -63,93 +64,94 @@ impl SegmentHeader {
     }
 }
 
-/// What a record holds.
+/// The type of a record's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum RecordKind {
-    /// One body: a [`Kept`].
+    /// One request body, encoded as a [`Kept`].
     Body,
-    /// How far each replica is: a list of [`Cursor`]. Or a [`Note`].
+    /// The replicas' delivery progress as a list of [`Cursor`], or a [`Note`].
     Cursors,
 }
 
-/// A body with the headers that say how to read it.
+/// A queued request body, with the headers needed to decode it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Kept {
-    /// Whose it is: a note says so, and not its own record.
+    /// The client that sent the body. It is stored in a separate note record.
     #[borsh(skip)]
     pub speaker: Speaker,
-    /// Which of a replica's paths it goes to.
+    /// The protocol, which determines the replica path that the body is sent to.
     pub protocol: Protocol,
-    /// Its `Content-Type`.
+    /// The request's `Content-Type` header.
     pub content_type: String,
-    /// Its `Content-Encoding`, if it has one.
+    /// The request's `Content-Encoding` header, if any.
     pub content_encoding: Option<String>,
-    /// The client's own bytes.
+    /// The body exactly as the client sent it.
     pub body: Vec<u8>,
 }
 
-/// How far one replica is.
+/// The delivery position of one replica in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Cursor {
-    /// Its name.
+    /// The name of the replica.
     pub(super) replica: String,
-    /// The first body that is not settled for it; all before are.
+    /// The sequence number of the replica's first unsettled body. All earlier bodies are settled.
     pub(super) next: u64,
 }
 
-/// What a note begins with. No list of cursors is that long.
+/// The marker at the start of a note. It cannot be mistaken for the length of a cursor list.
 const NOTE_MARK: u32 = u32::MAX;
 
-/// What stands beside cursors and bodies.
+/// A metadata record that supplements cursors and bodies (RELAY-14).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum Note {
-    /// Whose the bodies are that follow in the segment.
+    /// The client that sent the following bodies in the segment.
     Speaker(Speaker),
-    /// What cursors cannot say.
+    /// Delivery progress that cursors cannot express.
     Progress(Progress),
 }
 
-/// What is settled beyond the cursors, and which numbers no segment has.
+/// The per-client progress beyond the cursors, and the sequence numbers that are in no segment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Progress {
-    /// For a replica and a speaker, the first of the speaker's bodies that is not settled.
+    /// The first unsettled sequence number for each replica and client that is ahead of the replica's cursor.
     pub(super) ahead: Vec<(String, Speaker, u64)>,
-    /// The first missing number of each range, and the first after it.
+    /// The ranges of missing sequence numbers, each with an exclusive end.
     pub(super) missing: Vec<(u64, u64)>,
 }
 
 impl Note {
-    /// The note in a record of cursors, if it is one.
+    /// Decodes the payload of a cursor record as a note. Returns `None` if it is not a note.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (mark, note) = borsh::from_slice::<(u32, Self)>(payload).ok()?;
         (mark == NOTE_MARK).then_some(note)
     }
 
-    /// A whole record, appended to `bytes`.
+    /// Appends the note to `bytes` as a complete record.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, sequence: u64, at: UnixMillis, salt: &Salt) {
         encode_record(bytes, RecordKind::Cursors, sequence, at, &(NOTE_MARK, self), salt);
     }
 }
 
-/// A record's head.
+/// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct RecordHead {
     pub(super) kind: RecordKind,
     pub(super) payload_bytes: u32,
-    /// A body's own number; of cursors, the number of the next body.
+    /// The body's sequence number. In a cursor record, the sequence number of the next body.
     pub(super) sequence: u64,
-    /// When it came, on the relay's wall clock.
+    /// The arrival time, by the relay's wall clock.
     pub(super) at: UnixMillis,
     payload_check: [u8; 16],
 }
 
 impl RecordHead {
-    /// Bytes of the whole record.
+    /// Returns the size of the whole record in bytes.
     pub(super) const fn record_bytes(&self) -> usize {
         RECORD_HEAD_BYTES + self.payload_bytes as usize
     }
 
-    /// The head at the beginning of these bytes; `None` when it is none or its check does not hold.
+    /// Decodes the record header at the start of `bytes`. Returns `None` if it is malformed or fails its
+    /// checksum.
     pub(super) fn decode(bytes: &[u8], salt: &Salt) -> Option<Self> {
         let head = bytes.get(..RECORD_HEAD_BYTES)?;
         if !head.starts_with(&RECORD_MAGIC) {
@@ -164,7 +166,7 @@ impl RecordHead {
     }
 }
 
-/// A whole record (RELAY-3), appended to `bytes`.
+/// Appends a complete record to `bytes` (RELAY-3).
 pub(super) fn encode_record<T: BorshSerialize>(
     bytes: &mut Vec<u8>,
     kind: RecordKind,
@@ -187,25 +189,25 @@ pub(super) fn encode_record<T: BorshSerialize>(
     bytes[start..start + RECORD_HEAD_BYTES].copy_from_slice(&covered);
 }
 
-/// A record whose checks hold.
+/// A record with valid checksums.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub(super) head: RecordHead,
     pub(super) payload: &'a [u8],
 }
 
-/// What stands at a place of a segment.
+/// An item found while scanning a segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Found<'a> {
-    /// A whole record.
+    /// A complete, valid record.
     Record(Record<'a>),
-    /// So many bytes that are none, and a record's head after them.
+    /// A range of invalid bytes that is followed by more records.
     Damaged { bytes: usize },
-    /// So many bytes that are none, up to the end.
+    /// A range of invalid bytes that extends to the end of the data.
     Tail { bytes: usize },
 }
 
-/// Goes through the records of a segment, or of a part of one that begins with a record.
+/// An iterator over the records of a segment, or of a slice of it that starts with a record.
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     bytes: &'a [u8],
@@ -218,12 +220,12 @@ impl<'a> Walk<'a> {
         Self { bytes, at: 0, salt }
     }
 
-    /// Where the next thing begins.
+    /// Returns the offset of the next item.
     pub(super) const fn at(&self) -> usize {
         self.at
     }
 
-    /// The record here, when there is a whole one.
+    /// Returns the record at the current offset, if it is complete and valid.
     pub(super) fn record(&self) -> Option<Record<'a>> {
         let rest = &self.bytes[self.at..];
         let head = RecordHead::decode(rest, self.salt)?;
@@ -244,7 +246,8 @@ impl<'a> Iterator for Walk<'a> {
             self.at += record.head.record_bytes();
             return Some(Found::Record(record));
         }
-        // A length whose check holds is believed; otherwise the next head is looked for byte by byte.
+        // Trust the length in a header with a valid checksum. Otherwise search byte by byte for the next
+        // header.
         let rest = &self.bytes[self.at..];
         let skip = RecordHead::decode(rest, self.salt).map(|head| head.record_bytes());
         let is_head = |at: &usize| RecordHead::decode(&rest[*at..], self.salt).is_some();

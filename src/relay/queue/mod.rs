@@ -1,65 +1,74 @@
-//! The relay's queue on disk: every body once, and for each replica how far it is.
+//! The relay's on-disk queue. It stores each request body once, and tracks each replica's delivery progress.
 //!
-//! It knows no HTTP and reads no clock; only the disk behind the trait [`Disk`] touches the world. It decides
-//! nothing about sending: lanes take bodies and say what became of them. Invariant: a body whose
-//! [`Queue::commit`] returned `Ok` is, for each replica, settled, dropped and counted, or given out again
-//! after a crash.
+//! The queue has no HTTP code and reads no clock. All I/O goes through the [`Disk`] trait. Senders, one per
+//! replica, take bodies and then *settle* them by reporting a final outcome. Invariant: once
+//! [`Queue::commit`] returns `Ok`, each body is, for each replica, settled, dropped and counted, or handed
+//! out again after a crash.
 //!
-//! The rules, which the code names:
+//! The code refers to these rules:
 //!
-//! - **RELAY-1** *Segments.* Records lie in append-only files named by their number, 16 digits and `.relay`. A segment
-//!   begins with a header: magic, the format's version, its number, the number of its first body, the newest
-//!   body that was durable before, the queue's salt, and a check (16 bytes of SHA-256) over all that.
-//! - **RELAY-2** *Order of creation.* A new segment's header and a record of all cursors are written and synced, and the
-//!   folder is synced, before the first body goes into it. Only the newest segment is appended to, and a
-//!   start begins a new one.
-//! - **RELAY-3** *Records.* A record is a head and a payload. The head holds magic, kind, the payload's length, a sequence
-//!   number, the time of arrival, the payload's check (16 bytes), and a check of its own (8 bytes): an
-//!   unchecked length is never used. A body's payload is its content type, its content encoding and the
-//!   client's bytes; its number is one above the body's before. A record of cursors lists each replica's name
-//!   with the number of the first body that is not settled for it. All are encoded with borsh.
-//! - **RELAY-4** *Salt.* Records' checks begin with a salt that is drawn once for the queue and stands in every header:
-//!   bytes that a client sends inside a body can never pass for a record.
-//! - **RELAY-5** *Group commit.* All bodies that wait are appended together with the cursors that moved, and one sync
-//!   makes them durable. Only then are they acknowledged, and only then do lanes see them.
-//! - **RELAY-6** *A failed write* closes its segment at the last byte that is known to be durable: a sync that succeeds
-//!   after one that failed proves nothing. The numbers of its bodies are not used again. Nothing is taken
-//!   until a new segment could be begun, with room to spare; that is tried at every tick.
-//! - **RELAY-7** *Recovery* reads every record. What lies behind the last whole record of the newest segment is a torn
-//!   write, and is cut off. Anything else that is not a record is damage: it is skipped up to the next head whose
-//!   check holds, or the next segment, and reported; gaps in the numbers say how many bodies are lost, and
-//!   each replica that lacked them counts them. A file without a readable header is read with the salt of the
-//!   others. Damage never stops a start; an unknown version does.
-//!   What the disk cannot read is damage too: at a start, sector by sector, unless it can read nothing at all; later,
-//!   once the file could not be read a few times and something else could.
-//! - **RELAY-8** *What was read is synced* before anything is given out: no cursor may pass a body that a power cut could
-//!   still take away, or its number would be given to another body.
-//! - **RELAY-9** *Cursors.* The newest readable record of cursors says where a replica goes on. One that no record names
-//!   begins at the oldest body. A cursor is durable after the next commit or tick: after a crash, bodies that
-//!   were settled in between are given out again.
-//! - **RELAY-10** *Age.* A closed segment that holds only bodies older than the largest age goes, and a single body that
-//!   is too old is dropped when a lane would take it. A segment that every replica has passed goes once the
-//!   cursors that say so are durable; while nothing can be written it goes without that, to make room.
-//! - **RELAY-11** *Speakers.* Each body has a speaker, whom the door names. The first [`MAX_SPEAKERS`] names have a place
-//!   each for as long as they are heard of, and all others share one, so that names which somebody invents
-//!   take no memory and nobody else's place.
-//! - **RELAY-12** *Turns.* A lane is given one body of each speaker in turn, each speaker's oldest first. It may leave
-//!   speakers out, and give back what it holds of them: that stays on the disk and is given out first when
-//!   their turn comes again.
-//! - **RELAY-13** *A full queue* costs the speakers that fill it. Before the files exceed the bound, a segment goes; each
-//!   replica counts what it had not got. A speaker with less than half of an equal part loses nothing: what
-//!   some replica still lacks of it is first written again at the end, with a new number. The oldest closed
-//!   segment goes in which such bodies take at most half, so that what is written again is never more than
-//!   what is gained. Together they have less than half of the queue, so there is one; were it the newest
-//!   alone, the oldest goes.
-//! - **RELAY-14** *Notes* hold what RELAY-11 to RELAY-13 add to the format: whose the bodies are that follow in the segment; how
-//!   far a replica is with single speakers, beyond its cursor; and which numbers are missing because their
-//!   segment went. A note is a record of cursors whose payload is not a list of them, which readers without
-//!   these rules pass over. They read such a queue whole, send some bodies again, and count what RELAY-13 took
-//!   from the middle as damaged. A body without a note belongs to the speakers that share a place.
+//! - **RELAY-1** *Segments.* Records are stored in append-only files, named with a 16-digit number and
+//!   `.relay`. A segment starts with a header: magic bytes, the format version, the segment number, the
+//!   sequence number of its first body, that of the newest body that was already durable, the queue's salt,
+//!   and a checksum (16 bytes of SHA-256) over these fields.
+//! - **RELAY-2** *Order of creation.* A new segment's header and a record of all cursors are written and
+//!   synced, and the directory is synced, before the first body is appended. Only the newest segment is
+//!   appended to. Each startup creates a new segment.
+//! - **RELAY-3** *Records.* A record is a header and a payload. The header holds magic bytes, the kind, the
+//!   payload length, a sequence number, the arrival time, the payload checksum (16 bytes) and its own
+//!   checksum (8 bytes), so an unverified length is never used. A body's payload is its content type, its
+//!   content encoding and the client's bytes. Bodies have consecutive sequence numbers. A cursor record lists
+//!   each replica's name with the sequence number of its first unsettled body. Everything is encoded with
+//!   borsh.
+//! - **RELAY-4** *Salt.* Record checksums include a random salt that is generated once per queue and stored
+//!   in every segment header. Bytes that a client sends inside a body can therefore never be mistaken for a
+//!   record.
+//! - **RELAY-5** *Group commit.* All pending bodies are appended together with the cursors that moved, and
+//!   one sync makes them durable. Only then are they acknowledged and visible to senders.
+//! - **RELAY-6** *A failed write* closes its segment at the last byte known to be durable, because a
+//!   successful sync after a failed one proves nothing. The sequence numbers of its bodies are not reused. No
+//!   body is accepted until a new segment can be created with spare disk space, which is retried at every
+//!   tick.
+//! - **RELAY-7** *Recovery* reads every record. Anything after the last complete record of the newest segment
+//!   is a torn write, and is truncated. Any other invalid data is damage: it is reported, and skipped up to
+//!   the next valid record header or the next segment. Gaps in the sequence numbers show how many bodies are
+//!   lost, and the loss is counted for each replica that had not received them. A file without a readable
+//!   header is read with the salt of the other files. Damage never prevents startup, but an unknown version
+//!   does. Unreadable data also counts as damage. At startup this is decided sector by sector, unless the
+//!   disk is entirely unreadable. Later it applies once several reads of the file have failed while other
+//!   data is readable.
+//! - **RELAY-8** *Recovered data is synced* before any body is handed out. A cursor must not pass a body that
+//!   a power failure could still lose, or its sequence number would be reused for another body.
+//! - **RELAY-9** *Cursors.* The newest readable cursor record determines where delivery to a replica resumes.
+//!   A replica without a cursor starts at the oldest body. A cursor becomes durable at the next commit or
+//!   tick. After a crash, bodies settled since then are sent again.
+//! - **RELAY-10** *Age.* A closed segment is deleted when all of its bodies exceed the maximum age. A single
+//!   expired body is dropped when a sender would take it. A segment that every replica has passed is deleted
+//!   once those cursors are durable. While the queue is unwritable, it is deleted without waiting, to free
+//!   space.
+//! - **RELAY-11** *Clients.* Each body belongs to a client, which the ingest endpoint names. The first
+//!   [`MAX_SPEAKERS`] names each get a slot for as long as they stay active, and all other names share one
+//!   slot. Made-up names therefore use no extra memory and cannot displace other clients.
+//! - **RELAY-12** *Round-robin.* A sender gets one body from each client in turn, oldest first within a
+//!   client. It may skip clients and requeue their bodies. Requeued bodies stay on disk and are handed out
+//!   first on the client's next turn.
+//! - **RELAY-13** *A full queue* drops the bodies of the clients that fill it. Before the files exceed the
+//!   size limit, a segment is deleted, and its undelivered bodies are counted for each replica. A client that
+//!   uses less than half of an equal share loses nothing: its undelivered bodies are first rewritten at the
+//!   end of the queue with new sequence numbers. The queue deletes the oldest closed segment in which such
+//!   bodies take at most half of the space, so it never rewrites more than it frees. Such a segment exists,
+//!   because these clients together use less than half of the queue. If only the newest segment qualifies,
+//!   the oldest is deleted.
+//! - **RELAY-14** *Notes* are records that hold what RELAY-11 to RELAY-13 add to the format: the client of
+//!   the following bodies in the segment, a replica's per-client progress beyond its cursor, and the sequence
+//!   numbers that are missing because their segment was deleted. A note is a cursor record whose payload is
+//!   not a list of cursors, so older readers skip it. They can still read the whole queue, but resend some
+//!   bodies and count the gaps from RELAY-13 as damage. A body without a note belongs to the shared client
+//!   slot.
 //!
-//! The limit of RELAY-7: damage to the very last commit cannot be told from a torn write. In memory, a body in
-//! the queue takes twelve bytes, and one that was written again some 120 for each replica that lacks it.
+//! Limitation of RELAY-7: damage to the very last commit is indistinguishable from a torn write. In memory, a
+//! queued body takes 12 bytes. A rewritten body takes about 120 bytes for each replica that has not received
+//! it.
 
 mod backlog;
 mod format;

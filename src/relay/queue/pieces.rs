@@ -1,28 +1,30 @@
-//! Reading past what a disk cannot give back: piece by piece, with zeros where a piece is lost.
+//! Reads a file with unreadable sectors piece by piece, and fills the unreadable pieces with zeros.
 //!
-//! Zeros are not a record, so that the checks of `format` find the loss as they find any damage. It decides nothing about
-//! when a failure is believed. Invariant: what is not zeroed here is what the disk gave.
+//! Zeros are never a valid record, so the checksums in `format` detect the loss like any other damage. The
+//! caller decides when a read failure is permanent. Invariant: every byte that is not zero-filled came from
+//! the disk.
 
 use super::recovery::Damage;
 use quorate_disk::{Disk, DiskError};
 
-/// A disk loses whole sectors, of at most so many bytes; pieces begin at multiples of this.
+/// The size and alignment of a piece. A disk loses whole sectors, which are at most this large.
 pub(super) const PIECE_BYTES: u64 = 4096;
 
-/// What could be read of a part of a file.
+/// The result of reading a file range that may contain unreadable sectors.
 #[derive(Debug)]
 pub(super) struct Pieces {
-    /// As many bytes as were asked for.
+    /// The data, which always has the requested length.
     pub(super) bytes: Vec<u8>,
-    /// Where they are zeros because they could not be read, in order.
+    /// The unreadable ranges that were filled with zeros, in order.
     pub(super) damage: Vec<Damage>,
-    /// Why, the first time; it names the file.
+    /// The first read error, which names the file.
     pub(super) error: Option<DiskError>,
-    /// Whether anything could be read.
+    /// Whether any part of the range was readable.
     pub(super) is_any_read: bool,
 }
 
-/// Reads `bytes` bytes of a file from `offset`, at once where that is possible.
+/// Reads `bytes` bytes of a file from `offset`. Tries a single read first, then falls back to reading piece
+/// by piece.
 pub(super) fn read_pieces<D: Disk>(disk: &D, file: &str, offset: u64, bytes: usize) -> Pieces {
     let mut pieces =
         Pieces { bytes: Vec::with_capacity(bytes), damage: Vec::new(), error: None, is_any_read: bytes == 0 };

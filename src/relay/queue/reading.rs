@@ -1,7 +1,8 @@
-//! Giving bodies out to lanes, in turns, past what is damaged or too old. Rules RELAY-7, RELAY-10 and RELAY-12.
+//! Hands bodies to senders in round-robin order, skipping damaged and expired ones (RELAY-7, RELAY-10 and
+//! RELAY-12).
 //!
-//! Invariant: a lane is given a body once in a run of the program, and again only when it gave it back; what it does
-//! not settle is given out again after a restart.
+//! Invariant: within one process lifetime, a sender gets each body once unless it requeues it. Unsettled
+//! bodies are handed out again after a restart.
 
 use std::collections::BTreeMap;
 
@@ -16,36 +17,36 @@ use super::{
 use quorate_disk::{Disk, DiskError};
 use quorate_types::UnixMillis;
 
-/// How many bytes are read at once: what the next turns are likely to want. A body that is longer is read alone.
+/// The read-ahead size in bytes. A larger body is read on its own.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// How often a file is not read before what cannot be read of it is given up: a lane asks again after seconds, and a
-/// disk that is only busy or being reconnected has that long.
+/// The number of failed reads of a file after which its unreadable parts are skipped. A sender retries after
+/// some seconds, which gives a busy or reconnecting disk time to recover.
 const READS_TRIED: u32 = 3;
 
-/// A body that a lane holds until it settles it.
+/// A body that a sender has taken from the queue and must settle or requeue.
 #[derive(Clone, Debug)]
 pub struct Taken {
-    /// The body's number in the queue.
+    /// The body's sequence number in the queue.
     pub sequence: u64,
-    /// When it came.
+    /// The time at which the body arrived.
     pub at: UnixMillis,
-    /// The body.
+    /// The body and its headers.
     pub kept: Kept,
 }
 
-/// What a lane asks for.
+/// The limits on what a sender takes from the queue in one call.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// At most so many bodies.
+    /// The maximum number of bodies.
     pub bodies: usize,
-    /// About so many bytes of them.
+    /// The approximate maximum total size in bytes.
     pub bytes: u64,
-    /// How many of these speakers at most.
+    /// The maximum number of bodies for specific clients. Other clients have no individual limit.
     pub of: BTreeMap<Speaker, usize>,
 }
 
-/// The bytes that were read last; they are durable, so they do not change.
+/// A cache of the most recently read bytes. They are durable, so they never change.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     segment: u64,
@@ -62,10 +63,10 @@ impl Chunk {
 }
 
 impl<D: Disk> Queue<D> {
-    /// The next bodies for a lane; none when there are none yet.
+    /// Returns the next bodies for the replica with index `lane`, or an empty list if none are pending.
     ///
     /// # Errors
-    /// [`DiskError`] when the disk cannot be read; the lane may ask again.
+    /// Returns [`DiskError`] if the disk cannot be read. The caller may retry.
     pub fn take(&mut self, lane: usize, wanted: Wanted, now: UnixMillis) -> Result<Vec<Taken>, DiskError> {
         let Wanted { bodies, bytes, of: mut left } = wanted;
         let oldest = now.minus(self.max_age());
@@ -76,7 +77,7 @@ impl<D: Disk> Queue<D> {
             let Some((speaker, sequence)) = next else { break };
             let (record_bytes, read) = match self.read_body(&speaker, sequence) {
                 Ok(read) => read,
-                // What was read before is in the lane's hands now.
+                // The bodies read so far are already marked as handed out, so they must be returned.
                 Err(_) if !taken.is_empty() => break,
                 Err(error) => return Err(error),
             };
@@ -107,7 +108,7 @@ impl<D: Disk> Queue<D> {
         Ok(taken)
     }
 
-    /// The length of a body's record, and the body with its time unless it is damaged.
+    /// Returns the length of a body's record and, unless it is damaged, the body and its arrival time.
     pub(super) fn read_body(
         &mut self,
         speaker: &Speaker,
@@ -131,7 +132,8 @@ impl<D: Disk> Queue<D> {
         Ok((bytes, body))
     }
 
-    /// Reads a record and what follows it. What cannot be read is an error at first, and zeros later (RELAY-7).
+    /// Reads a record and the data after it into the cache. Unreadable data causes an error at first, and is
+    /// zero-filled after repeated failures (RELAY-7).
     fn read_chunk(&mut self, segment: u64, offset: u64, bytes: u64, end: u64) -> Result<(), DiskError> {
         let file = file_name(segment);
         let length = |bytes: u64| usize::try_from(bytes).expect("a segment fits into memory");
@@ -153,7 +155,7 @@ impl<D: Disk> Queue<D> {
         if failures < READS_TRIED {
             return Err(error);
         }
-        // Whole pieces, so that what is told of them is what the disk lost.
+        // Read whole pieces, so that the reported damage matches the sectors that the disk lost.
         let start = offset / PIECE_BYTES * PIECE_BYTES;
         let stop = (offset + bytes).next_multiple_of(PIECE_BYTES).min(end);
         let pieces = read_pieces(&self.disk, &file, start, length(stop - start));
@@ -165,7 +167,8 @@ impl<D: Disk> Queue<D> {
         Ok(())
     }
 
-    /// Whether the disk can read anything: otherwise it is away, and nothing is given up.
+    /// Returns whether any segment header is readable. If none is, the disk counts as unavailable and no data
+    /// is skipped.
     fn reads_any_header(&self) -> bool {
         let reads = |segment: &Segment| self.disk.read(&file_name(segment.number), 0, SEGMENT_HEADER_BYTES);
         self.segments.iter().any(|segment| reads(segment).is_ok())

@@ -1,8 +1,8 @@
-//! Reading a queue back: which bodies are there, how far each replica is, what is torn and what is damaged.
-//! Rules RELAY-7 and RELAY-9.
+//! Recovers a queue from disk: its bodies, each replica's progress, torn writes and damage (RELAY-7 and
+//! RELAY-9).
 //!
-//! It changes nothing on the disk: [`super::Queue::open`] does, with what is reported here. Invariant: no
-//! bytes in the folder make it panic, and only an unknown version or a failing disk make it stop.
+//! This module does not write to disk. [`super::Queue::open`] applies the repairs. Invariant: no file content
+//! causes a panic, and only an unknown version or a failing disk causes an error.
 
 use std::collections::BTreeMap;
 
@@ -18,86 +18,87 @@ use super::{
 };
 use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 
-/// What was found when a queue was opened.
+/// A summary of what was recovered when a queue was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// How many bodies are in the queue's files, wanted or not.
+    /// The number of bodies in the queue's files, including delivered ones.
     pub bodies: u64,
-    /// How many of them wait for the replica that lacks most.
+    /// The number of bodies pending for the replica that is furthest behind.
     pub waiting: u64,
-    /// How many bytes of an unfinished write were cut off.
+    /// The number of bytes of an unfinished write that were truncated.
     pub torn_bytes: u64,
-    /// What cannot be read.
+    /// The file ranges that are corrupt or unreadable.
     pub damage: Vec<Damage>,
-    /// How many bodies are lost with it that some replica still lacked.
+    /// The number of bodies lost to damage that some replica had not yet received.
     pub lost_bodies: u64,
-    /// Replicas that the queue knows and that are named no more, with how many bodies waited for each.
+    /// The replicas that have a cursor but are no longer configured, each with its number of pending bodies.
     pub forgotten: Vec<(String, u64)>,
 }
 
-/// A place that cannot be read.
+/// A corrupt or unreadable range of a queue file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {bytes} bytes from byte {offset} on cannot be read")]
 pub struct Damage {
-    /// The file.
+    /// The name of the file.
     pub file: String,
-    /// Where it begins.
+    /// The offset of the range in bytes.
     pub offset: u64,
-    /// How long it is.
+    /// The length of the range in bytes.
     pub bytes: u64,
 }
 
-/// Why a queue cannot be used.
+/// The reason why a queue cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The disk failed: try again once it works.
+    /// The disk failed. Retry once it works again.
     #[error("the queue cannot be read: {0}")]
     Disk(#[from] DiskError),
-    /// Another version of this program wrote it.
+    /// A different version of quorate wrote the queue.
     #[error(
         "{file} has format version {version}, which this program does not know: start the version of quorate \
          that wrote it until the queue is empty, or give this one another folder with --queue"
     )]
     Version {
-        /// The file.
+        /// The name of the segment file.
         file: String,
-        /// The version in it.
+        /// The format version in the file's header.
         version: u32,
     },
 }
 
-/// What the files hold.
+/// The state recovered from the queue's files.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
-    /// In order.
+    /// The segments, oldest first.
     pub(super) segments: Vec<Segment>,
-    /// Each replica's first body that is not settled.
+    /// The sequence number of each replica's first unsettled body.
     pub(super) cursors: BTreeMap<String, u64>,
-    /// The same for single speakers, where it is known to lie behind the cursor.
+    /// The first unsettled sequence number per replica and client, where it is known to be past the replica's
+    /// cursor.
     ahead: BTreeMap<(String, Speaker), u64>,
-    /// The number of the next body.
+    /// The sequence number of the next body.
     pub(super) next: u64,
-    /// The newest body that is there or is known to have been.
+    /// The sequence number of the newest body that exists or is known to have existed.
     pub(super) durable: u64,
-    /// Whether any number was read yet.
+    /// Whether any sequence number has been read yet.
     begun: bool,
     /// The number of the newest file, readable or not.
     pub(super) newest: u64,
-    /// Ranges of bodies that are lost: the first of each, and the first after it.
+    /// The ranges of lost sequence numbers, each with an exclusive end.
     lost: Vec<(u64, u64)>,
-    /// Ranges of numbers that are missing and were told of before: what was lost of them is counted already.
+    /// The ranges of sequence numbers that a note lists as missing. Their loss was already counted.
     missing: Vec<(u64, u64)>,
-    /// The queue's salt, once some header says it.
+    /// The queue's salt, if any segment header is readable.
     pub(super) salt: Option<Salt>,
-    /// Where the newest segment is to be cut.
+    /// The file name and length to which the newest segment must be truncated, if it ends in a torn write.
     pub(super) torn: Option<(String, u64)>,
-    /// A newest file that has no header yet, to be removed.
+    /// The newest file, if its header was never completely written. It must be removed.
     pub(super) unborn: Option<String>,
     pub(super) report: Recovery,
     reads: Reads,
 }
 
-/// Whether the disk can read anything, and why not.
+/// Whether any read succeeded during recovery, and the first read error.
 #[derive(Debug, Default)]
 struct Reads {
     any: bool,
@@ -111,7 +112,7 @@ impl Reads {
     }
 }
 
-/// A segment's file name.
+/// Returns the file name of a segment.
 pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.relay")
 }
@@ -163,7 +164,7 @@ impl Contents {
             self.unborn = Some(file);
             return Ok(());
         }
-        // A file longer than any that this program writes is not read into memory beyond that length.
+        // Limit memory use by reading no more than the largest segment that the queue can write.
         let longest = LONGEST_SEGMENT_BYTES + MAX_RECORD_BYTES as u64;
         let whole = usize::try_from(length.min(longest)).expect("a segment fits into memory");
         let pieces = read_pieces(disk, &file, 0, whole);
@@ -189,7 +190,7 @@ impl Contents {
             }
         };
         let records = pieces.bytes.get(SEGMENT_HEADER_BYTES..).unwrap_or_default();
-        // A write that the power cut off can be read: what cannot is damage.
+        // A write torn by a power failure is still readable, so unreadable data counts as damage.
         self.read_records(&file, number, records, salt, is_newest && !is_damaged);
         Ok(())
     }
@@ -197,7 +198,7 @@ impl Contents {
     fn read_records(&mut self, file: &str, number: u64, bytes: &[u8], salt: Salt, is_newest: bool) {
         let mut walk = Walk::new(bytes, &salt);
         let mut segment = Segment::empty(number, self.next, SEGMENT_HEADER_BYTES as u64, Some(salt));
-        // What is not a record, and not known yet to be damage rather than a torn write.
+        // Invalid ranges that are not yet classified as damage or as a torn write.
         let mut open: Vec<(u64, u64)> = Vec::new();
         loop {
             let offset = (SEGMENT_HEADER_BYTES + walk.at()) as u64;
@@ -205,7 +206,7 @@ impl Contents {
                 Some(Found::Record(record)) => {
                     for (offset, bytes) in open.drain(..) {
                         self.damaged(file, offset, bytes);
-                        // It may have been the note that says whose the next bodies are.
+                        // The damaged range may have held the note that names the client of the next bodies.
                         segment.speaker = Speaker::default();
                     }
                     self.take(&record, offset, &mut segment);
@@ -240,7 +241,8 @@ impl Contents {
                 self.durable = self.durable.max(sequence);
             }
             RecordKind::Cursors => {
-                // Its check held, so it can be read; were it not so, an older one is as good (RELAY-9).
+                // The checksum is valid, so decoding should succeed. If it does not, an older cursor record
+                // is safe to use (RELAY-9).
                 if let Ok(cursors) = borsh::from_slice::<Vec<Cursor>>(record.payload) {
                     self.cursors = cursors.into_iter().map(|cursor| (cursor.replica, cursor.next)).collect();
                 } else if let Some(note) = Note::decode(record.payload) {
@@ -250,12 +252,13 @@ impl Contents {
         }
     }
 
-    /// RELAY-14.
+    /// Applies a note to the recovered state (RELAY-14).
     fn heed(&mut self, note: Note, segment: &mut Segment) {
         match note {
             Note::Speaker(speaker) => segment.speaker = speaker,
             Note::Progress(Progress { ahead, missing }) => {
-                // What is settled stays so: an older note of a replica that is named again is as true.
+                // Settled bodies stay settled, so older entries remain valid for a replica that is configured
+                // again.
                 self.ahead
                     .extend(ahead.into_iter().map(|(replica, speaker, next)| ((replica, speaker), next)));
                 self.missing = missing;
@@ -263,14 +266,14 @@ impl Contents {
         }
     }
 
-    /// The first of a speaker's bodies that is not settled for a replica, whose cursor is given.
+    /// Returns the sequence number of a client's first unsettled body for a replica with the given cursor.
     pub(super) fn cursor_of(&self, replica: &str, speaker: &Speaker, cursor: u64) -> u64 {
         let ahead = self.ahead.get(&(replica.to_owned(), speaker.clone()));
         ahead.copied().unwrap_or(cursor).max(cursor)
     }
 
-    /// A body before this one that was not seen is lost. What came before the oldest file is not: it was
-    /// settled or dropped.
+    /// Advances to `sequence`, and records any skipped bodies as lost. Bodies before the oldest file are not
+    /// lost, because they were settled or dropped.
     fn expect(&mut self, sequence: u64) {
         if self.begun && sequence > self.next {
             self.lost.push((self.next, sequence));
@@ -279,7 +282,7 @@ impl Contents {
         self.next = self.next.max(sequence);
     }
 
-    /// How many bodies from this number on are lost.
+    /// Returns the number of lost bodies at or after `cursor`.
     pub(super) fn lost_from(&self, cursor: u64) -> u64 {
         let common = |(from, to): (u64, u64), (start, end): (u64, u64)| {
             to.min(end).saturating_sub(from.max(start).max(cursor))
@@ -293,7 +296,7 @@ impl Contents {
     }
 }
 
-/// The numbers of the segments in the folder, in order. Other files are not the queue's.
+/// Returns the sorted numbers of the segments in the directory. Other files are ignored.
 fn segment_numbers<D: Disk>(disk: &D) -> Result<Vec<u64>, DiskError> {
     let mut numbers: Vec<u64> = disk
         .list()?

@@ -1,6 +1,6 @@
-//! What a full queue does: those who fill it lose their oldest bodies. RELAY-13.
+//! Frees space in a full queue by dropping the oldest bodies of the clients that fill it (RELAY-13).
 //!
-//! Invariant: a body that is spared is durable at its new place before the old one goes.
+//! Invariant: a preserved body is durable at its new location before its old segment is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{
 };
 use quorate_disk::{Disk, DiskError};
 
-/// A body, with the lanes for which it is not settled.
+/// A body to preserve during eviction, with the indexes of the replicas that still need it.
 struct Spared {
     speaker: Speaker,
     sequence: u64,
@@ -20,8 +20,8 @@ struct Spared {
 }
 
 impl<D: Disk> Queue<D> {
-    /// Drops segments until these bodies fit, and one more segment for what is spared of the next. When nobody is to be
-    /// spared, appending makes the room that it needs.
+    /// Drops segments until there is space for `bodies` plus one segment for rewriting preserved bodies. If
+    /// no client qualifies for preservation, `append` frees the space instead.
     pub(super) fn make_room(&mut self, bodies: &[Kept]) -> Result<(), DiskError> {
         let bytes = |body: &Kept| (body.body.len() + 2 * MAX_HEADER_BYTES + 2 * RECORD_HEAD_BYTES) as u64;
         let needed = bodies.iter().map(bytes).sum::<u64>() + self.segment_bytes();
@@ -42,7 +42,8 @@ impl<D: Disk> Queue<D> {
         Ok(())
     }
 
-    /// Drops the oldest closed segment that is mostly of these speakers, and spares the others.
+    /// Drops the oldest closed segment that mostly holds bodies of the `large` clients, and preserves the
+    /// bodies of the other clients.
     fn drop_one_of(&mut self, large: &BTreeSet<Speaker>) -> Result<(), DiskError> {
         let is_mostly_large = |segment: &&Segment| {
             let parts = segment.parts.iter().filter(|(speaker, _)| large.contains(speaker));
@@ -55,7 +56,7 @@ impl<D: Disk> Queue<D> {
             return Ok(());
         };
         self.write_again(number, large)?;
-        // It may have gone meanwhile, because nobody needs it any more.
+        // The segment may already be gone, because no replica needed it any more.
         if let Some(place) = self.segments.iter().position(|segment| segment.number == number) {
             self.drop_segment(place, |dropped| &mut dropped.bytes);
             self.is_gap_new |= place > 0;
@@ -71,12 +72,12 @@ impl<D: Disk> Queue<D> {
         all
     }
 
-    /// Writes again what some lane still needs of a segment, but for what these speakers sent.
+    /// Rewrites the bodies of a segment that a replica still needs, except those of the `large` clients.
     fn write_again(&mut self, number: u64, large: &BTreeSet<Speaker>) -> Result<(), DiskError> {
         let mut staged = Staged { is_again: true, ..Staged::default() };
         let mut renumbered: Vec<(Spared, Located)> = Vec::new();
         for spared in self.needed_in(number, large) {
-            // What cannot be read goes with its segment, and is counted there.
+            // An unreadable body is dropped and counted with its segment.
             let Ok((_, Some((at, kept)))) = self.read_body(&spared.speaker, spared.sequence) else {
                 continue;
             };
@@ -112,7 +113,7 @@ impl<D: Disk> Queue<D> {
                 }
             }
         }
-        // In the order of the file, which is read in pieces.
+        // Sort in file order, because the file is read in chunks.
         needed.sort_unstable_by_key(|spared| spared.sequence);
         needed
     }

@@ -1,6 +1,6 @@
-//! [`Segment`]: a file of the queue, and where each speaker's bodies lie in it.
+//! [`Segment`]: the in-memory index of one queue file, with the location of each client's bodies.
 //!
-//! It reads and writes nothing. Invariant: the spots of a speaker are in the order of their numbers.
+//! This module does no I/O. Invariant: a client's index entries are sorted by sequence number.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,59 +8,60 @@ use super::speakers::Speaker;
 use quorate_disk::Salt;
 use quorate_types::{Millis, UnixMillis};
 
-/// A file of the queue.
+/// The in-memory index of one queue file.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) number: u64,
-    /// The number of the first body that may be in it.
+    /// The lowest sequence number that the segment can contain.
     pub(super) first: u64,
-    /// The number of the last body in it; one below the first when there is none.
+    /// The sequence number of the last body, or `first - 1` if the segment is empty.
     pub(super) last: u64,
-    /// How much of the file counts.
+    /// The length of the valid part of the file in bytes.
     pub(super) end: u64,
-    /// `None` when nothing in it can be read.
+    /// The salt for the record checksums, or `None` if nothing in the file can be read.
     pub(super) salt: Option<Salt>,
     pub(super) bodies: u64,
-    /// The bytes of the bodies' records.
+    /// The total size of the body records in bytes.
     pub(super) bytes: u64,
     pub(super) oldest_at: UnixMillis,
     pub(super) newest_at: UnixMillis,
-    /// How often the disk could not read it.
+    /// The number of failed reads of the file.
     pub(super) read_failures: u32,
-    /// Whose the next body is unless a note says otherwise.
+    /// The client of the next body, unless a note names another one.
     pub(super) speaker: Speaker,
     pub(super) parts: BTreeMap<Speaker, Part>,
 }
 
-/// A speaker's part of a segment.
+/// The index of one client's bodies in a segment.
 #[derive(Debug, Default)]
 pub(super) struct Part {
-    /// The bytes of its records.
+    /// The total size of the client's records in bytes.
     pub(super) bytes: u64,
     spots: Vec<Spot>,
-    /// Bodies that were written again (RELAY-13): lanes that lack them know their numbers.
+    /// The rewritten bodies (RELAY-13). The replicas that need them track their sequence numbers
+    /// individually.
     again: Vec<Spot>,
 }
 
-/// Where a body's record lies. There are as many of these in memory as bodies in the queue.
+/// The compact location of a body's record. One is kept in memory for every queued body.
 #[derive(Clone, Copy, Debug)]
 struct Spot {
-    /// The body's number, from the segment's first one on.
+    /// The body's sequence number, relative to the segment's first one.
     number: u32,
     offset: u32,
     bytes: u32,
-    /// How many milliseconds after the segment's first body it came.
+    /// The arrival time in milliseconds after the segment's first body.
     after: u32,
 }
 
-/// A body's record.
+/// The location and arrival time of a body's record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Located {
-    /// The body's number.
+    /// The body's sequence number.
     pub(super) sequence: u64,
     pub(super) offset: u64,
     pub(super) bytes: u64,
-    /// When the body came.
+    /// The time at which the body arrived.
     pub(super) at: UnixMillis,
 }
 
@@ -75,7 +76,7 @@ impl Part {
 }
 
 impl Segment {
-    /// One without bodies.
+    /// Creates a segment without bodies.
     pub(super) const fn empty(number: u64, first: u64, end: u64, salt: Option<Salt>) -> Self {
         Self {
             number,
@@ -93,14 +94,15 @@ impl Segment {
         }
     }
 
-    /// When a body of it came.
+    /// Returns the arrival time of a body in this segment.
     pub(super) fn came_at(&self, sequence: u64) -> Option<UnixMillis> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
         let spot = self.parts.values().find_map(|part| part.find(number))?;
         Some(self.oldest_at.plus(Millis::new(spot.after.into())))
     }
 
-    /// Counts a body that lies behind all others. What is not such body, or lies too far behind, is in no lane's way.
+    /// Adds a body after all others to the index. A body that is out of order, or whose position does not fit
+    /// in 32 bits, is ignored.
     pub(super) fn add(&mut self, speaker: &Speaker, body: Located, is_again: bool) {
         let number = |number: u64| u32::try_from(number).ok();
         let first_at = if self.bodies == 0 { body.at } else { self.oldest_at };
@@ -121,7 +123,7 @@ impl Segment {
         if is_again { part.again.push(spot) } else { part.spots.push(spot) }
     }
 
-    /// The first of a speaker's bodies from this number on; none that was written again.
+    /// Returns the sequence number of a client's first body at or after `from`, excluding rewritten bodies.
     fn first_of(&self, speaker: &Speaker, from: u64) -> Option<u64> {
         self.from(speaker, from).next().map(|spot| self.first + u64::from(spot.number))
     }
@@ -132,20 +134,20 @@ impl Segment {
         spots[spots.partition_point(|spot| u64::from(spot.number) < from)..].iter()
     }
 
-    /// How many of a speaker's bodies there are from this number on, and their bytes; none that were written again.
+    /// Returns the number and total size of a client's bodies at or after `from`, excluding rewritten bodies.
     pub(super) fn count_from(&self, speaker: &Speaker, from: u64) -> (u64, u64) {
         self.from(speaker, from)
             .fold((0, 0), |(bodies, bytes), spot| (bodies + 1, bytes + u64::from(spot.bytes)))
     }
 
-    /// Where a body's record lies, and how long it is.
+    /// Returns the offset and length of a body's record.
     pub(super) fn locate(&self, speaker: &Speaker, sequence: u64) -> Option<(u64, u64)> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
         let spot = self.parts.get(speaker)?.find(number)?;
         Some((u64::from(spot.offset), u64::from(spot.bytes)))
     }
 
-    /// These bodies are elsewhere now.
+    /// Removes the index entries of bodies that were rewritten elsewhere.
     pub(super) fn forget(&mut self, moved: &BTreeSet<u64>) {
         let stays = |spot: &Spot| !moved.contains(&(self.first + u64::from(spot.number)));
         for part in self.parts.values_mut() {
@@ -154,7 +156,7 @@ impl Segment {
         }
     }
 
-    /// Nothing is added any more.
+    /// Frees unused index capacity once the segment is no longer appended to.
     pub(super) fn close(&mut self) {
         for part in self.parts.values_mut() {
             part.spots.shrink_to_fit();
@@ -162,7 +164,7 @@ impl Segment {
         }
     }
 
-    /// The numbers of a speaker's bodies, in order, each with whether it was written again.
+    /// Returns the sorted sequence numbers of a client's bodies, each with whether the body was rewritten.
     pub(super) fn numbers_of(&self, speaker: &Speaker) -> Vec<(u64, bool)> {
         let Some(part) = self.parts.get(speaker) else { return Vec::new() };
         let numbered = |is_again| move |spot: &Spot| (self.first + u64::from(spot.number), is_again);
@@ -173,7 +175,7 @@ impl Segment {
     }
 }
 
-/// The first of a speaker's bodies from this number on, in whatever segment.
+/// Returns the sequence number of a client's first body at or after `from`, across all segments.
 pub(super) fn first_of(segments: &VecDeque<Segment>, speaker: &Speaker, from: u64) -> Option<u64> {
     let start = segments.partition_point(|segment| segment.last < from);
     segments.range(start..).find_map(|segment| segment.first_of(speaker, from))

@@ -1,6 +1,7 @@
-//! Who speaks: the names under which bodies wait. RELAY-11.
+//! Tracks the client names under which bodies are queued (RELAY-11).
 //!
-//! It does not know where a name comes from. Invariant: however many names come, about [`MAX_SPEAKERS`] are known.
+//! The caller chooses the names. Invariant: no matter how many names are used, about [`MAX_SPEAKERS`] are
+//! tracked.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,26 +9,27 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use quorate_types::{Millis, UnixMillis};
 
-/// How many speakers have a place of their own: more than engines post to one relay, and few enough that everybody's
-/// turn comes soon.
+/// The maximum number of clients with a dedicated slot. It exceeds the number of engines that post to one
+/// relay, and is small enough to keep round-robin delays short.
 pub const MAX_SPEAKERS: usize = 64;
 
-/// How long a name keeps its place in silence, at least: engines with nothing to do post every minute or so.
+/// The minimum time for which an idle client keeps its slot. Idle engines post about once a minute.
 const SILENCE: Millis = Millis::from_secs(600);
 
-/// Whose a body is. The default is that of all who have no place of their own.
+/// The name of the client that sent a body. The default value is shared by all clients without a dedicated
+/// slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Speaker(pub(super) Option<Arc<str>>);
 
 impl Speaker {
-    /// The speaker of this name.
+    /// Returns the client with this name.
     #[must_use]
     pub fn named(name: &str) -> Self {
         Self(Some(name.into()))
     }
 }
 
-/// The speakers that have a place of their own.
+/// The clients that have a dedicated slot, with the time each was last seen.
 #[derive(Debug)]
 pub(super) struct Speakers {
     heard: BTreeMap<Speaker, UnixMillis>,
@@ -35,12 +37,13 @@ pub(super) struct Speakers {
 }
 
 impl Speakers {
-    /// None yet. Names stay for as long as their bodies may.
+    /// Creates an empty table. A client keeps its slot for at least as long as its bodies may stay queued.
     pub(super) fn new(max_age: Millis) -> Self {
         Self { heard: BTreeMap::new(), silence: max_age.max(SILENCE) }
     }
 
-    /// Whose place a speaker has that is heard of now: its own, or that of all others.
+    /// Marks a client as seen, and returns the name to queue it under: its own if a slot is available, and
+    /// otherwise the shared one.
     pub(super) fn place_of(&mut self, speaker: &Speaker, now: UnixMillis) -> Speaker {
         if speaker.0.is_none() {
             return Speaker::default();
@@ -55,7 +58,7 @@ impl Speakers {
         speaker.clone()
     }
 
-    /// Whether it has a place of its own.
+    /// Returns whether the client has a dedicated slot.
     pub(super) fn knows(&self, speaker: &Speaker) -> bool {
         self.heard.contains_key(speaker)
     }

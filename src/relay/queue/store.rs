@@ -1,6 +1,7 @@
-//! [`Queue`]: the segments, the lanes, and what is written. Reading is in `reading`, what a full queue does in `room`.
+//! [`Queue`] and its write path. The read path is in `reading`, and the handling of a full queue is in
+//! `eviction`.
 //!
-//! Invariant: the end of a [`Segment`] in memory never lies behind what a sync has reported as durable.
+//! Invariant: the in-memory end of a [`Segment`] never exceeds what a sync has confirmed as durable.
 
 use std::collections::VecDeque;
 
@@ -16,60 +17,60 @@ use super::{
 use quorate_disk::{Disk, DiskError, Salt};
 use quorate_types::{Millis, UnixMillis};
 
-/// The smallest bound of a queue: sixteen segments, any of which may hold one body of the largest size.
+/// The minimum size limit of a queue: 16 segments, each able to hold one body of the maximum size.
 pub const LEAST_QUEUE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A segment is a sixteenth of the bound, so that dropping the oldest one drops little, and no longer than
-/// this, so that recovery holds little in memory.
+/// The maximum segment size, which bounds memory use during recovery. Below this cap, a segment is 1/16 of
+/// the queue's size limit, so that dropping one loses little.
 pub(super) const LONGEST_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
-/// How much room must be left at the start, and before bodies are taken again after a failed write: some ten
-/// bodies of a busy engine. With less it would fail at once.
+/// The free disk space required at startup and before writes resume after a failure. It fits about ten bodies
+/// of a busy engine. With less, the next write would fail immediately.
 const ROOM_BYTES: usize = 256 * 1024;
 
-/// What a queue is opened with.
+/// The settings for opening a queue.
 #[derive(Clone, Debug)]
 pub struct QueueConfig {
-    /// The replicas' names, each once; a lane is a place in this list.
+    /// The unique names of the replicas. A `lane` argument is an index into this list.
     pub replicas: Vec<String>,
-    /// How many bytes the files may have together.
+    /// The maximum total size of the queue's files in bytes.
     pub bytes: u64,
-    /// How old a body may become.
+    /// The age after which an undelivered body is dropped.
     pub max_age: Millis,
-    /// Random bytes for a new queue; one that exists keeps its own.
+    /// The random salt for a new queue. An existing queue keeps its own salt.
     pub salt: Salt,
 }
 
-/// Records that are to be appended together.
+/// A batch of encoded records to append in one write.
 #[derive(Debug, Default)]
 pub(super) struct Staged {
     pub(super) bytes: Vec<u8>,
     pub(super) bodies: Vec<(Speaker, Located)>,
-    /// They are bodies that the queue has already.
+    /// Whether the batch rewrites bodies that are already in the queue.
     pub(super) is_again: bool,
 }
 
-/// The queue.
+/// The relay's durable queue of request bodies, with delivery state for each replica.
 #[derive(Debug)]
 pub struct Queue<D> {
     pub(super) disk: D,
     pub(super) config: QueueConfig,
     salt: Salt,
-    /// In order; the last one is appended to unless the queue is broken.
+    /// The segments, oldest first. The last one is appended to unless a write has failed.
     pub(super) segments: VecDeque<Segment>,
     pub(super) lanes: Vec<Lane>,
     speakers: Speakers,
     pub(super) chunk: Chunk,
-    /// The number of the next body.
+    /// The sequence number of the next body.
     next: u64,
-    /// The newest body that is durable.
+    /// The sequence number of the newest durable body.
     durable: u64,
-    /// The number of the newest file that was tried.
+    /// The number of the newest segment file that the queue tried to create.
     newest: u64,
     cursors_moved: bool,
-    /// The same with single speakers; at the next tick a note says so.
+    /// Whether per-client progress has changed. The next tick writes it as a note.
     progress_moved: bool,
-    /// Whether a segment went from the middle: that is noted with the next commit.
+    /// Whether a segment was deleted from the middle of the queue. The next commit records the gap in a note.
     pub(super) is_gap_new: bool,
     broken: Option<DiskError>,
     committed: u64,
@@ -79,11 +80,11 @@ pub struct Queue<D> {
 }
 
 impl<D: Disk> Queue<D> {
-    /// Reads a queue back, or begins a new one. A disk that can be read and not written leaves it broken, as
-    /// [`QueueStatus::broken`] says, and is tried again at each tick.
+    /// Recovers a queue from disk, or creates a new one. If the disk is readable but not writable, the queue
+    /// opens with [`QueueStatus::broken`] set and retries at each tick.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// Returns [`OpenError`] if the disk fails during recovery or the format version is unknown.
     pub fn open(mut disk: D, config: QueueConfig) -> Result<(Self, Recovery), OpenError> {
         let mut contents = read_all(&disk)?;
         make_durable(&mut disk, &contents)?;
@@ -130,11 +131,12 @@ impl<D: Disk> Queue<D> {
         Ok((queue, recovery))
     }
 
-    /// Makes bodies durable, all of them or, after an error, perhaps some (RELAY-5). Nothing but an `Ok` is an
-    /// acknowledgement. The bodies are within the bounds of `format`.
+    /// Makes bodies durable (RELAY-5). Only `Ok` acknowledges them, although some may be durable after an
+    /// error. The bodies must be within the size limits in `format`.
     ///
     /// # Errors
-    /// [`DiskError`]; nothing is taken until a [`tick`](Self::tick) has found room again (RELAY-6).
+    /// Returns [`DiskError`] if a write fails. All commits then fail until a [`tick`](Self::tick) can write
+    /// again (RELAY-6).
     pub fn commit(&mut self, bodies: &[Kept], now: UnixMillis) -> Result<(), DiskError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
@@ -142,13 +144,13 @@ impl<D: Disk> Queue<D> {
         self.write(bodies, now).map_err(|error| self.fail(error))
     }
 
-    /// Whether a commit would fail because an earlier write did.
+    /// Returns whether commits are rejected because an earlier write failed.
     #[must_use]
     pub const fn is_broken(&self) -> bool {
         self.broken.is_some()
     }
 
-    /// Says what became of a body that a lane took.
+    /// Records the final delivery outcome of a body that a sender took.
     pub fn settle(&mut self, lane: usize, sequence: u64, outcome: Outcome) {
         let Some(lane) = self.lanes.get_mut(lane) else { return };
         if !lane.settle(sequence, outcome != Outcome::Sent) {
@@ -162,7 +164,7 @@ impl<D: Disk> Queue<D> {
         self.note_moved_cursors();
     }
 
-    /// Takes back bodies that a lane took, to be given out when their speaker's turn comes.
+    /// Requeues bodies that a sender took. They are handed out again on their client's next turn.
     pub fn give_back(&mut self, lane: usize, sequences: &[u64]) {
         let Some(lane) = self.lanes.get_mut(lane) else { return };
         for sequence in sequences {
@@ -170,7 +172,8 @@ impl<D: Disk> Queue<D> {
         }
     }
 
-    /// What time brings: old segments go, cursors that moved become durable, and a broken queue is tried.
+    /// Performs periodic maintenance: deletes expired segments, makes moved cursors durable, and retries
+    /// writing after a failure.
     pub fn tick(&mut self, now: UnixMillis) {
         let oldest = now.minus(self.config.max_age);
         while self.segments.len() > 1 && self.segments[0].newest_at < oldest {
@@ -180,32 +183,33 @@ impl<D: Disk> Queue<D> {
             lane.forget(|speaker| self.speakers.knows(speaker));
         }
         if self.broken.is_some() {
-            // Cursors cannot be made durable, and room is wanted: a resend is the smaller evil.
+            // Cursors cannot be made durable and space is needed, so accept the risk of resending bodies.
             self.remove_passed();
             match self.begin_segment(ROOM_BYTES) {
                 Ok(()) => self.broken = None,
                 Err(error) => self.broken = Some(error),
             }
         } else if self.cursors_moved || self.progress_moved {
-            // The failure is kept and shown; cursors that are not durable cost a resend.
+            // The error is stored and shown in the status. Cursors that are not durable only cause a resend.
             let _ = self.commit(&[], now);
         }
     }
 
-    /// What the queue is called where its relay is known by it. The salt stays unknown.
+    /// Returns the ID by which replicas identify this relay. It is derived from the salt without revealing
+    /// it.
     #[must_use]
     pub fn id(&self) -> String {
         let digest = self.salt.digest(b'i', &[]).to_string();
         digest[..16].to_owned()
     }
 
-    /// How far a lane's replica is with each speaker's bodies.
+    /// Returns a replica's delivery progress for each client.
     #[must_use]
     pub fn progress(&self, lane: usize) -> Vec<SpeakerProgress> {
         self.lanes.get(lane).map_or_else(Vec::new, |lane| lane.progress(self.durable + 1))
     }
 
-    /// How things stand.
+    /// Returns a snapshot of the queue's status.
     #[must_use]
     pub fn status(&self) -> QueueStatus {
         let lane = |lane: &Lane| LaneStatus {
@@ -226,7 +230,7 @@ impl<D: Disk> Queue<D> {
         }
     }
 
-    /// The newest body that is durable; lanes wait for it to grow.
+    /// Returns the sequence number of the newest durable body. Senders wait for it to increase.
     #[must_use]
     pub const fn durable(&self) -> u64 {
         self.durable
@@ -275,7 +279,8 @@ impl<D: Disk> Queue<D> {
         Ok(())
     }
 
-    /// Adds a body to what is to be appended, under the next number; what is staged goes first when the segment is full.
+    /// Adds a body to the batch under the next sequence number. If the segment is full, first writes the
+    /// batch and starts a new segment.
     pub(super) fn stage(
         &mut self,
         staged: &mut Staged,
@@ -308,13 +313,14 @@ impl<D: Disk> Queue<D> {
         self.segments.back().expect("a queue that is not broken has begun a segment")
     }
 
-    /// Appends to the newest segment and makes it durable; then lanes see the bodies.
+    /// Appends a batch to the newest segment and syncs it, then makes its bodies visible to senders.
     pub(super) fn append(&mut self, staged: Staged) -> Result<(), DiskError> {
         let Staged { bytes, bodies, is_again } = staged;
         if bytes.is_empty() {
             return Ok(());
         }
-        // What is written again may lie in the oldest segment still, which goes right afterwards.
+        // Do not drop segments for a rewrite. Its source may be the oldest segment, which is deleted right
+        // afterwards.
         while !is_again && self.segments.len() > 1 && self.bytes() + bytes.len() as u64 > self.config.bytes {
             self.drop_segment(0, |dropped| &mut dropped.bytes);
         }
@@ -337,7 +343,7 @@ impl<D: Disk> Queue<D> {
         Ok(())
     }
 
-    /// RELAY-2. So many bytes more must fit for it to succeed.
+    /// Creates a new segment (RELAY-2). Fails unless the disk has space for `room` additional bytes.
     fn begin_segment(&mut self, room: usize) -> Result<(), DiskError> {
         self.newest = self.newest.saturating_add(1);
         let number = self.newest;
@@ -359,12 +365,13 @@ impl<D: Disk> Queue<D> {
         self.disk.create(&file)?;
         let written = self.write_new(&file, &bytes, end);
         if written.is_err() {
-            // It holds nothing; where it stays, the next start finds nothing in it.
+            // The file holds no bodies, so it is harmless if the removal fails.
             let _ = self.disk.remove(&file);
         }
         written?;
         if let Some(empty) = self.segments.pop_back_if(|newest| newest.bodies == 0) {
-            // Lanes that stand in it go on to the next; a file that stays is as empty at the next start.
+            // Cursors in the empty segment move on to the next one. If the removal fails, the file is
+            // harmless.
             let _ = self.disk.remove(&file_name(empty.number));
         }
         self.segments.back_mut().into_iter().for_each(Segment::close);
@@ -389,7 +396,7 @@ impl<D: Disk> Queue<D> {
         self.lanes.iter().map(cursor).collect()
     }
 
-    /// RELAY-14, unless the cursors say everything.
+    /// Appends a progress note to `bytes` (RELAY-14), unless the cursors already capture all progress.
     fn note_progress(&mut self, bytes: &mut Vec<u8>, now: UnixMillis) {
         let end = self.durable + 1;
         let ahead = |lane: &Lane| {
@@ -413,19 +420,19 @@ impl<D: Disk> Queue<D> {
         (self.progress_moved, self.is_gap_new) = (false, false);
     }
 
-    /// RELAY-6.
+    /// Marks the queue as unwritable, and truncates the current segment to its durable length (RELAY-6).
     fn fail(&mut self, error: DiskError) -> DiskError {
         self.failures += 1;
         if let Some(current) = self.segments.back() {
-            // If it cannot be cut, its remains are whole records of bodies that were not acknowledged, or
-            // none: recovery takes the former and skips the latter.
+            // If truncation fails, the leftover data is either complete records of unacknowledged bodies or
+            // invalid bytes. Recovery keeps the former and skips the latter.
             let _ = self.disk.truncate(&file_name(current.number), current.end);
         }
         self.broken = Some(error.clone());
         error
     }
 
-    /// Gives a segment up; each lane counts what it had not got.
+    /// Deletes a segment, and counts its undelivered bodies as dropped for each replica.
     pub(super) fn drop_segment(&mut self, place: usize, counter: impl Fn(&mut Dropped) -> &mut u64) {
         let Some(gone) = self.remove_segment(place) else { return };
         for lane in &mut self.lanes {
@@ -435,8 +442,8 @@ impl<D: Disk> Queue<D> {
         self.note_moved_cursors();
     }
 
-    /// Removes segments that every replica has passed. The cursors that say so are durable, so that recovery
-    /// does not take for damage that they are gone.
+    /// Removes the segments that every replica has passed. The cursors must already be durable, so that
+    /// recovery does not report the missing segments as damage.
     fn remove_passed(&mut self) {
         let Some(passed) = self.passed() else { return };
         while self.segments.len() > 1 && self.segments[0].last < passed {
@@ -444,19 +451,19 @@ impl<D: Disk> Queue<D> {
         }
     }
 
-    /// The first body that some replica still lacks.
+    /// Returns the lowest sequence number that any replica still needs.
     fn passed(&self) -> Option<u64> {
         self.lanes.iter().map(|lane| lane.cursor(self.durable + 1)).min()
     }
 
     fn remove_segment(&mut self, place: usize) -> Option<Segment> {
         let gone = self.segments.remove(place)?;
-        // A file that stays is found, and found to be passed, at the next start.
+        // If the removal fails, the next startup finds the file and removes it as already delivered.
         let _ = self.disk.remove(&file_name(gone.number));
         Some(gone)
     }
 
-    /// RELAY-9.
+    /// Restores a replica's delivery state from the recovered cursors (RELAY-9).
     fn resume(&self, name: &str, contents: &Contents) -> Lane {
         let first = self.segments.front().map_or(self.next, |segment| segment.first);
         let cursor = contents.cursors.get(name).copied().unwrap_or(first).max(first);
@@ -467,7 +474,7 @@ impl<D: Disk> Queue<D> {
     }
 }
 
-/// RELAY-8, and the cut of RELAY-7.
+/// Truncates a torn write (RELAY-7), and syncs all recovered data (RELAY-8).
 fn make_durable<D: Disk>(disk: &mut D, contents: &Contents) -> Result<(), DiskError> {
     if let Some(unborn) = &contents.unborn {
         disk.remove(unborn)?;

@@ -1,4 +1,4 @@
-//! The queue on a disk that is cut off at any byte, fails at any operation, rots and fills up.
+//! Tests the queue against torn writes, failing disk operations, corruption and a full disk.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,10 +20,10 @@ use quorate_types::{Millis, UnixMillis};
 
 const NOW: UnixMillis = UnixMillis::new(1_000_000);
 
-/// Segments of a few bodies.
+/// A queue size limit that gives segments of a few bodies.
 const SMALL: u64 = 16 * 900;
 
-/// Never full.
+/// A queue size limit that the tests never reach.
 const LARGE: u64 = 1 << 40;
 
 fn config(bytes: u64) -> QueueConfig {
@@ -39,7 +39,7 @@ fn open(disk: &MemoryDisk, bytes: u64) -> (Queue<MemoryDisk>, Recovery) {
     Queue::open(disk.clone(), config(bytes)).expect("the queue is sound")
 }
 
-/// The body with this number: from none to some hundred bytes.
+/// Returns the protocol of the test body with this number.
 fn protocol(number: usize) -> Protocol {
     Protocol::ALL[number % Protocol::ALL.len()]
 }
@@ -60,7 +60,7 @@ fn anything(bodies: usize, bytes: u64) -> Wanted {
     Wanted { bodies, bytes, of: BTreeMap::new() }
 }
 
-/// Some bodies that a lane would be given, all that there are if `most` allows.
+/// Takes up to `most` pending bodies for a replica.
 fn take<D: Disk>(queue: &mut Queue<D>, lane: usize, most: usize) -> Vec<Taken> {
     queue.take(lane, anything(most, u64::MAX), NOW).expect("the disk works")
 }
@@ -75,7 +75,7 @@ fn settle<D: Disk>(queue: &mut Queue<D>, lane: usize, taken: &[Taken]) {
     }
 }
 
-/// Commits the bodies from `from` on, so many at a time.
+/// Commits the test bodies in `range`, `batch` at a time.
 fn fill(queue: &mut Queue<MemoryDisk>, range: Range<usize>, batch: usize) {
     let all: Vec<Kept> = range.map(body).collect();
     for bodies in all.chunks(batch) {
@@ -123,7 +123,7 @@ fn each_lane_gets_every_body_in_order_and_what_all_have_is_removed() {
     assert_eq!(status.committed, 40);
 }
 
-/// The states of a disk from one to a later one, as a kill at each byte written in between leaves them.
+/// Returns every disk state that a kill could leave between `before` and `after`, one per written byte.
 fn cut_at_every_byte(before: &MemoryDisk, after: &MemoryDisk) -> Vec<MemoryDisk> {
     let mut states = vec![before.copy()];
     let written = before.copy();
@@ -247,10 +247,10 @@ fn damage_after_the_start_is_skipped_and_counted_for_each_lane() {
     assert_eq!(status.lanes[0].lag.bodies, 3);
 }
 
-/// Bytes of a file that cannot be read.
+/// A file name and an unreadable byte range in it.
 type Scratch = (String, Range<u64>);
 
-/// A disk that cannot read some bytes of some files, or nothing at all.
+/// A disk on which reads fail for some byte ranges, or for all data.
 #[derive(Clone, Debug, Default)]
 struct ScratchedDisk {
     disk: MemoryDisk,
@@ -294,7 +294,7 @@ impl Disk for ScratchedDisk {
     }
 }
 
-/// A kilobyte.
+/// Returns a test body of about 1 kB.
 fn long_body(number: usize) -> Kept {
     Kept {
         speaker: Speaker::default(),
@@ -305,7 +305,7 @@ fn long_body(number: usize) -> Kept {
     }
 }
 
-/// A queue of sixty bodies of a kilobyte in one file, and the file.
+/// Creates a queue with sixty 1 kB bodies in one file. Returns the disk, the queue and the file name.
 fn scratchable() -> (ScratchedDisk, Queue<ScratchedDisk>, String) {
     let disk = ScratchedDisk::default();
     let (mut queue, _) = Queue::open(disk.clone(), config(LARGE)).expect("it is new");
@@ -359,7 +359,7 @@ fn a_disk_that_can_read_nothing_for_a_while_loses_nothing() {
 
 #[test]
 fn a_sector_that_cannot_be_read_stops_no_start() {
-    // In the only header: nothing in the file can be told from anything else.
+    // Offset 10 is in the only segment header. Without its salt, no record in the file can be verified.
     for (at, left) in [(10, 0..=0), (20_500, 54..=59), (61_000, 54..=59)] {
         let (disk, queue, file) = scratchable();
         drop(queue);
@@ -387,7 +387,7 @@ fn bytes_of_a_client_never_pass_for_records() {
     queue.commit(&[Kept { body: forged, ..body(0) }, body(2)], NOW).expect("the disk works");
     let name = disk.names().pop().expect("there is a file");
     let mut bytes = disk.bytes(&name);
-    // The head of the first body is destroyed, so that the search goes through its bytes.
+    // Destroy the first body's record header, so that recovery scans through its payload.
     let start = bytes.windows(4).skip(200).position(|run| run == b"QrR\x01").expect("records follow") + 200;
     bytes[start..start + 20].fill(0);
     disk.put(&name, bytes);
@@ -519,7 +519,7 @@ fn many_starts_leave_no_empty_files_behind() {
     assert_eq!(disk.names().len(), 2, "the one with the body and the newest");
 }
 
-/// A sequence that depends on nothing but its seed.
+/// A deterministic pseudo-random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -589,7 +589,7 @@ fn through_any_history_of_failures_and_crashes_every_lane_is_given_what_was_ackn
     }
 }
 
-/// Segments of seven bodies of a kilobyte.
+/// A queue size limit that gives segments of seven 1 kB bodies.
 const ROOMY: u64 = 16 * 8_000;
 
 const LOUD: &str = "loud";
@@ -603,7 +603,7 @@ fn all_of(speaker: &str, numbers: Range<usize>) -> Vec<Kept> {
     numbers.map(|number| of(speaker, number)).collect()
 }
 
-/// A speaker's bodies, by their number.
+/// Returns one client's bodies, sorted by their test number.
 fn of_speaker(taken: &[Taken], speaker: &str) -> Vec<Kept> {
     let speaker = Speaker::named(speaker);
     let of = taken.iter().map(|taken| &taken.kept).filter(|kept| kept.speaker == speaker);
@@ -612,7 +612,7 @@ fn of_speaker(taken: &[Taken], speaker: &str) -> Vec<Kept> {
     found
 }
 
-/// Leaves these speakers out, and limits nobody else.
+/// Returns limits that exclude the given clients and do not restrict the others.
 fn without(bodies: usize, speakers: &[&str]) -> Wanted {
     let of = speakers.iter().map(|speaker| (Speaker::named(speaker), 0)).collect();
     Wanted { of, ..anything(bodies, u64::MAX) }
@@ -625,7 +625,7 @@ fn whatever_others_send_a_body_waits_for_no_more_turns_than_there_are_speakers()
         let (mut dice, disk) = (Dice(seed), MemoryDisk::default());
         let (mut queue, _) = open(&disk, LARGE);
         let others: Vec<String> = (0..1 + dice.roll(5)).map(|number| format!("{LOUD} {number}")).collect();
-        // Turns since the quiet speaker's body came, while one waits.
+        // The number of turns that the quiet client's pending body has waited, if it has one.
         let mut turns: Option<usize> = None;
         let mut held: Vec<Taken> = Vec::new();
         for step in 0..200 {
@@ -677,7 +677,7 @@ fn what_a_lane_gives_back_waits_on_the_disk_and_comes_first_when_it_is_wanted_ag
     queue.commit(&flood, NOW).expect("the disk works");
     let taken = take(&mut queue, 0, 5);
     settle(&mut queue, 0, &taken[..1]);
-    // The last one may be at fault, so another one comes before it.
+    // The last requeued body may have caused the failure, so another body is handed out first.
     queue.give_back(0, &[taken[3].sequence, taken[1].sequence]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 8);
     queue.commit(&[of(QUIET, 0)], NOW).expect("the disk works");
@@ -753,7 +753,7 @@ fn whoever_fills_the_queue_each_body_is_given_out_or_counted() {
         let (mut queue, _) = open(&disk, ROOMY);
         let (mut committed, mut held) = (0, Vec::new());
         for step in 0..150 {
-            // Who is loud changes, so that a share which was large becomes a small one.
+            // The busiest client changes over time, so that a large share of the queue becomes a small one.
             let speaker = ["a", "b", "c"][(step / 50 + usize::from(dice.roll(5) == 0)) % 3];
             let flood: Vec<Kept> = (0..dice.roll(12)).map(|number| of(speaker, number)).collect();
             committed += flood.len();

@@ -1,6 +1,7 @@
-//! What the queue is told of bodies, and what it tells of itself.
+//! The types for delivery outcomes and queue statistics.
 //!
-//! Nothing is counted here. Invariant: all counts are since the queue was opened; what waits is of the moment.
+//! This module only defines types. Invariant: counters cover the time since the queue was opened, and lag
+//! values are current.
 
 use serde::Serialize;
 
@@ -8,89 +9,91 @@ use super::{recovery::Damage, speakers::Speaker};
 use quorate_disk::DiskError;
 use quorate_types::UnixMillis;
 
-/// Bodies that a replica never got, by why.
+/// The number of bodies dropped before delivery to a replica, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Dropped {
-    /// They had become too old.
+    /// Bodies dropped because they exceeded the maximum age.
     pub age: u64,
-    /// The queue was full.
+    /// Bodies dropped because the queue was full.
     pub bytes: u64,
-    /// Their bytes on the disk cannot be read any more.
+    /// Bodies dropped because their data on disk is corrupt or unreadable.
     pub damage: u64,
 }
 
 impl Dropped {
-    /// All of them.
+    /// Returns the number of bodies dropped for any reason.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.age + self.bytes + self.damage
     }
 }
 
-/// What became of a body.
+/// The final result of delivering a body to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The replica took it.
+    /// The replica accepted the body.
     Sent,
-    /// The replica said that it never will.
+    /// The replica permanently rejected the body.
     Refused,
-    /// It became too old before the replica answered.
+    /// The body exceeded the maximum age before the replica responded.
     TooOld,
 }
 
-/// What waits for a replica.
+/// The backlog of bodies queued for a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Lag {
-    /// Bodies.
+    /// The number of queued bodies.
     pub bodies: u64,
-    /// Their bytes in the queue.
+    /// The total size of the queued bodies in bytes.
     pub bytes: u64,
-    /// When the oldest of them came; `None` when nothing waits.
+    /// The arrival time of the oldest queued body, or `None` if there is none.
     #[serde(skip)]
     pub oldest_at: Option<UnixMillis>,
 }
 
-/// One replica's part of the queue.
+/// The queue's statistics for one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LaneStatus {
-    /// What waits for it.
+    /// The backlog queued for the replica.
     pub lag: Lag,
-    /// Bodies that it took since the start.
+    /// The number of bodies that the replica accepted since startup.
     pub sent: u64,
-    /// Bodies that it refused since the start.
+    /// The number of bodies that the replica rejected since startup.
     pub refused: u64,
-    /// Bodies that it never got, since the start.
+    /// The number of bodies dropped before delivery since startup.
     pub dropped: Dropped,
 }
 
-/// How far a replica is with the bodies of one speaker.
+/// A replica's delivery progress for one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SpeakerProgress {
-    /// Who.
+    /// The client that sent the bodies.
     pub speaker: Speaker,
-    /// The number of the first body that is not settled; past the newest durable one when all are.
+    /// The sequence number of the client's first unsettled body, or one past the newest durable body if all
+    /// are settled.
     pub next: u64,
-    /// Bodies that it refused, never got, or waits for under another number, since the start.
+    /// The number of the client's bodies that were rejected, dropped or rewritten under a new sequence number
+    /// since startup.
     pub lost: u64,
 }
 
-/// The queue at one moment.
+/// A snapshot of the queue's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueStatus {
-    /// In the order of the configuration.
+    /// The statistics for each replica, in configuration order.
     pub lanes: Vec<LaneStatus>,
-    /// How long the files are together.
+    /// The total size of the queue's files in bytes.
     pub bytes: u64,
-    /// How many files there are.
+    /// The number of segment files.
     pub segments: u64,
-    /// Why nothing can be written, if so.
+    /// The error that makes the queue unwritable, if any.
     pub broken: Option<DiskError>,
-    /// Bodies made durable since the start.
+    /// The number of bodies made durable since startup.
     pub committed: u64,
-    /// Writes that failed since the start.
+    /// The number of failed writes since startup.
     pub failures: u64,
-    /// Reads that failed since the start.
+    /// The number of failed reads since startup.
     pub read_failures: u64,
-    /// The newest place that was given up because it cannot be read.
+    /// The most recent file range that was skipped as unreadable.
     pub unreadable: Option<Damage>,
 }
