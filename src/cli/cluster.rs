@@ -1,4 +1,5 @@
-//! `quorate cluster`: who founds a cluster, and who takes part in it later. It only chooses between the two.
+//! `quorate cluster`: creates a cluster and changes its membership. This module only dispatches to the
+//! subcommands.
 
 mod close;
 pub mod draft;
@@ -6,7 +7,7 @@ pub(crate) mod next_root;
 
 use crate::{ExitCode, Failure, cluster::next_root::NextCommand, output::Output};
 
-/// Found a cluster with other parties, and change who takes part in it
+/// Create a cluster with other parties, or change its membership
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -20,10 +21,10 @@ enum What {
     Next(Box<NextCommand>),
 }
 
-/// Runs the command.
+/// Runs `quorate cluster`.
 ///
 /// # Errors
-/// Those of the commands below it.
+/// Returns the error of the selected subcommand.
 pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.what {
         What::Draft(arguments) => draft::run(&arguments, output),

@@ -1,7 +1,7 @@
-//! How a command ends: the exit codes that scripts rely on, and the one form in which a failure is told.
+//! The exit codes that scripts rely on, and the error type of all commands.
 //!
-//! Invariant: a failure is one line that says what is wrong, and where that helps a second one that says
-//! what to do next.
+//! Invariant: a failure prints one line that states the problem, and optionally a second line that suggests
+//! the next step.
 
 use std::fmt;
 
@@ -9,21 +9,21 @@ use crate::output::OutputError;
 use quorate_api::client::ReplicaClientError;
 use quorate_runtime::causes::with_causes;
 
-/// What the process tells its caller. The numbers are part of the interface and never change.
+/// The process's exit code. The numbers are part of the public interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum ExitCode {
-    /// Done.
+    /// The command succeeded.
     Done = 0,
-    /// It was tried and failed.
+    /// The operation was attempted and failed.
     Failed = 1,
-    /// The command line is wrong.
+    /// The command-line arguments are invalid.
     Usage = 2,
-    /// It works, but not as well as it should.
+    /// The system works, but is degraded.
     Degraded = 3,
-    /// Refused: a verification or a permission.
+    /// A verification failed, or permission was denied.
     Refused = 4,
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     Configuration = 78,
 }
 
@@ -33,49 +33,49 @@ impl From<ExitCode> for std::process::ExitCode {
     }
 }
 
-/// Why a command ends without having done its work.
+/// The error that ends a command.
 #[derive(Debug)]
 pub enum Failure {
-    /// The reader of its output has gone: end quietly.
+    /// The reader closed standard output. The process exits silently.
     OutputClosed,
-    /// Something to tell.
+    /// An error to print on standard error.
     Told {
         /// The exit code.
         code: ExitCode,
-        /// What is wrong.
+        /// The underlying error.
         error: anyhow::Error,
-        /// What to do next.
+        /// A hint that suggests the next step to the user.
         next: Option<String>,
     },
 }
 
 impl Failure {
-    /// A failure with this exit code.
+    /// Creates a failure with the given exit code.
     pub fn new(code: ExitCode, error: impl Into<anyhow::Error>) -> Self {
         Self::Told { code, error: error.into(), next: None }
     }
 
-    /// It was tried and failed.
+    /// Creates a failure for an operation that was attempted and failed (exit code 1).
     pub fn failed(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Failed, error)
     }
 
-    /// The command line is wrong.
+    /// Creates a failure for invalid command-line arguments (exit code 2).
     pub fn usage(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Usage, error)
     }
 
-    /// A verification or a permission refused it.
+    /// Creates a failure for a failed verification or a denied permission (exit code 4).
     pub fn refused(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Refused, error)
     }
 
-    /// The configuration is wrong.
+    /// Creates a failure for an invalid configuration (exit code 78).
     pub fn configuration(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Configuration, error)
     }
 
-    /// Adds what to do next.
+    /// Adds a hint that suggests the next step to the user.
     #[must_use]
     pub fn next(self, advice: impl Into<String>) -> Self {
         match self {
@@ -84,7 +84,7 @@ impl Failure {
         }
     }
 
-    /// The exit code.
+    /// Returns the exit code for this failure.
     #[must_use]
     pub const fn code(&self) -> ExitCode {
         match self {

@@ -8,7 +8,7 @@ use clap_complete::Shell;
 
 use crate::{ExitCode, Failure, output::Output};
 
-/// The visible commands by task, the everyday ones first.
+/// The visible commands grouped by task, with the most common group first.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Everyday commands", &["status", "plan", "policy", "stop", "resume", "targets"]),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),

@@ -1,8 +1,8 @@
-//! The command line: one file a subcommand, and the tree that joins them.
+//! The command-line interface: the command tree, and one module per subcommand.
 //!
-//! A subcommand's file has a `clap::Args` struct named `Arguments` and a `run(arguments, output)` that
-//! returns an [`ExitCode`] or a [`Failure`]; an async `run` is given a runtime here. It writes through
-//! [`output`] alone. No decision of the control loop is made here.
+//! Each subcommand module has a `clap::Args` struct and a `run(arguments, output)` function that returns an
+//! [`ExitCode`] or a [`Failure`]. This module starts a Tokio runtime for the `run` functions that are async.
+//! Subcommands print only through [`output`]. This crate contains no control loop logic.
 
 pub mod cluster;
 mod common;
@@ -50,7 +50,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = EXAMPLES, max_term_width = 100)]
 struct CommandLine {
-    /// Write for people or for programs.
+    /// Output format: text for people, or JSON Lines for scripts.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "human")]
     output: Format,
     #[command(subcommand)]
@@ -94,10 +94,10 @@ enum CliCommand {
     Man(help::ManArgs),
 }
 
-/// Runs the command line of this process and says how it ended.
+/// Parses the process's arguments, runs the subcommand and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    // First, so that a process that is still starting does not outlive its parent either.
+    // Watch the parent process first, so that this process exits with its parent even during startup.
     drop(quorate_runtime::lifecycle::parent_ended());
     let matches = help::with_groups(CommandLine::command()).try_get_matches();
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {

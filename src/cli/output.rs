@@ -1,8 +1,8 @@
-//! The one place that writes to standard output and standard error. Commands say *what*; the format says
-//! how: a line for people, or one JSON object a line for programs.
+//! All writes to standard output and standard error. Commands supply the content, and the format selects the
+//! encoding: human-readable lines, or one JSON object per line.
 //!
-//! Invariant: writing never panics. A closed pipe is an [`OutputError::Closed`], which ends the command
-//! quietly; a message to a closed standard error is dropped, because nobody is left to read it.
+//! Invariant: writing never panics. A closed pipe returns [`OutputError::Closed`], which makes the command
+//! exit quietly. A message to a closed standard error is dropped.
 
 use std::{
     fmt::Display,
@@ -15,57 +15,57 @@ use serde::Serialize;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::Utc;
 
-/// Stands for standard input or output among files.
+/// The file name that means standard input or standard output.
 pub(crate) const STREAM: &str = "-";
 
-/// For whom a command writes.
+/// The output format of a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Lines for people.
+    /// Human-readable text.
     #[default]
     Human,
-    /// One JSON object a line, for programs.
+    /// One JSON object per line, for scripts.
     Jsonl,
 }
 
-/// Why a line could not be written.
+/// An error from writing to standard output.
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
-    /// The reader has gone: stop quietly.
+    /// The reader closed the pipe. The command should exit quietly.
     #[error("standard output is closed")]
     Closed,
-    /// It could not be written, for example because the disk is full.
+    /// The write failed, for example because the disk is full.
     #[error("cannot write to standard output")]
     Failed(#[source] io::Error),
-    /// The record has no JSON form.
+    /// The record cannot be serialized as JSON.
     #[error("cannot write the record as JSON")]
     Unencodable(#[source] serde_json::Error),
 }
 
-/// A handle to standard output in one format. It is a copy of a choice, so every task may hold one; each
-/// call writes whole lines.
+/// A handle that writes to standard output in one format. It stores only the format, so every task can hold a
+/// copy. Each call writes whole lines.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Output {
     format: Format,
 }
 
 impl Output {
-    /// Output in this format.
+    /// Creates a handle that writes in `format`.
     #[must_use]
     pub const fn new(format: Format) -> Self {
         Self { format }
     }
 
-    /// The format, for commands whose two forms differ by more than a line.
+    /// Returns the format, for commands whose human-readable and JSON output differ in structure.
     #[must_use]
     pub const fn format(self) -> Format {
         self.format
     }
 
-    /// Something that happened: its `Display` for people, its JSON for programs.
+    /// Writes an event, using `Display` in the human-readable format and JSON otherwise.
     ///
     /// # Errors
-    /// [`OutputError`] when it could not be written.
+    /// Returns [`OutputError`] if the write fails.
     pub fn event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
             Format::Human => line(&mut io::stdout().lock(), event),
@@ -73,10 +73,10 @@ impl Output {
         }
     }
 
-    /// Something that happened at this moment in a process that goes on: people see when.
+    /// Writes an event of a long-running process. The human-readable line starts with the current time.
     ///
     /// # Errors
-    /// [`OutputError`] when it could not be written.
+    /// Returns [`OutputError`] if the write fails.
     pub fn happened<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
             Format::Human => self.say(format_args!("{} {event}", time_of_day())),
@@ -84,10 +84,10 @@ impl Output {
         }
     }
 
-    /// A line that only people need: a heading, a hint, progress. Programs do not see it.
+    /// Writes a line, such as a heading, a hint or progress, in the human-readable format only.
     ///
     /// # Errors
-    /// [`OutputError`] when it could not be written.
+    /// Returns [`OutputError`] if the write fails.
     pub fn say(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
             Format::Human => line(&mut io::stdout().lock(), &text),
@@ -95,10 +95,11 @@ impl Output {
         }
     }
 
-    /// Writes a warning: among the lines for people, or to standard error beside JSON.
+    /// Writes a warning to standard output in the human-readable format, or to standard error in the JSON
+    /// format.
     ///
     /// # Errors
-    /// [`OutputError`] when it could not be written.
+    /// Returns [`OutputError`] if the write fails.
     pub fn warn(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
             Format::Human => line(&mut io::stdout().lock(), &format_args!("warning: {text}")),
@@ -106,10 +107,10 @@ impl Output {
         }
     }
 
-    /// A record that only programs need.
+    /// Writes a record in the JSON format only.
     ///
     /// # Errors
-    /// [`OutputError`] when it could not be written.
+    /// Returns [`OutputError`] if the write fails.
     pub fn record<T: Serialize>(self, value: &T) -> Result<(), OutputError> {
         match self.format {
             Format::Human => Ok(()),
@@ -117,46 +118,49 @@ impl Output {
         }
     }
 
-    /// A document that is the command's result, the same in both formats: an example, an envelope.
+    /// Writes a document, such as an example file or an envelope, unchanged in both formats.
     ///
     /// # Errors
-    /// [`OutputError`] when it could not be written.
+    /// Returns [`OutputError`] if the write fails.
     pub fn document(self, text: impl AsRef<[u8]>) -> Result<(), OutputError> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()).map_err(classify)
     }
 }
 
-/// The time of day (UTC), to the second.
+/// Returns the current UTC time as `HH:MM:SS`.
 pub(crate) fn time_of_day() -> String {
     let now = Utc(wall_clock()).to_string();
     now.get(11..19).unwrap_or_default().to_owned()
 }
 
-/// Whether a file for a result is standard output, by whatever name: `-`, `/dev/stdout`, or the file that it is redirected to.
-/// Two handles would write over each other there, so the result is a [`Output::document`] and nothing follows it.
+/// Returns whether `path` refers to standard output: `-`, `/dev/stdout`, or the file that it is redirected
+/// to. Two handles would overwrite each other there, so the caller must write its result with
+/// [`Output::document`] and print nothing after it.
 pub(crate) fn is_stdout(path: &Path) -> bool {
     let place = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
     let stdout = || rustix::fs::fstat(io::stdout()).map(place);
     path == Path::new(STREAM) || rustix::fs::stat(path).is_ok_and(|found| stdout() == Ok(place(found)))
 }
 
-/// How many characters fit in a line where standard output is a terminal that says so; `None` elsewhere.
+/// Returns the terminal's width in columns, or `None` if standard output is not a terminal with a known
+/// width.
 pub(crate) fn terminal_width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
-    // Some terminals know of no size and say 0.
+    // Terminals with an unknown size report 0.
     Some(usize::from(size.ws_col)).filter(|columns| *columns >= 20)
 }
 
-/// A message for people on standard error, in either format.
+/// Writes a human-readable message to standard error, regardless of the format.
 pub fn complain(text: impl Display) {
-    // A failure here has nowhere to be told.
+    // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// What the argument parser has to say: help and versions to standard output, mistakes to standard error.
+/// Prints the argument parser's message: help and version text to standard output, usage errors to standard
+/// error.
 pub(crate) fn parser_message(error: &clap::Error) {
-    // As above; a closed pipe after `--help | head` is not a failure either.
+    // Ignore write errors. A closed pipe after `--help | head` is not a failure.
     let _ = error.print();
 }
 

@@ -1,6 +1,7 @@
-//! `quorate cluster close`: a replica's last word in an epoch that has lost its quorum.
+//! `quorate cluster close`: signs a replica's final vote in an epoch that has lost its quorum.
 //!
-//! It works on the replica's folder and asks nobody. Invariant: the word leaves only once the replica can say nothing else.
+//! The command works offline on the replica's data directory. Invariant: the vote is released only after the
+//! replica has become unable to sign anything else in that epoch.
 
 use std::{fmt, path::Path};
 
@@ -23,10 +24,11 @@ sign the next root as usual: its epoch begins at the highest of these states. do
 
 Exit codes: 0 closed, 1 the disk fails, 4 the replica runs, or cannot close the epoch.";
 
-/// Closes the epoch and adds that to the draft.
+/// Closes the epoch and adds the replica's closing vote to the draft.
 ///
 /// # Errors
-/// [`Failure`] when the replica is not in that epoch, still runs, or has no last word.
+/// Returns [`Failure`] if the replica is not in that epoch, is still running, or cannot produce a closing
+/// vote.
 pub(crate) fn close(
     file: &Path,
     epoch: Epoch,

@@ -1,6 +1,7 @@
-//! `quorate cluster draft`: each party adds its public keys and addresses to one file, on the machines where its secrets are.
+//! `quorate cluster draft`: adds a party's public keys and addresses to a shared draft file.
 //!
-//! It signs no root. Invariant: no secret leaves its file.
+//! Each party runs the command on the machines that hold its secret keys. It does not sign a root. Invariant:
+//! secret keys are never copied out of their files.
 
 use std::{
     collections::BTreeMap,
@@ -37,31 +38,32 @@ Pass the file on until every party is in it. It holds no secret, and each key in
 
 Exit codes: 0 written, 2 usage, 4 a key is refused, 78 the draft or the policy file is wrong.";
 
-/// How long a root is trusted that nobody gives a date.
+/// The default validity period of a root, used if the draft sets no expiry date.
 pub(crate) const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600);
 
-/// Add keys, addresses and policies to the draft that all parties pass round
+/// Add keys, addresses and policies to the draft that the parties share
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// The draft; it is made when it is not there
+    /// The draft file; it is created if it does not exist
     file: PathBuf,
-    /// The party that the keys belong to, by the name that targets' `owner` has
+    /// The party that owns the keys; targets refer to this name in `owner`
     #[arg(long, value_name = "NAME")]
     party: Option<String>,
-    /// The secret key with which the party signs roots
+    /// The secret key file that the party uses to sign roots
     #[arg(long, value_name = "KEY", requires = "party")]
     owner: Option<PathBuf>,
-    /// A replica: where the others reach it, and its secret key; once for each
+    /// A replica's peer address and secret key file; repeat for each replica
     #[arg(long, value_name = "HOST:PORT=KEY", requires = "party", value_parser = named)]
     replica: Vec<(String, PathBuf)>,
-    /// An operator and its secret key; once for each
+    /// An operator's name and secret key file; repeat for each operator
     #[arg(long, value_name = "NAME=KEY", requires = "party", value_parser = named)]
     operator: Vec<(String, PathBuf)>,
-    /// Times, targets and first policies; `quorate config example` prints such a file
+    /// The policy file with the timing parameters, targets and initial policies; see `quorate config example`
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
-    /// The public key of a target's agent, where the policy file has none; once for each, or with `*` for many
+    /// The public key of the agent for a target that has none in the policy file; repeat for each target, or
+    /// match several with `*`
     #[arg(long, value_name = "TARGET=KEY.pub", requires = "policy", value_parser = named)]
     agent: Vec<(String, PathBuf)>,
 }
@@ -71,10 +73,10 @@ fn named(text: &str) -> Result<(String, PathBuf), String> {
     Ok((name.to_owned(), PathBuf::from(file)))
 }
 
-/// Runs the command.
+/// Runs `quorate cluster draft`.
 ///
 /// # Errors
-/// [`Failure`] when a key cannot be used, or a file is wrong.
+/// Returns [`Failure`] if a key cannot be used or a file is invalid.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
     let mut draft = Draft::read(&arguments.file).map_err(Failure::configuration)?.unwrap_or_else(new);
@@ -118,14 +120,15 @@ fn agents(
     Ok(agents)
 }
 
-/// Drafts a root that renews this one. `rules` are those in force, which a first root does not state.
+/// Creates a draft that renews `root`. `rules` is the current rules version, which a first root does not
+/// record.
 pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String], rules: Option<u32>) -> Draft {
     let mut draft = Draft::of(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME));
     draft.set_rules(Draft::default_rules(rules));
     draft
 }
 
-/// How a draft's trouble ends a command.
+/// Converts a [`DraftError`] into a [`Failure`] with the matching exit code.
 pub(crate) fn failure(error: DraftError) -> Failure {
     match &error {
         DraftError::Io { .. } => Failure::failed(error),
@@ -157,10 +160,10 @@ pub(crate) fn failure(error: DraftError) -> Failure {
 struct Drafted {
     file: String,
     replicas: usize,
-    /// Whether the cluster runs already.
+    /// Whether this is a draft of the next root for a cluster that is already running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_next: bool,
-    /// What a root still needs; absent when the owners can sign.
+    /// The reason why the draft cannot be signed yet. Absent if it is ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<String>,
 }

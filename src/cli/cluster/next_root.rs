@@ -1,7 +1,8 @@
-//! `quorate cluster show|propose|remove|replace|sign|submit`: who takes part, and the root that changes it.
+//! `quorate cluster show|propose|remove|replace|sign|submit`: shows the membership and changes it with a new
+//! root.
 //!
-//! What will change is said before anything is signed. Invariant: an owner signs only what has the fingerprint that it was given by
-//! hand, and follows the root in force.
+//! The changes are printed before anything is signed. Invariant: an owner signs a root only if it follows the
+//! current root and matches the fingerprint that the owner entered manually.
 
 mod committee;
 mod current;
@@ -61,95 +62,95 @@ A root also ends: propose and sign one that changes nothing in good time.
 
 Exit codes: 0 done, 1 the replicas do not agree, 2 usage, 4 refused, 78 the draft is not complete.";
 
-/// What can be done with the committee of a running cluster.
+/// The subcommands that show or change the committee of a running cluster.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum NextCommand {
-    /// Say who takes part
+    /// Show the current replicas, owners and operators
     Show {
         #[command(flatten)]
         replicas: ReplicaArguments,
     },
-    /// Write down who takes part now, or say what a draft would change
+    /// Write the current membership to a draft, or list the changes in a draft
     #[command(after_help = PROPOSE)]
     Propose {
-        /// The draft; it is made when it is not there
+        /// The draft file; it is created if it does not exist
         file: PathBuf,
-        /// Have the next committee agree by this protocol
+        /// The consensus protocol for the next epoch
         #[arg(long, value_name = "NAME", value_parser = protocol::by_name())]
         protocol: Option<Protocol>,
-        /// Let the root wait until the threat level recommends that protocol
+        /// Keep the root on standby until the threat level recommends that protocol
         #[arg(long, requires = "protocol")]
         standby: bool,
-        /// Move the cluster to these rules [default: the rules in force, or 2 under rules 1]
+        /// Move the cluster to this rules version [default: the current version, or 2 if that is 1]
         #[arg(long, value_name = "N", conflicts_with = "standby")]
         rules: Option<u32>,
-        /// The root in force, to ask nobody [default: what the replicas say]
+        /// Read the current root from this file and work offline [default: fetch it from the replicas]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         #[command(flatten)]
         replicas: ReplicaArguments,
     },
-    /// Take a replica out
+    /// Remove a replica from the draft
     Remove {
-        /// The draft; it is made when it is not there
+        /// The draft file; it is created if it does not exist
         file: PathBuf,
-        /// The replica, such as r3
+        /// The replica to remove, such as r3
         #[arg(value_name = "REPLICA")]
         old: String,
-        /// The root in force, to ask nobody [default: what the replicas say]
+        /// Read the current root from this file and work offline [default: fetch it from the replicas]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         #[command(flatten)]
         replicas: ReplicaArguments,
     },
-    /// Give the place of a replica to a new key
+    /// Replace a replica with one that has a new key
     Replace {
-        /// The draft
+        /// The draft file
         file: PathBuf,
-        /// The replica, such as r3
+        /// The replica to replace, such as r3
         #[arg(value_name = "REPLICA")]
         old: String,
-        /// Where the others will reach the new one, and its secret key
+        /// The new replica's peer address and secret key file
         #[arg(long, value_name = "HOST:PORT=KEY", value_parser = named)]
         with: (String, PathBuf),
-        /// The root in force, to ask nobody [default: what the replicas say]
+        /// Read the current root from this file and work offline [default: fetch it from the replicas]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         #[command(flatten)]
         replicas: ReplicaArguments,
     },
-    /// Sign the root that a draft gives, as an owner of this epoch or the next; it asks nobody
+    /// Sign a draft's root offline, as an owner in the current or the next epoch
     #[command(hide = true)]
     Sign {
-        /// The draft
+        /// The draft file
         draft: PathBuf,
-        /// The root in force
+        /// The file with the current root
         #[arg(long, value_name = "FILE")]
         after: PathBuf,
-        /// The owner's secret key
+        /// The owner's secret key file
         #[arg(long, value_name = "KEY")]
         owner_key: PathBuf,
-        /// The next root with the signatures so far; it is made when it is not there
+        /// The file that collects the signatures for the next root; it is created if it does not exist
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
-        /// The fingerprint that `propose` prints, as compared with the other owners
+        /// The fingerprint that `propose` prints; compare it with the other owners first
         #[arg(long, value_name = "DIGITS", value_parser = digits)]
         fingerprint: String,
     },
-    /// Close an epoch that has lost its quorum, as a replica that is left
+    /// Close an epoch that has lost its quorum, on a surviving replica
     #[command(after_help = close::EXAMPLES)]
     Close {
-        /// The draft of the next root; it is made when it is not there
+        /// The draft of the next root; it is created if it does not exist
         file: PathBuf,
-        /// The epoch that has lost its quorum, as `quorate cluster show` says
+        /// The epoch that has lost its quorum, as printed by `quorate cluster show`
         #[arg(long, value_name = "N")]
         epoch: u64,
         #[command(flatten, next_help_heading = "The replica, as `quorate run` has it")]
         replica: Box<ReplicaFlags>,
     },
-    /// Hand a signed root to the replicas, and wait until its epoch has begun
+    /// Send a signed root to the replicas and wait for its epoch to start
     Submit {
-        /// The next root
+        /// The file with the signed next root
         file: PathBuf,
         /// Move to newer rules even if active agents are too old for them; such agents may roll their plans back
         #[arg(long)]
@@ -159,13 +160,14 @@ pub(crate) enum NextCommand {
     },
 }
 
-/// The draft in a file, or a new one by which everything stays as it is.
+/// Reads the draft from `file`. If the file does not exist, creates a draft without changes.
 fn draft_after(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
     let draft = Draft::read(file).map_err(Failure::configuration)?;
     Ok(draft.unwrap_or_else(|| new_draft(&current.root, &current.around.addresses, current.rules)))
 }
 
-/// Returns the rules that the draft in a file states. An unreadable draft is reported when it is used.
+/// Returns the rules version in the draft file. Read errors are ignored here and reported when the draft is
+/// used.
 fn drafted_rules(file: &Path) -> Option<u32> {
     Draft::read(file).ok()??.rules()
 }
@@ -183,10 +185,10 @@ fn named(text: &str) -> Result<(String, PathBuf), String> {
     Ok((address.to_owned(), PathBuf::from(file)))
 }
 
-/// Runs the command.
+/// Runs a membership subcommand.
 ///
 /// # Errors
-/// [`Failure`] when a file cannot be used, a root is refused, or the replicas do not agree.
+/// Returns [`Failure`] if a file cannot be used, a root is refused, or the replicas do not agree.
 pub(crate) fn run(command: NextCommand, output: Output) -> Result<ExitCode, Failure> {
     match command {
         NextCommand::Show { replicas } => {

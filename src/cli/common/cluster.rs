@@ -1,5 +1,5 @@
-//! What commands are told of a cluster: where its replicas are, which root it is pinned by, how its targets are named.
-//! It asks nobody.
+//! Parses the arguments and files that describe a cluster: replica addresses, the pinned root and target
+//! names. Nothing here uses the network.
 
 use std::{
     fs,
@@ -12,41 +12,45 @@ use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::text_file;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
 
-/// The replicas that `quorate dev` starts unless told otherwise.
+/// The default addresses of the replicas that `quorate dev` starts.
 pub(crate) const DEV_REPLICAS: [&str; 4] =
     ["http://127.0.0.1:7101", "http://127.0.0.1:7103", "http://127.0.0.1:7105", "http://127.0.0.1:7107"];
 
-/// One replica out of those that `QUORATE_REPLICAS` lists, as an argument: the first.
+/// Returns the first address in a comma-separated list such as `QUORATE_REPLICAS`, for flags that take one
+/// replica.
 pub(crate) fn one_replica(listed: &str) -> Result<String, std::convert::Infallible> {
     Ok(listed.split(',').next().unwrap_or_default().trim().to_owned())
 }
 
-/// A target's name, as an argument.
+/// Parses a target name given on the command line.
 pub(crate) fn target(name: &str) -> Result<TargetId, String> {
     TargetId::new(name).map_err(|error| error.to_string())
 }
 
-/// The pinned root in a file.
+/// Reads and verifies the pinned root in a file.
 ///
 /// # Errors
-/// [`Failure`] with code 1 when the file cannot be read, and 4 when it holds no root that verifies.
+/// Returns [`Failure`] with code 1 if the file cannot be read, and 4 if it does not contain a valid root.
 pub(crate) fn read_root(path: &Path) -> Result<VerifiedRoot, Failure> {
     let refused = |error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display()));
     VerifiedRoot::pinned(&read_envelope(path)?).map_err(refused)
 }
 
-/// A signed document's file.
+/// Reads the file of a signed document.
 ///
 /// # Errors
-/// [`Failure`] with code 1 when it cannot be read.
+/// Returns [`Failure`] with code 1 if the file cannot be read.
 pub(crate) fn read_envelope(path: &Path) -> Result<Vec<u8>, Failure> {
     read_document(path, MAX_ENVELOPE_BYTES)
 }
 
-/// Reads a document as UTF-8, however it was saved. One of more than `longest` bytes stays too long, so that it is refused and not cut.
+/// Reads a document and converts it to UTF-8.
+///
+/// An oversized document is truncated to `longest + 1` bytes, so that the caller's size check still rejects
+/// it.
 pub(crate) fn read_document(path: &Path, longest: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
-    // UTF-16 has at most twice the bytes, and a mark.
+    // UTF-16 needs at most twice as many bytes, plus a byte order mark.
     let file =
         fs::File::open(path).and_then(|file| file.take(2 * longest as u64 + 4).read_to_end(&mut bytes));
     file.map_err(|error: io::Error| {

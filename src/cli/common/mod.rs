@@ -1,4 +1,4 @@
-//! Flags, text and steps that several commands share.
+//! Flags, formatting and helpers that several commands share.
 
 pub(super) mod cluster;
 pub(super) mod motion;

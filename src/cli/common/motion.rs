@@ -1,4 +1,6 @@
-//! What became of an operator's signature for a motion. Invariant: "carried" is said only when no signature is missing.
+//! Reports the result of an operator's signature on a motion, which is a proposal that operators vote on.
+//!
+//! Invariant: a motion is reported as passed only if no signature is missing.
 
 use serde::Serialize;
 use std::fmt;
@@ -7,10 +9,11 @@ use crate::Failure;
 use quorate_knowledge::conduct::{Motion, OpenMotion, ReplicaSummary, listed};
 use quorate_types::Digest;
 
-/// The motion just signed, while it lacks signatures; `None` when it is carried.
+/// Returns the motion that was just signed if it still needs signatures, or `None` if it has passed.
 ///
 /// # Errors
-/// [`Failure`] with code 4 for a lift that waits no more, though the replica's record is not clean (rule COND-M2).
+/// Returns [`Failure`] with code 4 if a motion to lift a quarantine is no longer pending but the replica's
+/// record was not cleared (rule COND-M2).
 pub(crate) fn still_open(
     motion: &Motion,
     open: Vec<OpenMotion>,
@@ -31,9 +34,9 @@ pub(crate) fn still_open(
 pub(crate) struct Seconded {
     motion: Motion,
     request: Digest,
-    /// For which owners it is signed, while it waits.
+    /// The owners whose operators have signed, while the motion is pending.
     signed_for: Vec<String>,
-    /// How many more owners' operators must sign; 0 when it is carried.
+    /// The number of additional owners whose operators must sign. 0 if the motion has passed.
     missing: usize,
 }
 

@@ -1,8 +1,8 @@
-//! What operators' commands have in common: the key, the replicas, the root, the signing, and the waiting for the certified
-//! end.
+//! Shared steps of the operator commands: loading the key and the root, signing a request, and waiting for
+//! the certified result.
 //!
-//! It wires flags to the client and shows what it got. Invariant: success is said only of what is committed,
-//! and a mode only as a quorum's signed head shows it.
+//! This module passes flags to the client and prints its results. Invariant: success is reported only for a
+//! committed request, and a target's mode only from a head signed by a quorum.
 
 mod signing;
 
@@ -33,10 +33,11 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, HeadNumber, Height, KeyId, SecretKey, Shard, TargetId, UnixMillis, Utc};
 
-/// Which replicas are asked, and how long.
+/// The flags that select the replicas to query, the pinned root and the timeout.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplicaArguments {
-    /// A replica's address, such as https://HOST:PORT; once for each [default: the four of `quorate dev`]
+    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
+    /// `quorate dev`]
     #[arg(
         long = "replica",
         env = "QUORATE_REPLICAS",
@@ -47,23 +48,24 @@ pub(crate) struct ReplicaArguments {
         default_values = DEV_REPLICAS
     )]
     replicas: Vec<String>,
-    /// The pinned root, against which heads are verified [default: the one that more than half of these replicas serve]
+    /// The pinned root to verify heads against [default: the root that a majority of these replicas serve]
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: Option<PathBuf>,
-    /// How long to wait for the end, in seconds
+    /// How long to wait for the result, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     timeout: u64,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
-/// Who asks, and whom.
+/// The flags that identify the operator and the replicas that receive the request.
 #[derive(Debug, clap::Args)]
 pub(crate) struct OperatorArguments {
-    /// The operator's secret key, which signs the request
+    /// The operator's secret key file, used to sign the request
     #[arg(long, value_name = "FILE")]
     operator_key: PathBuf,
-    /// The request's counter, above that of every earlier request of this key and at most 2^44 above [default: milliseconds since 1970, or one above the newest]
+    /// The request counter; it must exceed this key's previous counter, by at most 2^44 [default: the Unix
+    /// time in milliseconds, or the previous counter plus 1 if that is higher]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     counter: Option<u64>,
     #[command(flatten)]
@@ -74,16 +76,16 @@ pub(crate) struct OperatorArguments {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false, id = "which")]
 pub(crate) struct TargetArguments {
-    /// A target's name; once for each
+    /// A target's name; repeat for each target
     #[arg(long = "target", value_name = "NAME", value_parser = target)]
     targets: Vec<TargetId>,
-    /// Every target; for a resume, every one that this operator may resume
+    /// Select all targets; for `resume`, all targets that this operator may resume
     #[arg(long)]
     all: bool,
 }
 
 impl TargetArguments {
-    /// The selection that the flags name.
+    /// Returns the targets that the flags select.
     pub(crate) fn selection(self) -> Selection {
         if self.all {
             Selection::All(quorate_knowledge::operator_request::All::All)
@@ -93,23 +95,23 @@ impl TargetArguments {
     }
 }
 
-/// Replicas, and the root by which they are believed.
+/// A client for the replicas, with the roots that their responses are verified against.
 pub(crate) struct Replicas {
     pub(crate) client: OperatorClient,
-    /// The root in force.
+    /// The current root.
     pub(crate) root: VerifiedRoot,
-    /// Those that led to it, too.
+    /// The chain of roots up to and including the current one.
     pub(crate) roots: Roots,
-    /// How many replicas serve the root, when it was not pinned.
+    /// The number of replicas that serve the root. `None` if the root was pinned with `--root`.
     served_by: Option<usize>,
     output: Output,
 }
 
 impl Replicas {
-    /// Reads the root, or what the replicas serve as one.
+    /// Creates the client and reads the pinned root, or fetches the root from the replicas if none is pinned.
     ///
     /// # Errors
-    /// [`Failure`] with code 1 when there is no root.
+    /// Returns [`Failure`] with code 1 if no root is available.
     pub(crate) async fn open(arguments: ReplicaArguments, output: Output) -> Result<Self, Failure> {
         let ReplicaArguments { replicas, root, timeout, reach } = arguments;
         let client = OperatorClient::new(reach.client(&replicas)?, &replicas, Duration::from_secs(timeout));
@@ -125,10 +127,11 @@ impl Replicas {
         Ok(Self { client, root, roots, served_by, output })
     }
 
-    /// What the committee holds of its members, once enough replicas say what is waited for; and what each says of itself.
+    /// Waits until enough replicas serve a conduct overview that satisfies `is_awaited`. Returns it with each
+    /// replica's status.
     ///
     /// # Errors
-    /// [`Failure`] with code 1 when the replicas do not agree in time, and 4 under rules 1.
+    /// Returns [`Failure`] with code 1 if the replicas do not agree in time, and 4 if the cluster runs rules 1.
     pub(crate) async fn conduct(
         &self,
         is_awaited: impl Fn(&Overview) -> bool,
@@ -145,10 +148,11 @@ impl Replicas {
         Ok((overview.ok_or_else(too_old)?, said))
     }
 
-    /// The policies in force and the signatures for others, once enough replicas say what is waited for.
+    /// Waits until enough replicas serve policies that satisfy `is_awaited`. Returns the active policies and
+    /// the signatures for pending changes.
     ///
     /// # Errors
-    /// [`Failure`] with code 1 when the replicas do not agree in time.
+    /// Returns [`Failure`] with code 1 if the replicas do not agree in time.
     pub(crate) async fn policies(
         &self,
         is_awaited: impl Fn(&ServedPolicies) -> bool,
@@ -157,7 +161,7 @@ impl Replicas {
     }
 }
 
-/// An operator before its replicas: with a key that the root names.
+/// An operator's connection to the replicas, with a signing key that is listed in the root.
 pub(crate) struct Session {
     pub(crate) replicas: Replicas,
     key: SecretKey,
@@ -166,10 +170,11 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Reads the key, and the root or what the replicas serve as one.
+    /// Reads the operator's key, and reads or fetches the root.
     ///
     /// # Errors
-    /// [`Failure`] with code 4 when the key is not an operator's, and 1 when there is no root.
+    /// Returns [`Failure`] with code 4 if the key does not belong to an operator, and 1 if no root is
+    /// available.
     pub(crate) async fn open(arguments: OperatorArguments, output: Output) -> Result<Self, Failure> {
         let OperatorArguments { operator_key, counter, replicas } = arguments;
         let key = read_secret_key(&operator_key).map_err(Failure::refused)?;
@@ -186,20 +191,21 @@ impl Session {
         Ok(Self { replicas, key, counter, output })
     }
 
-    /// Where a counter was given, the next request gets the one after it.
+    /// Increments the counter given with `--counter`, if any, for the next request.
     pub(crate) fn advance_counter(&mut self) {
         self.counter = self.counter.map(|counter| counter.saturating_add(1));
     }
 
-    /// The operator whose key signs.
+    /// Returns the operator who owns the signing key.
     pub(crate) fn operator(&self) -> Option<&Operator> {
         self.replicas.root.operators().by_key(self.key.public().id())
     }
 
-    /// Whose stops of these targets hold, as f+1 replicas say; shown to whoever is about to sign a resume.
+    /// Fetches and prints the active stops on these targets, as confirmed by f+1 replicas, before the
+    /// operator signs a resume.
     ///
     /// # Errors
-    /// [`Failure`] with code 4 when none does, and 1 when the replicas do not agree in time.
+    /// Returns [`Failure`] with code 4 if a target is unknown, and 1 if the replicas do not agree in time.
     pub(crate) async fn in_force(&self, targets: &Selection) -> Result<InForce, Failure> {
         let Replicas { client, root, .. } = &self.replicas;
         let in_force = client.in_force(targets, root, progress(self.output)).await.map_err(failure)?;
@@ -215,10 +221,12 @@ impl Session {
         self.key.public().id()
     }
 
-    /// Signs a motion and waits until that is committed. Gives the request's digest, and the motion if it still lacks signatures.
+    /// Signs a motion and waits until the request is committed. Returns the request's digest, and the motion
+    /// if it still needs signatures.
     ///
     /// # Errors
-    /// As [`Self::commit`], and code 4 for a lift that new evidence has overtaken.
+    /// Fails like [`Self::commit`], and with code 4 if new evidence has cancelled a motion to lift a
+    /// quarantine.
     pub(crate) async fn second(&self, motion: Motion) -> Result<(Digest, Option<OpenMotion>), Failure> {
         let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
         let Replicas { client, root, .. } = &self.replicas;
@@ -229,31 +237,32 @@ impl Session {
         Ok((committed.outcome.digest, still_open(&motion, overview.motions, &overview.replicas)?))
     }
 
-    /// The plans that wait for approvals, as f+1 replicas say.
+    /// Returns the plans that are waiting for approval, as confirmed by f+1 replicas.
     ///
     /// # Errors
-    /// [`Failure`] with code 1 when the replicas do not agree in time.
+    /// Returns [`Failure`] with code 1 if the replicas do not agree in time.
     pub(crate) async fn awaiting(&self) -> Result<Vec<AwaitingPlan>, Failure> {
         self.replicas.client.awaiting(&self.replicas.root, progress(self.output)).await.map_err(failure)
     }
 
-    /// One of them, certified.
+    /// Fetches and verifies a plan that is waiting for approval.
     ///
     /// # Errors
-    /// [`Failure`] with code 1 when no replica serves it.
+    /// Returns [`Failure`] with code 1 if no replica serves the plan.
     pub(crate) async fn plan(&self, awaiting: &AwaitingPlan) -> Result<Certified<Plan>, Failure> {
         self.replicas.client.plan(awaiting, &self.replicas.roots).await.map_err(failure)
     }
 
-    /// Signs the request, hands it to all replicas and waits for its end.
+    /// Signs the request, sends it to all replicas, then waits for the result and prints it.
     ///
     /// # Errors
-    /// [`Failure`] with code 4 when it is refused, and 1 when nobody took it or its end did not come in time.
+    /// Returns [`Failure`] with code 4 if the request is refused, and 1 if no replica accepted it or the
+    /// result did not arrive in time.
     pub(crate) async fn order(&self, request: OperatorAction) -> Result<ExitCode, Failure> {
         let (signed, committed) = self.commit(request).await?;
         let Self { replicas: Replicas { client, root, served_by, .. }, output, .. } = self;
         let targets = match &signed.request {
-            // No head is known that came just after it, so none is shown for one that did.
+            // The request was committed earlier, and the head that followed it is unknown, so show no head.
             _ if matches!(committed.outcome.outcome, Outcome::OrderedBefore { .. }) => Vec::new(),
             OperatorAction::Stop { targets, .. } | OperatorAction::Resume { targets, .. } => {
                 let heads = client.await_heads(&committed.marks, root).await.map_err(failure)?;
@@ -287,11 +296,11 @@ impl Session {
     }
 }
 
-/// What a replica says on the way, for people; nothing is decided by it.
+/// Returns a callback that prints each replica's response as progress. The responses are informational only.
 pub(crate) fn progress(output: Output) -> impl FnMut(&str, &Handed) {
     let mut told = None;
     move |replica, said| {
-        // A closed output is told of by the line that counts.
+        // Ignore write errors here. Printing the final result reports a closed output.
         let _ = match said {
             Handed::Taken => output.say(format_args!("{replica} accepted it")),
             Handed::Refused(why) if told.as_ref() == Some(why) => {
@@ -342,7 +351,7 @@ fn lines(heads: &[Certified<Head>], targets: &Selection) -> Vec<TargetLine> {
     lines
 }
 
-/// What is in force before a request is signed.
+/// The active stops, printed before a resume is signed.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "in_force")]
 struct Shown<'a> {

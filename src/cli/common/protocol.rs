@@ -1,4 +1,4 @@
-//! `--protocol`: a protocol by its name, with all names in the help.
+//! The parser for `--protocol`, which also lists all protocol names in the help.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 

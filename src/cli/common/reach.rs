@@ -1,7 +1,7 @@
-//! The flags by which every client command reaches servers: whom it trusts, and what lets it in.
+//! The connection flags of every client command: trusted CA certificates and the access token.
 //!
-//! It asks nobody. Invariant: a token is named by its file; none is ever an argument, which everybody on the
-//! machine could read.
+//! This module sends no requests. Invariant: tokens are read from files and never passed as arguments, which
+//! other users of the machine could read.
 
 use std::path::PathBuf;
 
@@ -13,24 +13,25 @@ use quorate_runtime::http::client::{ClientSettings, HttpClient, HttpError};
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Reaching servers")]
 pub struct ClientFlags {
-    /// Certificates (PEM) that sign the servers' certificates [default: the system's authorities]
+    /// CA certificates (PEM) for verifying servers [default: the system's trust store]
     #[arg(long, env = "QUORATE_CA", value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// A file with the token that lets this command in, or with lines `https://HOST:PORT TOKEN`
+    /// A file with the access token, or with one `https://HOST:PORT TOKEN` line per server
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
 
 impl ClientFlags {
-    /// With a file's settings where no flag is given.
+    /// Fills in unset flags with the values from a configuration file.
     pub(crate) fn or(self, ca: Option<PathBuf>, token_file: Option<PathBuf>) -> Self {
         Self { ca: self.ca.or(ca), token_file: self.token_file.or(token_file) }
     }
 
-    /// A client with these settings, which may send requests to all these addresses.
+    /// Creates an HTTP client with these settings, and checks that it may send requests to all of
+    /// `addresses`.
     ///
     /// # Errors
-    /// [`Failure`] with code 78 when a file cannot be used, and 2 when an address cannot.
+    /// Returns [`Failure`] with code 78 if a file cannot be used, and 2 if an address is not allowed.
     pub(crate) fn client(&self, addresses: &[String]) -> Result<HttpClient, Failure> {
         let settings = ClientSettings {
             ca: self.ca.clone(),

@@ -1,7 +1,7 @@
-//! The chain of roots that signed documents are verified against, from files or from a replica.
+//! Loads the chain of roots that signed documents are verified against, from files or from a replica.
 //!
-//! Invariant: only the pinned root is trusted. A later one needs the signatures of the owners before it, and an earlier one the digest
-//! that its successor names.
+//! Invariant: only the pinned root is trusted directly. A later root needs signatures from the previous
+//! root's owners. An earlier root must match the digest in its successor.
 
 use std::{
     fmt,
@@ -16,13 +16,13 @@ use quorate_knowledge::fold::check_succession;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Committee, Epoch, Utc};
 
-/// The roots of an offline verification.
+/// The root files for offline verification.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RootFiles {
-    /// The pinned root: who the replicas and the owners are
+    /// The pinned root, which lists the trusted replicas and owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: PathBuf,
-    /// For a document of another epoch: each root between that epoch and the pinned one, in any order
+    /// To verify a document from another epoch: each root between the pinned one and that epoch, in any order
     #[arg(long, value_name = "FILE")]
     next_root: Vec<PathBuf>,
 }
@@ -55,7 +55,7 @@ impl RootFiles {
     }
 }
 
-/// Verifies the document in `path` with the committee of any epoch.
+/// Verifies the document in `path` against each epoch's committee until one accepts it.
 pub(crate) fn verify_in_any<T, E: fmt::Display>(
     roots: &Roots,
     path: &Path,
@@ -67,7 +67,7 @@ pub(crate) fn verify_in_any<T, E: fmt::Display>(
         .map_err(|error| refused(path, error).next(other_epochs(roots)))
 }
 
-/// Returns the advice for a document that none of these roots verifies.
+/// Returns the hint to print if a document does not verify against any of these roots.
 pub(crate) fn other_epochs(roots: &Roots) -> String {
     let (oldest, newest) = (roots.oldest().committee().epoch(), roots.newest().committee().epoch());
     let given =
@@ -77,7 +77,7 @@ pub(crate) fn other_epochs(roots: &Roots) -> String {
     )
 }
 
-/// Completes the chain around a pinned root with the roots that a replica serves.
+/// Fetches the roots before and after the pinned root from a replica, and verifies the chain.
 pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -> Result<Roots, Failure> {
     let mut roots = Roots::new(pinned);
     let refused =
@@ -95,13 +95,14 @@ pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -
     Ok(roots)
 }
 
-/// Returns the warning about a root that has expired.
+/// Returns a warning if the root has expired.
 pub(crate) fn expired(root: &Root) -> Option<String> {
     (root.not_after <= wall_clock())
         .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))
 }
 
-/// Returns why the replicas would refuse a root that follows `before`, as far as that is known offline.
+/// Returns the reason why the replicas would refuse `next` as the successor of `before`. Only offline checks
+/// are run.
 pub(crate) fn obstacle(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let (committee, _) = next.check_after(before.before()).ok()?;
     let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;

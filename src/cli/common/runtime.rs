@@ -1,17 +1,17 @@
-//! The runtime of subcommands that wait for the world. Those that do not have none.
+//! The Tokio runtime for async subcommands. Synchronous subcommands do not start one.
 
 use std::{pin::Pin, time::Duration};
 
 use crate::Failure;
 
-/// Runs a subcommand that waits for the world on a runtime of its own.
+/// Runs an async subcommand to completion on a new Tokio runtime.
 pub(crate) fn wait_for<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    // Boxed, so that the runtime's loop is not compiled anew for each subcommand.
+    // Box the future, so that `block_on` is not monomorphized for each subcommand.
     let work: Pin<Box<dyn Future<Output = _>>> = Box::pin(work);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(Failure::failed)?;
     let result = runtime.block_on(work);
-    // What still blocks now, such as a name that is looked up, must not hold the process.
+    // Blocking tasks that are still running, such as DNS lookups, must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }

@@ -1,4 +1,5 @@
-//! The steps that signing a first root and signing a later one share: reading the draft, comparing the fingerprint, and writing the file.
+//! Shared steps for signing a first or a later root: reading the draft, comparing the fingerprint, and
+//! writing the file.
 
 use std::{fmt, fs, io, path::Path};
 
@@ -19,10 +20,12 @@ pub(crate) fn digits(text: &str) -> Result<String, String> {
     }
 }
 
-/// Of 128 bits: nobody makes another root with the same.
+/// The number of hexadecimal digits in a fingerprint. At 128 bits, forging another root with the same
+/// fingerprint is infeasible.
 const FINGERPRINT_DIGITS: usize = 32;
 
-/// Has an owner sign a root that has the fingerprint that it was given by hand, beside those who have in the file.
+/// Checks that the root matches the fingerprint that the owner entered, then adds the owner's signature to
+/// those already in `file`.
 pub(crate) fn sign_into(
     file: &Path,
     root: &Root,
@@ -63,7 +66,7 @@ pub(crate) fn refused(file: &Path, error: impl fmt::Display) -> Failure {
     Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
 }
 
-/// In groups of four, as people read them aloud.
+/// Formats a digest as a fingerprint in groups of four digits, which are easy to read aloud.
 pub(crate) fn spaced(digest: &str) -> String {
     let digits: Vec<char> = digest.chars().take(FINGERPRINT_DIGITS).collect();
     digits.chunks(4).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join(" ")

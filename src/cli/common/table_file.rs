@@ -1,7 +1,7 @@
-//! Files with tables as commands are given them: by name or as standard input, packed by gzip or not. What stands in them is
-//! not its business.
+//! Reads tabular input from a file or standard input, and decompresses it if it is gzipped. The contents are
+//! not parsed here.
 //!
-//! Invariant: a file is read whole, or refused as too large.
+//! Invariant: a file is either read completely or rejected as too large.
 
 use std::{
     fs::File,
@@ -14,13 +14,13 @@ use flate2::bufread::MultiGzDecoder;
 
 use crate::output::STREAM;
 
-/// The largest file, unpacked: some ten million samples.
+/// The maximum size after decompression, which is about ten million samples.
 const MAX_BYTES: u64 = 512 * 1024 * 1024;
 
-/// How every gzip stream begins.
+/// The magic bytes at the start of every gzip stream.
 const GZIP: &[u8] = &[0x1f, 0x8b];
 
-/// The file's bytes, unpacked.
+/// Returns the file's contents, decompressed if needed.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let name =
         if path == Path::new(STREAM) { "standard input".to_owned() } else { path.display().to_string() };
@@ -36,7 +36,8 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// One byte more than is allowed tells that it is too large.
+/// Reads and decompresses up to one byte more than the limit, so that the caller can detect an oversized
+/// file.
 fn unpacked(file: impl Read) -> io::Result<Vec<u8>> {
     let mut file = BufReader::new(file);
     let mut bytes = Vec::new();

@@ -1,6 +1,6 @@
-//! How several commands say the same things: a mode, a plan's reason, the approvals that a plan waits for.
+//! Text formatting that several commands share: modes, plan reasons, pending approvals and tables.
 //!
-//! It asks nobody. Invariant: no program reads these words; those are in the records.
+//! Nothing here uses the network. Invariant: this text is for people only. Programs read the JSON records.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use quorate_api::status::AwaitedApprovals;
 use quorate_documents::{head::Mode, plan::Reason};
 use quorate_types::{Millis, Utc};
 
-/// A mode in a word.
+/// Returns the display name of a mode.
 pub(crate) const fn word(mode: Mode) -> &'static str {
     match mode {
         Mode::Act => "act",
@@ -18,7 +18,7 @@ pub(crate) const fn word(mode: Mode) -> &'static str {
     }
 }
 
-/// What a plan is there for, in words.
+/// Describes the reason for a plan, as a phrase that follows "because of".
 pub(crate) const fn because(reason: Reason) -> &'static str {
     match reason {
         Reason::Threshold => "a threshold",
@@ -31,7 +31,7 @@ pub(crate) const fn because(reason: Reason) -> &'static str {
     }
 }
 
-/// How many approvals there are, and until when more may come.
+/// Displays the approvals that a plan has received and needs, and their deadline.
 pub(crate) struct Awaited<'a>(pub(crate) &'a AwaitedApprovals);
 
 impl fmt::Display for Awaited<'_> {
@@ -48,18 +48,18 @@ impl fmt::Display for Awaited<'_> {
     }
 }
 
-/// A span of seconds to years, as an argument.
+/// Parses a duration argument in seconds, minutes, hours or days.
 pub(crate) fn long_span(text: &str) -> Result<Millis, String> {
     const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
     let seconds = UNITS.iter().find_map(|(unit, seconds)| {
         let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
-        // A hundred years bound what the sum with the clock can be.
+        // Limit the duration to 100 years, so that adding it to the current time cannot overflow.
         number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
     });
     seconds.map(Millis::from_secs).ok_or_else(|| "a span looks like 30m, 12h or 90d".to_owned())
 }
 
-/// Rows under a heading, each column as wide as its widest cell.
+/// Writes a table with a header row. Each column is as wide as its widest cell.
 pub(crate) fn write_table(
     f: &mut fmt::Formatter<'_>,
     heading: &[&str],

@@ -1,5 +1,6 @@
-//! `quorate api`: prints what a replica serves, as an OpenAPI document. It asks no replica. Invariant: replicas of the same version serve the
-//! same document.
+//! `quorate api`: prints the replica's HTTP API as an OpenAPI document, without contacting a replica.
+//!
+//! Invariant: replicas of the same version serve the same document.
 
 use crate::{ExitCode, Failure, output::Output};
 use quorate_replica::api::OPENAPI;
@@ -8,10 +9,10 @@ use quorate_replica::api::OPENAPI;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {}
 
-/// Runs the command.
+/// Runs `quorate api`.
 ///
 /// # Errors
-/// [`Failure`] when standard output cannot be written.
+/// Returns [`Failure`] if standard output cannot be written.
 pub fn run(_: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     output.document(OPENAPI)?;
     Ok(ExitCode::Done)

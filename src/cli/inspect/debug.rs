@@ -1,6 +1,7 @@
-//! `quorate debug`: what somebody needs who looks into a fault from elsewhere, without secrets.
+//! `quorate debug`: collects diagnostics for remote troubleshooting, without secrets.
 //!
-//! It asks and copies, and changes nothing. Invariant: passwords in addresses never reach the folder.
+//! The command only queries replicas and copies files. Invariant: passwords in URLs are never written to the
+//! bundle.
 
 use std::{
     fs::{self, File},
@@ -24,7 +25,7 @@ Examples:
 
 It holds names of series, policies and targets: look through it before you hand it on.";
 
-/// What every replica is asked for, and the file that keeps the answer.
+/// The paths to fetch from each replica, each with the name of the file that stores the response.
 const QUESTIONS: [(&str, &str); 5] = [
     ("/v1/status", "status.json"),
     ("/readyz", "ready.json"),
@@ -33,13 +34,13 @@ const QUESTIONS: [(&str, &str); 5] = [
     ("/v1/series", "series.json"),
 ];
 
-/// The end of a log that is copied.
+/// The number of bytes copied from the end of each log.
 const LOG_BYTES: u64 = 10 * 1024 * 1024;
 
-/// A list of 10,000 series takes a few.
+/// The maximum size of a response. A list of 10,000 series takes a few MiB.
 const ANSWER_BYTES: usize = 64 * 1024 * 1024;
 
-/// Collect what is needed to look into a fault
+/// Collect diagnostics for troubleshooting
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(subcommand)]
@@ -51,20 +52,21 @@ enum What {
     Bundle(BundleArguments),
 }
 
-/// Write status, metrics, policies, configuration and logs into a folder, without secrets
+/// Write status, metrics, policies, configuration and logs to a directory, without secrets
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 struct BundleArguments {
-    /// The folder; it must not exist yet
+    /// The output directory; it must not exist yet
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// A replica file to add
+    /// A replica configuration file to include
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A log to add, of which the last 10 MiB count; once for each
+    /// A log file whose last 10 MiB are included; repeat for each file
     #[arg(long = "log", value_name = "FILE")]
     logs: Vec<PathBuf>,
-    /// A replica's address, such as https://HOST:PORT; once for each [default: the four of `quorate dev`]
+    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
+    /// `quorate dev`]
     #[arg(
         long = "replica",
         env = "QUORATE_REPLICAS",
@@ -79,10 +81,10 @@ struct BundleArguments {
     reach: ClientFlags,
 }
 
-/// Runs the command.
+/// Runs `quorate debug`.
 ///
 /// # Errors
-/// [`Failure`] when the folder or a file cannot be used.
+/// Returns [`Failure`] if the output directory cannot be created, or a file cannot be read or written.
 pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let What::Bundle(arguments) = arguments.what;
     wait_for(bundle(arguments, output))
@@ -93,7 +95,7 @@ pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
 struct Written {
     folder: PathBuf,
     files: usize,
-    /// What could not be had.
+    /// The URLs that could not be fetched, each with its error.
     missing: Vec<String>,
 }
 
@@ -147,7 +149,7 @@ fn end_of(path: &Path) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The text, with everything behind an address' scheme hidden where a user or parameters stand in it.
+/// Redacts everything after the scheme in each URL that contains user information or a query string.
 fn without_passwords(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;

@@ -1,7 +1,7 @@
-//! `quorate evidence`: what is proven of replicas that broke a rule; and whether a file proves it, offline.
+//! `quorate evidence`: lists and exports proofs of replica misbehaviour, and verifies them.
 //!
-//! `verify` asks nobody. Invariant: exit code 0 of `verify` means that the offender's own signatures prove what is shown,
-//! under the committee of one of the roots that were given.
+//! `verify` works offline. Invariant: if `verify` exits with 0, the offender's own signatures prove the
+//! printed offence, under the committee of one of the given roots.
 
 use std::{fmt, path::PathBuf};
 
@@ -31,7 +31,7 @@ may belong to a liar, be in use twice, or have lost its journal: docs/security.m
 
 Exit codes: 0 done, 1 the replica does not answer or a file cannot be read, 4 the file proves nothing.";
 
-/// Show and verify what is proven of replicas that broke a rule
+/// Show and verify proofs of replica misbehaviour
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -43,15 +43,15 @@ pub struct Arguments {
 enum EvidenceCommand {
     /// Verify a piece of evidence against a root, offline
     Verify(VerifyArguments),
-    /// List what is proven, as a replica says
+    /// List the evidence that a replica holds
     List(AskArguments),
-    /// Write the document of one proof, for `verify`
+    /// Print one evidence document, as input for `verify`
     Show(ShowArguments),
 }
 
 #[derive(Debug, clap::Args)]
 struct VerifyArguments {
-    /// The document, as `show` writes it
+    /// The evidence document, as printed by `show`
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
@@ -69,17 +69,18 @@ struct AskArguments {
 
 #[derive(Debug, clap::Args)]
 struct ShowArguments {
-    /// The evidence's digest, as `list` and `quorate status` show it
+    /// The digest of the evidence, as shown by `list` and `quorate status`
     #[arg(value_name = "DIGEST")]
     digest: Digest,
     #[command(flatten)]
     ask: AskArguments,
 }
 
-/// Runs the command.
+/// Runs `quorate evidence`.
 ///
 /// # Errors
-/// [`Failure`] with code 4 when a document proves nothing, and 1 when a file or an answer cannot be had.
+/// Returns [`Failure`] with code 4 if the evidence is invalid, and 1 if a file cannot be read or the replica
+/// does not respond.
 pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.command {
         EvidenceCommand::Verify(arguments) => verify(&arguments, output),
@@ -109,7 +110,7 @@ async fn list(arguments: AskArguments, output: Output) -> Result<ExitCode, Failu
     Ok(ExitCode::Done)
 }
 
-/// The exact bytes that the replica serves: a later change of one would be seen.
+/// Prints the exact bytes that the replica serves. Changing any byte makes verification fail.
 async fn show(arguments: ShowArguments, output: Output) -> Result<ExitCode, Failure> {
     let document = arguments.ask.client()?.evidence(arguments.digest).await?;
     output.document(&document)?;
@@ -122,7 +123,7 @@ impl AskArguments {
     }
 }
 
-/// What a document proves.
+/// The output of `quorate evidence verify`: the offence that a document proves.
 #[derive(Debug, Serialize)]
 struct Account {
     replica: String,

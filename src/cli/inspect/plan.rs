@@ -1,7 +1,8 @@
-//! `quorate plan`: why there is a plan, whether its bytes follow from what it was derived from, and operators' word on it.
+//! `quorate plan`: lists, explains, replays, approves and rejects plans.
 //!
-//! `explain` and `replay` run the planner itself over an evidence bundle, which a plan names by digest. From a file they ask
-//! nobody. Invariant: a bundle is never believed: what it gives is compared with a plan, or said to be compared with none.
+//! `explain` and `replay` run the real planner on an evidence bundle, which holds a plan's inputs and is
+//! referenced by digest. With a bundle file they work offline. Invariant: a bundle is never trusted. The
+//! result is compared with a certified plan, or the output states that it was not compared.
 
 mod approve;
 mod explain;
@@ -50,28 +51,28 @@ pub struct Arguments {
 #[derive(Debug, clap::Subcommand)]
 enum PlanCommand {
     List(super::plans::Arguments),
-    /// What a cycle saw, which rules fired, which did not and why, and what the checker says
+    /// Show a cycle's inputs, which policies fired or did not and why, and the checker's result
     Explain {
         #[command(flatten)]
         plan: PlanArguments,
-        /// Of policies with `for_each`, show the instances for these targets, as in 'airflow/dag/etl_*' [default: the plan's
-        /// own, or for a cycle all that found something]
+        /// For policies with `for_each`, show the instances for these targets, such as 'airflow/dag/etl_*'
+        /// [default: the plan's target, or for a cycle, all instances with a finding]
         #[arg(long, value_name = "PATTERN")]
         target: Option<String>,
     },
-    /// Compute a cycle's plans again, and compare
+    /// Recompute a cycle's plans and compare them with the certified plan
     Replay(PlanArguments),
-    /// Write the evidence bundle that a plan names
+    /// Save a plan's evidence bundle to a file
     Evidence(EvidenceArguments),
-    /// Approve a plan that waits for approvals, after showing what it does
+    /// Show a plan that is waiting for approval, then approve it
     Approve(Box<WordArguments>),
-    /// Withdraw a plan that waits for approvals, after showing what it does
+    /// Show a plan that is waiting for approval, then reject it
     Reject(Box<WordArguments>),
 }
 
 #[derive(Debug, clap::Args)]
 struct WordArguments {
-    /// Which plan: the beginning of its digest, or its control cycle's number
+    /// The plan, identified by a prefix of its digest or by its control cycle number
     #[arg(value_name = "PLAN")]
     name: PlanName,
     #[command(flatten)]
@@ -82,7 +83,7 @@ struct WordArguments {
 struct PlanArguments {
     #[command(flatten)]
     source: Source,
-    /// The certified plan's envelope, to compare with
+    /// The certified plan's envelope file, to compare the result with
     #[arg(long, value_name = "FILE", requires = "bundle")]
     plan: Option<PathBuf>,
 }
@@ -96,10 +97,11 @@ struct EvidenceArguments {
     write: PathBuf,
 }
 
-/// Runs the command.
+/// Runs `quorate plan`.
 ///
 /// # Errors
-/// [`Failure`] with code 4 when a plan does not follow from its bundle, and 1 when something cannot be had.
+/// Returns [`Failure`] with code 4 if a plan does not follow from its bundle, and 1 if an input cannot be
+/// read or fetched.
 pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.command {
         PlanCommand::List(arguments) => wait_for(super::plans::run(arguments, output)),

@@ -1,7 +1,7 @@
-//! `quorate plan list`: the logged plans that a replica serves, and what agents may do with each target's newest one.
+//! `quorate plan list`: lists the logged plans that a replica serves, and each target's mode.
 //!
-//! It shows and decides nothing. Invariant: with `--root`, a plan or mode that the root's replicas did not certify
-//! is never shown.
+//! The command is read-only. Invariant: with `--root`, only plans and modes certified by the root's replicas
+//! are shown.
 
 use std::{fmt, path::PathBuf};
 
@@ -54,23 +54,23 @@ pub struct Arguments {
     /// The replica's address
     #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = one_replica, default_value = DEV_REPLICAS[0])]
     replica: String,
-    /// Only this target's plans [default: every target's]
+    /// List only this target's plans [default: all targets]
     #[arg(long, value_name = "NAME", value_parser = target)]
     target: Option<TargetId>,
-    /// At most so many plans a target, the newest
+    /// The maximum number of plans per target; the newest are shown
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
-    /// Verify every plan against this root, or one that the replica shows to precede or follow it
+    /// Verify every plan against this root, or against an earlier or later root in its chain
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: Option<PathBuf>,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
-/// Asks the replica and shows its plans, oldest first.
+/// Fetches the replica's plans and prints them, oldest first.
 ///
 /// # Errors
-/// [`Failure`] with code 1 when the replica does not answer, and 4 when a plan does not verify.
+/// Returns [`Failure`] with code 1 if the replica does not respond, and 4 if a plan fails verification.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let root = arguments.root.as_deref().map(read_root).transpose()?;
     let replica = arguments.reach.replica(&arguments.replica)?;
@@ -92,7 +92,8 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     for status in &targets {
         let target = &status.target;
         output.event(&TargetLine::of(status, &heads, roots.is_some()))?;
-        // Most targets of a fleet have no plan, and each question takes a round trip.
+        // Skip targets without a plan. They are the majority in a large fleet, and each request costs a round
+        // trip.
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
         }
@@ -118,7 +119,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     Ok(ExitCode::Done)
 }
 
-/// The newest head of every shard.
+/// Parses the newest head of every shard, and verifies it if roots are given.
 fn read_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result<Vec<Head>, Failure> {
     let head = |envelope: Envelope| match roots {
         Some(roots) => Certified::<Head>::verify_of_any(&envelope.to_json(), roots.committees())
@@ -139,12 +140,12 @@ pub(crate) async fn served(replica: &ReplicaClient) -> Result<Vec<Envelope>, Fai
     Ok(all)
 }
 
-/// A target's mode, and who stopped it.
+/// A target's mode and the operators who stopped it.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "target")]
 struct TargetLine<'a> {
     target: &'a TargetId,
-    /// Absent while no head names the target.
+    /// The target's mode. Absent until a head includes the target.
     mode: Option<Mode>,
     head: Option<HeadNumber>,
     time_ms: Option<UnixMillis>,
@@ -202,18 +203,19 @@ impl fmt::Display for UnavailableLine<'_> {
     }
 }
 
-/// A plan and who signed it.
+/// A plan with its signers.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "plan")]
 struct Line {
     #[serde(flatten)]
     plan: Plan,
     digest: Digest,
-    /// Replicas' places when a root was given, otherwise key identifiers.
+    /// The signers: replica names if a root was given, otherwise key IDs.
     signers: Vec<String>,
     verified: bool,
     envelope: Envelope,
-    /// Whether a later epoch is known, in which the signers' places may be other replicas'.
+    /// Whether the plan is from an earlier epoch. Replica names such as `r0` may then refer to other replicas
+    /// today.
     #[serde(skip)]
     is_of_earlier_epoch: bool,
 }
@@ -264,7 +266,7 @@ impl fmt::Display for Line {
             plan.desired,
             Utc(issued)
         )?;
-        // Without a root the keys are mere claims, and too long to read.
+        // Without a root, print only a count: the key IDs are unverified and too long to read.
         if self.is_of_earlier_epoch {
             write!(f, "signed by {} of epoch {}", self.signers.join(", "), plan.epoch)
         } else if self.verified {
@@ -344,7 +346,7 @@ mod tests {
         assert!(line.to_string().contains("no head yet"), "{line}");
     }
 
-    /// What such a replica serves besides plans.
+    /// Returns the routes of a mock replica that serves a status and these heads, but no plans.
     fn serving(heads: Vec<serde_json::Value>) -> Router {
         let status = StatusSnapshot { targets: vec![pool()], ..snapshot() };
         Router::new()
@@ -371,7 +373,7 @@ mod tests {
         replica
     }
 
-    /// A replica of an earlier release that serves one plan after any number.
+    /// The mock replica uses an earlier release's API, and returns one more plan for every `after` value.
     #[tokio::test]
     async fn a_replica_that_never_ends_is_left() {
         let serve_plans = |RawQuery(query): RawQuery| async move {

@@ -1,7 +1,7 @@
-//! `quorate status`: what every replica says of itself, side by side.
+//! `quorate status`: shows the status of all replicas side by side.
 //!
-//! It asks and shows; a replica's word is unsigned, so nothing is decided on it. Invariant: a replica that
-//! does not answer has a line of its own.
+//! Status responses are unsigned, so they are only displayed and never acted on. Invariant: every replica
+//! that does not respond gets its own line.
 
 mod answers;
 mod edges;
@@ -34,14 +34,15 @@ certified).
 Exit codes: 0 everything works, no replica raises an alarm and nothing is proven of any, 3 at least one answers but \
 not all is well, 1 none answers.";
 
-/// How soon replicas are asked again that are waited for.
+/// The polling interval for `--wait-ready`.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Show what every replica says of itself
+/// Show the status of each replica
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// A replica's address, such as https://HOST:PORT; once for each [default: the four of `quorate dev`]
+    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
+    /// `quorate dev`]
     #[arg(
         long = "replica",
         env = "QUORATE_REPLICAS",
@@ -52,23 +53,24 @@ pub struct Arguments {
         default_values = DEV_REPLICAS
     )]
     replicas: Vec<String>,
-    /// Show what each replica depends on, and whether it answers
+    /// Show each replica's dependencies and whether they are reachable
     #[arg(long = "dependencies", alias = "edges")]
     edges: bool,
-    /// With --dependencies: a relay, or an agent that runs with --http, whose dependencies are shown too; once for each
+    /// With --dependencies: also query this relay, or this agent that runs with --http; repeat for each one
     #[arg(long = "also", alias = "beside", value_name = "URL", requires = "edges")]
     beside: Vec<String>,
-    /// First wait until every replica is ready and has reported a whole window, at most so many seconds: for rolling restarts
+    /// For rolling restarts: first wait up to SECONDS until every replica is ready and has reported a
+    /// complete window
     #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
     wait_whole: Option<u64>,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
-/// Asks all replicas and shows what they say.
+/// Queries all replicas and prints their status.
 ///
 /// # Errors
-/// [`Failure`] when the output cannot be written.
+/// Returns [`Failure`] if the output cannot be written.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let asked: Vec<String> = arguments.replicas.iter().chain(&arguments.beside).cloned().collect();
     let client = arguments.reach.client(&asked)?;
@@ -109,7 +111,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     Ok(verdict)
 }
 
-/// A relay or an agent, for programs.
+/// The JSON record for a relay or an agent.
 #[derive(Serialize)]
 struct NeighbourRecord<'a> {
     url: &'a str,
@@ -119,7 +121,7 @@ struct NeighbourRecord<'a> {
     status: Option<&'a Neighbour>,
 }
 
-/// One replica, for programs.
+/// The JSON record for one replica.
 #[derive(Serialize)]
 struct Record<'a> {
     url: &'a str,

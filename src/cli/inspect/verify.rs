@@ -1,7 +1,7 @@
-//! `quorate verify`: whether a plan is what a quorum signed, offline, from files alone.
+//! `quorate verify`: checks offline, from files only, that a quorum signed a plan.
 //!
-//! It asks nobody and reads no clock. Invariant: exit code 0 means that every document given was verified
-//! against the root.
+//! The command uses neither the network nor the clock. Invariant: exit code 0 means that every given document
+//! was verified against the root.
 
 use serde::Serialize;
 use std::{fmt, path::PathBuf};
@@ -33,18 +33,18 @@ time has come is not judged; its times are shown. examples/verify.py does the sa
 pub struct Arguments {
     #[command(flatten)]
     roots: RootFiles,
-    /// The plan's envelope
+    /// The file with the plan's signed envelope
     #[arg(long, value_name = "FILE")]
     plan: PathBuf,
-    /// A head's envelope, which must name this plan
+    /// The file with a head's signed envelope; the head must refer to this plan
     #[arg(long, value_name = "FILE")]
     head: Option<PathBuf>,
 }
 
-/// Runs the command.
+/// Runs `quorate verify`.
 ///
 /// # Errors
-/// [`Failure`] with code 4 when a document is refused, and 1 when a file cannot be read.
+/// Returns [`Failure`] with code 4 if a document fails verification, and 1 if a file cannot be read.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let roots = arguments.roots.read()?;
     let plan = read_envelope(&arguments.plan)?;
@@ -64,14 +64,14 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     Ok(ExitCode::Done)
 }
 
-/// Returns the epoch that an unverified document names.
+/// Returns the epoch that a document claims, without verifying the document.
 fn claimed_epoch(envelope: &[u8]) -> Option<quorate_types::Epoch> {
     let envelope = quorate_types::Envelope::from_json(envelope).ok()?;
     let body: serde_json::Value = serde_json::from_slice(envelope.unverified_body()).ok()?;
     body["epoch"].as_u64().map(quorate_types::Epoch::new)
 }
 
-/// What the documents say.
+/// The output of `quorate verify`: the contents of the verified documents.
 #[derive(Debug, Serialize)]
 struct Report {
     target: TargetId,

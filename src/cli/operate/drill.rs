@@ -1,7 +1,7 @@
-//! `quorate drill`: trouble on purpose, announced to all, and what it cost.
+//! `quorate drill`: injects a fault that is announced to all replicas, and reports its impact.
 //!
-//! This process causes none: it signs a request, and the replicas of the operator's owner carry it out. Invariant: whatever becomes of this
-//! process, the drill ends with its time.
+//! This process only signs a request. The replicas that belong to the operator's owner inject the fault.
+//! Invariant: the drill ends after its duration, even if this process dies.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, time::Duration};
@@ -32,7 +32,7 @@ soon as another one fails. Ctrl-C ends it too. The report compares it with the f
 
 Exit codes: 0 it ran its time or waits for other owners, 1 the replicas do not answer, 3 it ended early, 4 refused.";
 
-/// Cause trouble on purpose for a while, and measure what it costs
+/// Inject a temporary fault and measure its impact
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -42,31 +42,31 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum DrillCommand {
-    /// The replica proposes nothing when it leads
+    /// Make the replica propose nothing while it is the leader
     StopLeader(Drilled),
-    /// Everything that it sends is late
+    /// Delay every message that the replica sends
     DelayLinks(Slowed),
-    /// It sends nothing to peers, and takes nothing from them while it has another
+    /// Drop the replica's messages to peers, and from them as long as another peer stays connected
     CutLinks {
-        /// A peer, such as r0; once for each [default: all]
+        /// A peer to disconnect, such as r0; repeat for each peer [default: all]
         #[arg(long, value_name = "REPLICA")]
         to: Vec<ReplicaIndex>,
         #[command(flatten)]
         drilled: Drilled,
     },
-    /// Each flush of its journal takes longer
+    /// Slow down every flush of the replica's journal
     SlowDisk(Slowed),
-    /// It loses its connection to Postgres
+    /// Disconnect the replica from Postgres
     StopPostgres(Drilled),
-    /// It gets no telemetry, which its relays keep for it
+    /// Make the replica reject telemetry, which its relays queue until the drill ends
     StopRelay(Drilled),
-    /// End the drill that runs
+    /// Stop the running drill
     End(OperatorArguments),
 }
 
 #[derive(Debug, clap::Args)]
 struct Drilled {
-    /// The replicas that take part, such as r2; at most f
+    /// The replicas to inject the fault into, such as r2; at most f, the number of faults tolerated
     #[arg(value_name = "REPLICA", required = true)]
     names: Vec<ReplicaIndex>,
     /// How long the drill lasts; at most 10m
@@ -78,7 +78,7 @@ struct Drilled {
 
 #[derive(Debug, clap::Args)]
 struct Slowed {
-    /// By how much; at most 2s
+    /// The delay to add; at most 2s
     #[arg(long, value_name = "SPAN", default_value = "200ms", value_parser = span)]
     by: Millis,
     #[command(flatten)]
@@ -89,10 +89,10 @@ fn span(text: &str) -> Result<Millis, &'static str> {
     parse_span(text).ok_or("a span looks like 200ms, 30s or 2m")
 }
 
-/// Runs the drill to its end.
+/// Starts the drill, waits for it to end and prints the report.
 ///
 /// # Errors
-/// [`Failure`] with code 4 when it is refused, and 1 when the replicas do not answer.
+/// Returns [`Failure`] with code 4 if the drill is refused, and 1 if the replicas do not respond.
 pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let (trouble, Drilled { names, lasts, operator }) = match arguments.command {
         DrillCommand::StopLeader(drilled) => (Trouble::StopLeader {}, drilled),
@@ -113,7 +113,8 @@ pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     session.replicas.conduct(|_| true).await?;
     let motion =
         Motion::Drill { drill: Drill { replicas: names.into_iter().collect(), trouble, lasts_ms: lasts } };
-    // From before the request leaves: Ctrl-C must not end this process and leave the drill running.
+    // Install the signal handler before sending the request, so that Ctrl-C cannot kill this process and
+    // leave the drill running.
     let interrupted = tokio::spawn(asked_to_end());
     let (request, open) = session.second(motion.clone()).await?;
     let has_begun = open.is_none();
@@ -133,7 +134,7 @@ pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
             session.advance_counter();
             match session.second(Motion::EndDrill {}).await {
                 Err(failure) if failure.code() != ExitCode::Refused => return Err(failure),
-                // It is refused when the drill has just ended by itself.
+                // The request is refused if the drill has just ended anyway.
                 Ok(_) | Err(_) => {}
             }
             await_report(&session, request).await?
@@ -147,7 +148,8 @@ pub(crate) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     })
 }
 
-/// How much longer than the drill its end is waited for, beyond `--timeout`: agreed time moves a window at a time.
+/// Extra time to wait for the drill to end, on top of its duration and `--timeout`. Agreed time advances only
+/// once per window.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 async fn await_report(session: &Session, request: Digest) -> Result<Report, Failure> {
@@ -166,7 +168,7 @@ async fn await_report(session: &Session, request: Digest) -> Result<Report, Fail
 struct Report {
     request: Digest,
     end: Option<DrillEnd>,
-    /// Each replica's own word.
+    /// The measurements that each replica reports, by replica name.
     measured: BTreeMap<String, DrillReport>,
 }
 

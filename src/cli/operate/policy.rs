@@ -1,7 +1,7 @@
-//! `quorate policy`: checks a policy file, compares it with what is in force, and signs for it.
+//! `quorate policy`: checks a policy file, compares it with the active policies, and signs the change.
 //!
-//! It changes nothing by itself: operators of enough owners must have signed for the same policies. Invariant: what is signed
-//! is what was shown, against policies that f+1 replicas say are in force.
+//! A change takes effect only after operators of enough owners have signed the same policies. Invariant: the
+//! operator signs exactly the diff that was printed, against active policies confirmed by f+1 replicas.
 
 mod series;
 
@@ -45,7 +45,7 @@ checkpoint_interval change with an epoch: `quorate cluster propose`.
 
 Exit codes: 0 done, 1 replicas do not answer or do not agree, 4 refused, 78 the file is wrong.";
 
-/// Look at the policies in force, and change them together with other owners' operators
+/// Show the active policies, or change them together with other owners
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -55,15 +55,15 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum PolicyCommand {
-    /// Check a policy file, and with --replica whether its series are known
+    /// Validate a policy file; with --replica, also check that its series exist
     Check(series::Arguments),
-    /// Print the policy file of what is in force
+    /// Print the active policies as a policy file
     Show(ReplicaArguments),
-    /// What a policy file would change, and who has signed for it
+    /// Show the changes that a policy file would make, and who has signed them
     Diff(DiffArguments),
-    /// Sign for the policies of a file
+    /// Sign a change to the policies in a file
     Apply(ApplyArguments),
-    /// Take this operator's signature back while the policies are not in force
+    /// Withdraw this operator's signature from a pending policy change
     Withdraw(OperatorArguments),
 }
 
@@ -83,10 +83,10 @@ struct ApplyArguments {
     operator: OperatorArguments,
 }
 
-/// Runs the command.
+/// Runs `quorate policy`.
 ///
 /// # Errors
-/// [`Failure`] when the file is wrong, the replicas do not agree, or the request is refused.
+/// Returns [`Failure`] if the file is invalid, the replicas do not agree, or the request is refused.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.command {
         PolicyCommand::Check(arguments) => series::run(arguments, output).await,
@@ -131,7 +131,7 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
         }
     })?;
     let me = session.operator().map(|operator| operator.name.clone()).unwrap_or_default();
-    // Replicas that have not folded the request yet say what was before.
+    // Replicas that have not applied the request yet still serve the previous state.
     let before = served.text;
     let is_told = |served: &ServedPolicies| {
         let mut signatures = served.status.waiting.iter();
@@ -149,17 +149,17 @@ async fn apply(arguments: ApplyArguments, output: Output) -> Result<ExitCode, Fa
     Ok(ExitCode::Done)
 }
 
-/// What a file asks for, beside what is in force.
+/// The change that a policy file requests, relative to the active policies.
 struct Wanted {
     in_force: Genesis,
     genesis: Genesis,
-    /// The targets that are to be others; `None` when none are.
+    /// The changes to targets, if any.
     targets: Option<TargetChange>,
-    /// The sources that are to have other owners; `None` when none are.
+    /// The changes to source owners, if any.
     sources: Option<SourceChange>,
-    /// The times that are to be others; `None` when none are.
+    /// The changes to timing parameters, if any.
     times: Option<TimesChange>,
-    /// By which signatures for the same are known.
+    /// The digest that identifies this change. Signatures for the same change have the same digest.
     digest: Digest,
     diff: PolicyDiff,
     /// Whether the file adds targets, and the replicas could not report which of them were removed earlier.
@@ -167,7 +167,8 @@ struct Wanted {
 }
 
 impl Wanted {
-    /// Compares the file with what is served, including the entries of removed targets that the file adds again.
+    /// Compares the file with the active policies, including the entries of removed targets that the file
+    /// adds again.
     ///
     /// The policy text omits these entries, but the digests of the change cover them (FOLD-O17).
     async fn fetch(file: &PolicyFile, served: &ServedPolicies, replicas: &Replicas) -> Result<Self, Failure> {
@@ -177,7 +178,8 @@ impl Wanted {
         if added.is_empty() {
             return Ok(wanted);
         }
-        // Replicas of earlier releases cannot answer. A target with a new name can be added all the same.
+        // Replicas of earlier releases do not support this query. A target with a new name can still be
+        // added.
         let Ok(removed) = replicas.client.removed_targets(&added, &replicas.root).await else {
             return Ok(Self { lacks_removed: true, ..wanted });
         };
@@ -189,10 +191,10 @@ impl Wanted {
         Ok(Self { targets, digest, ..wanted })
     }
 
-    /// Compares the file with what is served.
+    /// Compares the file with the active policies.
     ///
     /// # Errors
-    /// [`Failure`] with code 4 when the file changes what only a new root can.
+    /// Returns [`Failure`] with code 4 if the file makes a change that needs a new root.
     fn new(file: &PolicyFile, served: &ServedPolicies) -> Result<Self, Failure> {
         let in_force = series::served_genesis(served)?;
         let is_first = !in_force.rules.reconfigures_within_an_epoch();
@@ -227,12 +229,12 @@ impl Wanted {
         Ok(Self { targets, sources, times, digest, in_force, genesis, diff, lacks_removed: false })
     }
 
-    /// What its templates would cover, if there is anything to say.
+    /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
     fn coverage(&self) -> Option<Coverage> {
         Some(Coverage::of(&self.genesis, Some(&self.in_force))).filter(|coverage| !coverage.is_empty())
     }
 
-    /// What an operator signs for it.
+    /// Builds the request that the operator signs for this change.
     fn request(&self) -> OperatorAction {
         OperatorAction::ChangePolicies {
             in_force: self.in_force.policies_digest(),
@@ -243,7 +245,7 @@ impl Wanted {
         }
     }
 
-    /// The owners whose operators must be among those who sign, and how many others it takes.
+    /// Returns the owners whose operators must sign, and the minimum total number of owners that must sign.
     fn owners_asked(&self, owners_needed: usize) -> (BTreeSet<String>, usize) {
         let asked = self.targets.as_ref().map(|change| change.targets.owners(&self.in_force.targets));
         let OwnersAsked { mut of_wider, of_narrower } = asked.unwrap_or_default();
@@ -257,27 +259,27 @@ impl Wanted {
     }
 }
 
-/// How far the policies of a file are.
+/// The approval progress of the change in a policy file.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "policies")]
 struct PolicyProgress {
-    /// The digest of the policies wanted.
+    /// The digest of the requested policies.
     policies: Digest,
     in_force: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     changes: Option<PolicyDiff>,
     #[serde(skip_serializing_if = "Option::is_none")]
     coverage: Option<Coverage>,
-    /// The operators who signed for them.
+    /// The operators who have signed the change.
     signed_by: Vec<String>,
-    /// Of how many more owners operators must sign.
+    /// The number of additional owners whose operators must sign.
     owners_missing: usize,
-    /// Owners whose operators must be among them, for their targets change.
+    /// The owners whose operators must sign because their targets or sources change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     must_sign: Vec<String>,
-    /// The operators of owners for whom nobody has signed.
+    /// The operators who can still sign, because their owner has no signature yet.
     may_sign: Vec<String>,
-    /// When the first of these signatures counts no more.
+    /// The time at which the earliest of the signatures expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     until_ms: Option<UnixMillis>,
 }
@@ -306,7 +308,7 @@ impl PolicyProgress {
         let (mut must_sign, needed) = wanted.owners_asked(status.owners_needed);
         must_sign.retain(|owner| !owners.contains(owner.as_str()));
         let others = root.operators().iter().map(|(_, operator)| operator);
-        // Where no other owners are needed, their signatures would not help.
+        // If only specific owners must sign, signatures from other owners do not count.
         let helps = |owner: &String| needed > 0 || must_sign.contains(owner);
         let others = others.filter(|one| helps(&one.owner) && !owners.contains(one.owner.as_str()));
         let may_sign = others.map(|operator| format!("{} ({})", operator.name, operator.owner)).collect();

@@ -1,6 +1,7 @@
-//! `quorate replica`: the standing and the case of each replica, and what operators of several owners decide about them.
+//! `quorate replica`: shows each replica's standing and case (its conduct record), and lets operators of
+//! several owners vote on responses.
 //!
-//! Invariant: what is shown as agreed, f + 1 replicas have said alike; `verify` asks nobody.
+//! Invariant: data is shown as agreed only if f + 1 replicas returned the same data. `verify` works offline.
 
 mod shown;
 
@@ -38,7 +39,7 @@ docs/conduct.md explains patterns, standing and responses.
 
 Exit codes: 0 done, 1 the replicas do not answer or agree, 3 `list` shows a response or a broken link, 4 refused.";
 
-/// See how replicas behave, and decide what follows
+/// Inspect the behaviour of replicas and vote on responses to misbehaviour
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -48,11 +49,11 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum ReplicaCommand {
-    /// Rank the replicas by their standing
+    /// List the replicas by standing (a conduct score from 0 to 100), lowest first
     List(ReplicaArguments),
-    /// Show the case of one replica
+    /// Show the observations and evidence about one replica (its case)
     Show {
-        /// The replica, such as r2
+        /// The replica's name, such as r2
         #[arg(value_name = "REPLICA")]
         name: ReplicaIndex,
         /// Write the signed case to this file
@@ -63,27 +64,27 @@ enum ReplicaCommand {
     },
     /// Verify a signed case against a root, offline
     Verify {
-        /// The case, as `show --out` writes it
+        /// The case file written by `show --out`
         file: PathBuf,
         #[command(flatten)]
         roots: RootFiles,
     },
-    /// Sign for other settings; those that are not given stay
+    /// Vote to change the conduct settings. Omitted settings keep their values
     Set {
         #[command(flatten)]
         changes: SettingFlags,
         #[command(flatten)]
         operator: OperatorArguments,
     },
-    /// Sign for ending all responses to a replica, and restoring its standing
+    /// Vote to lift all responses against a replica and restore its standing
     Lift(Subject),
-    /// Sign for a quarantine that a lasting pattern has proposed
+    /// Vote for a quarantine that was proposed because of a persistent fault pattern
     Quarantine(Subject),
 }
 
 #[derive(Debug, clap::Args)]
 struct Subject {
-    /// The replica, such as r2
+    /// The replica's name, such as r2
     #[arg(value_name = "REPLICA")]
     name: ReplicaIndex,
     #[command(flatten)]
@@ -99,25 +100,25 @@ enum Switch {
 #[derive(Debug, clap::Args)]
 #[group(required = true)]
 struct SettingFlags {
-    /// Whether responses take effect, or are only shown [at first: off]
+    /// Whether responses to misbehaviour are enforced (on) or only reported (off) [initially: off]
     #[arg(long)]
     respond: Option<Switch>,
-    /// How many witnesses a pattern needs; 0 stands for f+1 [at first: 0]
+    /// Number of replicas that must observe a fault pattern before it counts; 0 means f+1 [initially: 0]
     #[arg(long, value_name = "COUNT")]
     witnesses: Option<u16>,
-    /// How readily patterns are noted: low, normal or high [at first: normal]
+    /// Sensitivity of fault pattern detection: low, normal or high [initially: normal]
     #[arg(long, value_name = "LEVEL", value_parser = sensitivity)]
     sensitivity: Option<Sensitivity>,
-    /// How long the first quarantine lasts [at first: 1h]
+    /// Duration of a replica's first quarantine [initially: 1h]
     #[arg(long, value_name = "SPAN", value_parser = long_span)]
     quarantine: Option<Millis>,
-    /// How long a case lists evidence [at first: 90d]
+    /// How long evidence stays in a replica's case [initially: 90d]
     #[arg(long, value_name = "SPAN", value_parser = long_span)]
     retention: Option<Millis>,
-    /// Whether standby roots may switch the protocol [at first: on]
+    /// Whether pre-signed standby roots may switch the consensus protocol [initially: on]
     #[arg(long)]
     switch: Option<Switch>,
-    /// The least time between two such switches [at first: 1h]
+    /// Minimum time between two protocol switches [initially: 1h]
     #[arg(long, value_name = "SPAN", value_parser = long_span)]
     switch_pause: Option<Millis>,
 }
@@ -140,10 +141,10 @@ impl SettingFlags {
     }
 }
 
-/// Runs the command.
+/// Runs `quorate replica`.
 ///
 /// # Errors
-/// [`Failure`] with code 4 when a document or a request is refused, and 1 when the replicas do not agree.
+/// Returns a [`Failure`] with exit code 4 if a document or request is refused, or 1 if the replicas disagree.
 pub(crate) fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.command {
         ReplicaCommand::List(replicas) => wait_for(list(replicas, output)),
@@ -184,7 +185,7 @@ async fn show(
     }
     let case = match client.case(replica, root, progress(output)).await {
         Ok(case) => case,
-        // Under rules 1 the overview says better why.
+        // Under rules version 1, the overview request returns a more helpful error.
         Err(error) => return Err(replicas.conduct(|_| true).await.err().unwrap_or_else(|| failure(error))),
     };
     if let Some(out) = &out {
@@ -204,7 +205,7 @@ fn verify(file: &Path, roots: &RootFiles, output: Output) -> Result<ExitCode, Fa
     Ok(ExitCode::Done)
 }
 
-/// Signs the motion that follows from the settings in force.
+/// Builds a motion from the current conduct settings and submits the operator's signed vote for it.
 async fn second(
     operator: OperatorArguments,
     motion: impl FnOnce(ConductSettings) -> Motion,

@@ -1,7 +1,7 @@
-//! `quorate resume`: an operator lifts stops.
+//! `quorate resume`: lets an operator lift stops.
 //!
-//! Invariant: it lifts only the stops that it has shown; what was planned before them stays on hold, and only a plan that is
-//! logged afterwards may be applied.
+//! Invariant: it lifts only the stops that it has displayed. Plans made before those stops stay on hold, and
+//! only a plan logged afterwards may be applied.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ conflict with another controller, or the halt of a template that names it.
 Exit codes: 0 committed, with the certified head's mode for each target; 1 nobody took it or its head did not come \
 in time; 4 the key or the request is refused.";
 
-/// Lift stops: the next plans of these targets are applied again
+/// Resume stopped targets, so that their next plans are applied
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -39,10 +39,10 @@ pub struct Arguments {
     operator: OperatorArguments,
 }
 
-/// Orders the resume and shows the head that tells of it.
+/// Submits the resume request and prints the certified head that reflects it.
 ///
 /// # Errors
-/// [`Failure`] when it is refused, or its end is not known.
+/// Returns a [`Failure`] if the request is refused or its outcome is unknown.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let session = Session::open(arguments.operator, output).await?;
     let targets = arguments.targets.selection();
@@ -52,7 +52,8 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
         *newest = stop.counter.max(*newest);
     }
     if seen.is_empty() {
-        // A request must name some operator's stops. No stop has the counter 0, so this ends only a halt, a backoff or a conflict.
+        // A request must list at least one operator's stops. No stop has counter 0, so this clears only a
+        // halt, a backoff or a conflict.
         seen.insert(session.key_id(), 0);
     }
     session.order(OperatorAction::Resume { targets, seen }).await

@@ -1,6 +1,6 @@
-//! `quorate stop`: an operator stops targets, and sees the quorum's head that says so.
+//! `quorate stop`: lets an operator stop targets, and prints the quorum-signed head that confirms the stop.
 //!
-//! Invariant: a stop is no more than a signed request; nothing is stopped by this process itself.
+//! Invariant: this process only submits a signed request. It does not stop anything itself.
 
 use crate::{
     ExitCode, Failure,
@@ -27,23 +27,23 @@ target until `quorate resume`, by the operator who stopped it or by one of the t
 Exit codes: 0 a certified head shows the stop, 1 nobody took it or its head did not come in time, 3 it was resumed \
 meanwhile, 4 the key or the request is refused.";
 
-/// Stop targets: their agents apply nothing new
+/// Stop targets, so that their agents apply no new plans
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     #[command(flatten)]
     targets: TargetArguments,
-    /// Withdraw the newest plans as well
+    /// Also revoke each target's newest plan
     #[arg(long)]
     revoke: bool,
     #[command(flatten)]
     operator: OperatorArguments,
 }
 
-/// Orders the stop and shows the head that tells of it.
+/// Submits the stop request and prints the certified head that reflects it.
 ///
 /// # Errors
-/// [`Failure`] when it is refused, or its end is not known.
+/// Returns a [`Failure`] if the request is refused or its outcome is unknown.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
     let session = Session::open(arguments.operator, output).await?;

@@ -1,6 +1,8 @@
-//! `quorate targets discover`: compares a policy file's targets with what an engine has, and proposes the difference.
+//! `quorate targets discover`: compares a policy file's targets with an engine's resources, and proposes
+//! additions and removals.
 //!
-//! It speaks to no replica. Invariant: it changes at most the file, so no target comes or goes without operators' signatures.
+//! It contacts no replica. Invariant: it changes only the file, so adding or removing a target still needs
+//! operators' signatures.
 
 mod engines;
 
@@ -55,33 +57,34 @@ enum TargetsCommand {
 
 #[derive(Debug, clap::Args)]
 struct Discover {
-    /// Which engine
+    /// The engine to query
     engine: Engine,
     /// The policy file
     #[arg(default_value = "policy.toml")]
     file: PathBuf,
-    /// Change the file [default: only show the difference]
+    /// Update the policy file [default: only show the difference]
     #[arg(long)]
     write: bool,
-    /// Write even if that removes more than half of the targets of a kind
+    /// Write the file even if more than half of the targets of one kind would be removed
     #[arg(long, requires = "write")]
     force: bool,
-    /// Add and remove only targets with such names, as in 'airflow/dag/etl_*'; may be repeated
+    /// Only add or remove targets whose names match this pattern, such as 'airflow/dag/etl_*'; may be
+    /// repeated
     #[arg(long, value_name = "PATTERN", default_value = "*")]
     only: Vec<String>,
-    /// Neither add nor remove targets with such names; may be repeated
+    /// Ignore targets whose names match this pattern; may be repeated
     #[arg(long, value_name = "PATTERN")]
     except: Vec<String>,
-    /// Of Kubernetes, only this namespace [default: all]
+    /// Only search this Kubernetes namespace [default: all]
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
-    /// What the targets' names begin with, to tell two installations apart [default: the engine's name]
+    /// Prefix for target names, to distinguish two installations of an engine [default: the engine's name]
     #[arg(long, value_name = "NAME", value_parser = |name: &str| TargetId::new(name.trim_end_matches('/')))]
     prefix: Option<TargetId>,
-    /// The owner of a new table's targets; a running cluster needs it
+    /// Owner of the targets in a new [[target]] table; required for a running cluster
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
-    /// The public key of their agent, as `quorate key new` prints it; a running cluster needs it
+    /// Public key of the new targets' agent, as printed by `quorate key new`; required for a running cluster
     #[arg(long, value_name = "KEY")]
     agent: Option<Digest>,
     #[command(flatten)]
@@ -91,30 +94,31 @@ struct Discover {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Reaching the engine")]
 struct Access {
-    /// The address of its API server
+    /// URL of the engine's API server
     #[arg(long, value_name = "URL")]
     url: String,
-    /// A file with a bearer token
+    /// File containing a bearer token
     #[arg(long, value_name = "FILE", conflicts_with = "user")]
     engine_token_file: Option<PathBuf>,
-    /// A user: for Airflow's login, and otherwise for basic authentication
+    /// User name for Airflow's login, or for basic authentication with other engines
     #[arg(long, value_name = "NAME", requires = "password_file")]
     user: Option<String>,
-    /// A file with the user's password
+    /// File containing the user's password
     #[arg(long, value_name = "FILE", requires = "user")]
     password_file: Option<PathBuf>,
-    /// Certificates (PEM) that sign the engine's certificate [default: the system's authorities]
+    /// CA certificates (PEM) for verifying the engine's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     engine_ca: Option<PathBuf>,
-    /// Let the password or token go over http:// to another machine
+    /// Allow sending the password or token to another machine over unencrypted http://
     #[arg(long = "allow-http", alias = "in-clear")]
     in_clear: bool,
 }
 
-/// Runs the command.
+/// Runs `quorate targets discover`.
 ///
 /// # Errors
-/// [`Failure`] when the engine gives no whole list, or the file is or would be wrong. The file is then as it was.
+/// Returns a [`Failure`] if the engine does not return a complete list, or the file is or would become
+/// invalid. The file is then unchanged.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(asked) = arguments.command;
     if asked.namespace.is_some() && asked.engine != Engine::Kubernetes {
@@ -186,7 +190,8 @@ impl Discover {
         self.prefix.as_ref().map_or(engine, TargetId::as_str)
     }
 
-    /// Whether `--only` can match names that begin like this. What it cannot is not asked for, so the login need not see it.
+    /// Returns whether `--only` can match a name that starts with `start`. Kinds that cannot match are not
+    /// requested, so the login needs no access to them.
     fn may_match(&self, start: &str) -> bool {
         self.only.iter().any(|pattern| {
             pattern.starts_with(start)
@@ -226,12 +231,12 @@ impl Access {
     }
 }
 
-/// The difference in one kind of target.
+/// The proposed changes for one kind of target.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "discovered")]
 struct Discovered<'a> {
     kind: &'a str,
-    /// With the state that each has in the engine.
+    /// The targets to add, each with its current state in the engine.
     added: BTreeMap<&'a TargetId, String>,
     removed: &'a BTreeSet<TargetId>,
     unchanged: usize,

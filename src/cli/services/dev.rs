@@ -1,6 +1,7 @@
-//! `quorate dev`: a whole cluster on this machine, for trying and testing.
+//! `quorate dev`: runs a complete cluster on this machine, for evaluation and testing.
 //!
-//! It shows what its processes say and decides nothing. Invariant: when it ends, none of them is left.
+//! It displays the output of its child processes and makes no decisions. Invariant: no child process outlives
+//! it.
 
 use std::path::{Path, PathBuf};
 
@@ -53,48 +54,51 @@ Ctrl-C once ends everything in order, twice at once.
 Exit codes: 0 ended as asked, 1 failed, 2 usage (also flags that contradict DIR), 4 refused (DIR is of another \
 version, or not as it was founded), 78 wrong policies.";
 
-/// Run a whole cluster on this machine: replicas, Postgres, relay, agents
+/// Run a local development cluster with replicas, Postgres, a relay and agents
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// Where everything is kept; a second start resumes it
+    /// Directory for all cluster data; an existing cluster in it is resumed
     #[arg(long, value_name = "DIR", default_value = "/var/tmp/quorate-dev")]
     data_dir: PathBuf,
-    /// How many replicas, 1 to 13 [default: 4]
+    /// Number of replicas, 1 to 13 [default: 4]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: Option<u16>,
-    /// The first of the replicas' ports; each takes two [default: 7100]
+    /// First port for the replicas; each replica uses two ports [default: 7100]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
-    /// Where engines post OTLP over HTTP [default: 4318]
+    /// Port that receives OTLP over HTTP [default: 4318]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     otlp_port: Option<u16>,
-    /// Times, targets and policies [default: those of the recorded Airflow incident]
+    /// Policy file with timing settings, targets and policies [default: the one for the recorded Airflow
+    /// incident]
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
-    /// How many times faster than real time telemetry comes, 1 to 1000: windows and policies' times shrink with
-    /// it [default: 1]
+    /// Speed of the telemetry relative to real time, 1 to 1000; windows and policy durations are divided by
+    /// this factor [default: 1]
     #[arg(long, value_name = "FACTOR")]
     speed: Option<Speed>,
-    /// The replicas' databases in a Postgres of yours: {replica} becomes r0, r1, .. Missing ones are created; a
-    /// password is better in PGPASSWORD or a .pgpass file [default: a private Postgres in DIR]
+    /// URL template for databases on your own Postgres server; {replica} becomes r0, r1 and so on. Missing
+    /// databases are created. Prefer PGPASSWORD or a .pgpass file for the password [default: a private
+    /// Postgres in DIR]
     #[arg(long, env = "QUORATE_DEV_DATABASE_URL", value_name = "URL", hide_env_values = true)]
     database_url: Option<String>,
-    /// Where all processes post their traces (OTLP over HTTP)
+    /// OTLP/HTTP endpoint for the traces of all processes
     #[arg(long, env = "QUORATE_OTLP_TRACES", value_name = "URL")]
     otlp_traces: Option<String>,
-    /// Do not start the targets' agents. Those started here change a worker pool of their own: pools, numbers and switches, but no choices, tasks or notices
+    /// Do not start agents. The built-in agents control an in-process worker pool, and support pool, number
+    /// and switch targets but not choice, task or notice targets
     #[arg(long)]
     no_agents: bool,
-    /// A file to write, as JSON, once everything runs: addresses, process identifiers, folders
+    /// JSON file to write once the cluster is ready, with its addresses, process IDs and directories
     #[arg(long, value_name = "FILE")]
     ready_file: Option<PathBuf>,
 }
 
-/// Runs the cluster until it is asked to end.
+/// Runs the cluster until shutdown is requested.
 ///
 /// # Errors
-/// [`Failure`] when it cannot start, or was ended at once.
+/// Returns a [`Failure`] if the cluster cannot start or is killed by a second shutdown request.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let telemetry = telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::failed)?;
     let mut asked = end_requests();
@@ -107,7 +111,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
             interrupt.send_replace(true);
             std::future::pending::<()>().await;
         } => Ok(ExitCode::Done),
-        // All children are killed when the cluster is dropped here; Postgres ends by itself.
+        // Dropping the cluster here kills all child processes. Postgres exits by itself.
         () = until(&mut again, AskedToEnd::Twice) => {
             let error = anyhow::anyhow!("ended at once: replicas were killed, as a power cut would");
             Err(Failure::failed(error).next("start it again with the same --data-dir: nothing agreed is lost"))
@@ -122,13 +126,14 @@ async fn run_cluster(
     output: Output,
     mut interrupted: watch::Receiver<bool>,
 ) -> Result<ExitCode, Failure> {
-    // Not by the parser of arguments, which repeats what it refuses: there may be a password in it.
+    // Parsed here because clap echoes invalid values, and the URL may contain a password.
     let database = arguments.database_url.as_deref().map(str::parse::<DatabaseTemplate>).transpose();
     let database = database.map_err(|error| Failure::usage(anyhow::anyhow!("--database-url: {error}")))?;
     let folder = DevFolder::take(&arguments.data_dir).map_err(|error| failure(error.into()))?;
     let events = folder.open_log("events.jsonl").map_err(|error| failure(error.into()))?;
     if let Some(path) = &arguments.ready_file {
-        // One from an earlier start would be taken for this one's. Where there is none, nothing is to be removed.
+        // Remove any ready file from an earlier run, so that it is not mistaken for this run's. A missing
+        // file is fine.
         let _ = std::fs::remove_file(path);
     }
     let config = DevConfig {
@@ -145,7 +150,7 @@ async fn run_cluster(
     };
     let mut screen = show::Screen::new(output, events);
     let mut ready = None;
-    // A reader of our output that has left ends the cluster as Ctrl-C does.
+    // If the reader of our output closes the pipe, shut down as for Ctrl-C.
     let mut broken = None;
     let mut show = |shown: Shown| {
         if let Shown::Ready(info) = &shown {
@@ -175,13 +180,13 @@ async fn run_cluster(
             _ = interrupted.wait_for(|interrupted| *interrupted) => break,
         }
     }
-    // What still cannot be shown changes nothing any more.
+    // Output errors no longer matter during shutdown.
     cluster.end(&mut |shown| drop(screen.show(&shown))).await;
     written?;
     broken.map_or(Ok(ExitCode::Done), |error| Err(Failure::from(error)))
 }
 
-/// The file appears whole: a script that waits for it never reads half of it.
+/// Writes the ready file atomically, so that a waiting script never reads a partial file.
 fn write_ready_file(path: &Path, info: &ReadyInfo) -> Result<(), Failure> {
     let text = serde_json::to_vec_pretty(info).map_err(Failure::failed)?;
     replace_file(path, &text)

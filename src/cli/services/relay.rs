@@ -1,6 +1,7 @@
-//! `quorate relay`: one telemetry door for an engine, whose bodies go to every replica.
+//! `quorate relay`: provides one ingest endpoint for an engine, and forwards each request body to every
+//! replica.
 //!
-//! It decides nothing. Invariant: it ends with code 0 only when it was asked to end.
+//! It makes no decisions. Invariant: it exits with code 0 only after a shutdown request.
 
 mod forget;
 mod kafka;
@@ -48,35 +49,37 @@ by the source that it names.
 
 What waits for a replica that is no longer named is dropped at the next start.";
 
-/// Forward telemetry to every replica, with a queue on disk for those that are away.
+/// Forward telemetry to every replica, queueing it on disk for those that are down
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// A replica's telemetry door; /v1/metrics is added when it has no path. Once for each replica. Without a
-    /// name it is called by its host and port.
+    /// A replica's ingest endpoint; repeat for each replica. /v1/metrics is added if the URL has no path.
+    /// NAME defaults to the host and port.
     #[arg(long = "to", value_name = "[NAME=]URL", required = true, value_parser = replica)]
     replicas: Vec<Replica>,
-    /// Where to listen.
+    /// Address to listen on.
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 4318)))]
     listen: SocketAddr,
-    /// The folder of the queue, for one relay alone: on a disk that survives the machine's restart.
+    /// Directory for the queue. It must be on persistent storage and must not be shared with another relay.
     #[arg(long, env = "QUORATE_RELAY_QUEUE", value_name = "DIR", default_value = "quorate-relay-queue")]
     queue: PathBuf,
-    /// How many bytes the queue may take; when it is full the oldest bodies of those who fill it go, because their
-    /// windows closed first. The default holds ten minutes of a thousand bodies a second, of a kilobyte each.
+    /// Maximum size of the queue in bytes. When it is full, the oldest requests of the clients that fill it
+    /// are dropped, because their windows close first. The default holds 10 minutes of 1,000 requests per
+    /// second at 1 kB each.
     #[arg(long, value_name = "BYTES", default_value_t = 640 * 1024 * 1024,
           value_parser = clap::value_parser!(u64).range(LEAST_QUEUE_BYTES..=MOST_QUEUE_BYTES))]
     queue_bytes: u64,
-    /// Seconds after which a body is dropped. Replicas refuse samples of closed windows, so older bodies would
-    /// only delay fresh ones; the default is longer than a replica's restart or upgrade.
+    /// Seconds after which a queued request is dropped. Replicas reject samples for closed windows, so older
+    /// requests would only delay new ones. The default is longer than a replica's restart or upgrade.
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
           value_parser = clap::value_parser!(u64).range(1..=MOST_SECONDS))]
     max_age: u64,
-    /// Start no relay, but ask the replicas to stop waiting for this one, which will not return. `quorate status` shows its
-    /// identifier. Its sources then count as silent unless they arrive another way.
+    /// Instead of starting a relay, ask the replicas to stop waiting for a relay that is permanently gone.
+    /// `quorate status` shows its ID. Its sources then count as silent unless their telemetry arrives by
+    /// another route.
     #[arg(long, value_name = "RELAY")]
     forget: Option<String>,
-    /// Which events are logged, such as `info` or `quorate=debug`.
+    /// Log filter, such as `info` or `quorate=debug`.
     #[arg(long, env = "QUORATE_LOG_FILTER", value_name = "FILTER", default_value = "info")]
     log_filter: String,
     #[command(flatten)]
@@ -87,10 +90,11 @@ pub struct Arguments {
     kafka: kafka::KafkaFlags,
 }
 
-/// A start reads the whole queue: with more it would take minutes.
+/// The upper limit for `--queue-bytes`. Startup reads the whole queue, which would take minutes for a larger
+/// one.
 const MOST_QUEUE_BYTES: u64 = 64 * 1024 * 1024 * 1024;
 
-/// A week: no replica's monitor looks further back by far.
+/// The upper limit for `--max-age`: one week, far older than any sample that a replica accepts.
 const MOST_SECONDS: u64 = 7 * 24 * 3_600;
 
 fn replica(text: &str) -> Result<Replica, String> {
@@ -111,10 +115,10 @@ fn replica(text: &str) -> Result<Replica, String> {
     Ok(Replica { name: name.to_owned(), address })
 }
 
-/// Runs the relay until it is asked to end.
+/// Runs the relay until shutdown is requested.
 ///
 /// # Errors
-/// [`Failure`] when the address is taken or the queue cannot be used.
+/// Returns a [`Failure`] if the address is in use or the queue is unusable.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mut names = BTreeSet::new();
     if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
@@ -204,7 +208,7 @@ struct Listening {
     scheme: &'static str,
     replicas: usize,
     queue: PathBuf,
-    /// Bodies from before that wait for the replica that lacks most.
+    /// The largest backlog of any replica that was recovered from the previous run, in requests.
     waiting: u64,
 }
 

@@ -1,6 +1,7 @@
-//! `quorate run`: one replica, until it is asked to end.
+//! `quorate run`: runs one replica until shutdown is requested.
 //!
-//! It wires nothing itself. Invariant: it ends with code 0 only when it was asked to end.
+//! The replica's components are assembled elsewhere. Invariant: it exits with code 0 only if it was asked to
+//! stop.
 
 use crate::{ExitCode, Failure, output::Output};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
@@ -28,7 +29,7 @@ Events go to standard output, the log to standard error.";
 pub struct Arguments {
     #[command(flatten)]
     replica: ReplicaFlags,
-    /// Which events are logged, such as `info` or `quorate=debug`
+    /// Log filter, such as `info` or `quorate=debug`
     #[arg(long, env = "QUORATE_LOG_FILTER", value_name = "FILTER", default_value = "info")]
     log_filter: String,
 }
@@ -36,7 +37,7 @@ pub struct Arguments {
 /// Runs the replica.
 ///
 /// # Errors
-/// [`Failure`] when it cannot start, or ends unasked.
+/// Returns a [`Failure`] if the replica cannot start or stops unexpectedly.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mut hangups = reload_requests();
     let config = resolved(arguments.replica.clone())?;
@@ -86,7 +87,7 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     telemetry.shutdown().await;
     match failed {
         None => Ok(ExitCode::Done),
-        // Its owners wanted it.
+        // The owners removed this replica, so this is a normal exit.
         Some(left @ ReplicaError::Left { .. }) => {
             output.say(left)?;
             tokio::select! {
@@ -99,7 +100,8 @@ pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failu
     }
 }
 
-/// Ends a start that is refused. A replica that has left first finishes its handover.
+/// Returns the failure for a refused start. A replica that has left the committee first finishes its
+/// handover.
 async fn refuse_start(
     error: ReplicaError,
     config: &ReplicaConfig,
@@ -115,7 +117,7 @@ async fn refuse_start(
     Err(failure(error))
 }
 
-/// What a replica is told by flags, environment and file.
+/// Resolves a replica's configuration from flags, environment variables and the configuration file.
 pub(crate) fn resolved(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
     let has_file = flags.config.is_some();
     ReplicaConfig::resolve(flags).map_err(|error| {
@@ -128,7 +130,7 @@ pub(crate) fn resolved(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
     })
 }
 
-/// Names what only a restart would change.
+/// Rereads the configuration and logs the changed settings that need a restart.
 fn tell_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
     match ReplicaConfig::resolve(flags.clone()) {
         Ok(now) => match running.differences(&now).as_slice() {

@@ -1,6 +1,8 @@
 //! `quorate config`: checks a configuration file without starting anything, and prints annotated examples.
-//! It changes nothing. Invariant: a file that passes here is accepted where it is used; what only this machine lacks for it is a
-//! warning, because files are also checked where they are written.
+//!
+//! It changes nothing. Invariant: a file that passes this check is accepted by the service that uses it.
+//! Problems specific to this machine are only warnings, because files are often checked on a different
+//! machine from the one that uses them.
 
 use serde::Serialize;
 use std::{
@@ -27,7 +29,7 @@ pub struct Arguments {
 enum Action {
     /// Check a policy file, a replica file or an agent's file, without starting anything
     Check {
-        /// The file
+        /// The configuration file to check
         file: PathBuf,
         /// Exit with 78 if there is a warning: the file is empty, or a service would refuse it on this machine
         #[arg(long)]
@@ -40,21 +42,21 @@ enum Action {
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
 struct Example {
-    /// A policy file: times, targets and policies of a cluster (the default)
+    /// Print a policy file: a cluster's timing settings, targets and policies (the default)
     #[arg(long)]
     policy: bool,
-    /// A replica file: keys and addresses of one replica
+    /// Print a replica file: the keys and addresses of one replica
     #[arg(long)]
     replica: bool,
-    /// An agent's file: engines and their targets
+    /// Print an agent file: engines and their targets
     #[arg(long)]
     agent: bool,
 }
 
-/// Runs the command.
+/// Runs `quorate config`.
 ///
 /// # Errors
-/// [`Failure`] with the exit code for configuration when the file is refused.
+/// Returns a [`Failure`] with the configuration exit code if the file is invalid.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::Check { file, strict } => {
@@ -117,14 +119,14 @@ fn replica_warnings(path: &Path) -> Vec<String> {
     warnings
 }
 
-/// The result for a valid file.
+/// The result of checking a valid configuration file.
 #[derive(Debug, Serialize)]
 struct Report {
     file: String,
     kind: &'static str,
     targets: usize,
     policies: usize,
-    /// All remarks, the warnings last.
+    /// All notes, followed by the warnings.
     notes: Vec<String>,
     warnings: Vec<String>,
 }

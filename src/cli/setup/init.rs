@@ -1,4 +1,5 @@
-//! `quorate init`: founds a cluster on paper: keys, a signed root, a genesis and a folder for each replica.
+//! `quorate init`: creates the files of a new cluster: keys, a signed root, a genesis file and a directory
+//! for each replica.
 //!
 //! It starts nothing. Invariant: it never overwrites a file.
 
@@ -30,27 +31,27 @@ Examples:
 Hand each party its own folder below DIR/replicas, and every agent DIR/root.json. The owners' keys in DIR/owners \
 sign the next root: keep them offline.";
 
-/// Found a cluster: keys, a signed root, a genesis and a folder for each replica
+/// Create a cluster: keys, a signed root, a genesis file and replica directories
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// The folder to write
+    /// The output directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Times, targets and policies; `quorate config example` prints one
+    /// Policy file with timing settings, targets and policies; `quorate config example` prints one
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
-    /// How many replicas, all on this machine
+    /// Number of replicas, all on this machine
     #[arg(long, value_name = "COUNT", default_value_t = 4, conflicts_with = "replica")]
     replicas: u16,
-    /// The first port of replicas on this machine; each takes two
+    /// First port for the replicas on this machine; each replica uses two ports
     #[arg(long, value_name = "PORT", default_value_t = 7100, conflicts_with = "replica")]
     base_port: u16,
-    /// One replica: where others reach it, and where its API listens, each as HOST:PORT; once for each. With a DNS name it listens on all
-    /// addresses
+    /// A replica's peer address and HTTP API address, each as HOST:PORT; repeat for each replica. With a DNS
+    /// name, the replica listens on all interfaces
     #[arg(long, value_name = "PEER=HTTP", value_parser = parse_place)]
     replica: Vec<(String, SocketAddr)>,
-    /// Make one agent's key for all targets, DIR/agent/agent.key, instead of one for each
+    /// Generate one agent key for all targets, DIR/agent/agent.key, instead of one per target
     #[arg(long)]
     one_agent: bool,
 }
@@ -69,7 +70,8 @@ fn parse_place(text: &str) -> Result<(String, SocketAddr), String> {
     }
 }
 
-/// Returns where to listen in order to be reached at `HOST:PORT`. A name says nothing of which of the machine's addresses is meant.
+/// Returns the bind address for an advertised `HOST:PORT`. A DNS name other than `localhost` does not
+/// identify an interface, so it binds to all of them.
 pub(super) fn listens_at(address: &str) -> SocketAddr {
     address.parse().unwrap_or_else(|_| {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
@@ -79,10 +81,10 @@ pub(super) fn listens_at(address: &str) -> SocketAddr {
     })
 }
 
-/// Founds the cluster.
+/// Creates the cluster's files.
 ///
 /// # Errors
-/// [`Failure`] when a file is wrong or exists.
+/// Returns a [`Failure`] if the policy file is invalid or an output file already exists.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
     check_parameters(policies.parameters()).map_err(failure)?;
@@ -120,7 +122,8 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     Ok(ExitCode::Done)
 }
 
-/// Two ports for each replica, from a first one on.
+/// Returns each replica's peer and HTTP addresses on loopback, using consecutive ports from `base_port`, or
+/// `None` if the ports run out.
 pub(crate) fn local_places(replicas: u16, base_port: u16) -> Option<Vec<(SocketAddr, SocketAddr)>> {
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let ports = |place: u16| {

@@ -1,6 +1,6 @@
-//! `quorate join`: makes a replica's folder ready, from the draft, the signed root and the replica's own key.
+//! `quorate join`: prepares a replica's directory from the draft, the signed root and the replica's key.
 //!
-//! It starts nothing. Invariant: it needs no secret but the key that lies in the folder already.
+//! It starts nothing. Invariant: the only secret it needs is the key that is already in the directory.
 
 use std::{
     fmt, fs,
@@ -34,37 +34,37 @@ Examples:
 
 Exit codes: 0 done, 1 a file cannot be written, 4 the root, the draft or the key is refused.";
 
-/// Make a replica's folder from the signed root, the draft and its own key
+/// Set up a replica's directory from the signed root, the draft and the replica's key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     /// The draft that the owners signed for the first root
     #[arg(required_unless_present = "next_root")]
     draft: Option<PathBuf>,
-    /// The root that appoints the replica, when the cluster runs already
+    /// The root that adds this replica to a running cluster
     #[arg(long, value_name = "FILE", requires = "genesis")]
     next_root: Option<PathBuf>,
-    /// What the cluster was founded with: the others' genesis.toml
+    /// The cluster's genesis.toml, copied from another replica
     #[arg(long, value_name = "FILE", requires = "next_root")]
     genesis: Option<PathBuf>,
-    /// The signed root; the first one, also when the replica comes later
+    /// The cluster's first signed root, even if this replica joins later
     #[arg(long, value_name = "FILE")]
     root: PathBuf,
-    /// The replica's folder, with its `replica.key`
+    /// The replica's directory, which must contain `replica.key`
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Where other replicas connect [default: the address in the draft, or its port on all addresses]
+    /// Listen address for other replicas [default: the address in the draft, or its port on all interfaces]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
-    /// Where clients come; beyond this machine it needs a certificate and tokens in replica.toml
+    /// Listen address for the HTTP API; a non-loopback address needs a certificate and tokens in replica.toml
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 8100)))]
     http: SocketAddr,
 }
 
-/// Writes the folder.
+/// Writes the replica's files to its directory.
 ///
 /// # Errors
-/// [`Failure`] when the root is not the draft's, or the key is not a replica's.
+/// Returns a [`Failure`] if the root does not match the draft, or does not list the key as a replica.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let root = read_root(&arguments.root)?;
     let Founded { next, peers, genesis } = match (&arguments.draft, &arguments.next_root, &arguments.genesis)
@@ -109,9 +109,9 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     Ok(ExitCode::Done)
 }
 
-/// What a replica's folder is made of.
+/// The cluster data from which a replica's directory is written.
 struct Founded {
-    /// The root that appoints it, when that is not the first.
+    /// The root that adds the replica, unless that is the first root.
     next: Option<VerifiedRoot>,
     peers: Vec<String>,
     /// The text of the genesis file.
@@ -129,7 +129,7 @@ impl Founded {
         Ok(Self { next: None, peers, genesis: policy_text(&draft.genesis().map_err(failure)?) })
     }
 
-    /// Of a cluster that runs already.
+    /// Reads and verifies the inputs for joining a running cluster.
     fn before(first: &VerifiedRoot, next: &Path, genesis: &Path) -> Result<Self, Failure> {
         let root = read_root(next)?;
         if root.committee().cluster() != first.committee().cluster() {
@@ -148,7 +148,8 @@ impl Founded {
     }
 }
 
-/// Writes a file of the cluster. A replica that has run keeps its own.
+/// Writes one of the cluster's files. Fails if the file exists with different content, so that an existing
+/// replica's files are preserved.
 fn put(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if fs::read(path).is_ok_and(|there| text_file::to_utf8(there).trim_ascii() != bytes.trim_ascii()) {
         let error = anyhow::anyhow!("{} is there, and of another cluster", path.display());

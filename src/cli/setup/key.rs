@@ -1,6 +1,7 @@
-//! `quorate key`: makes keys where they are used, and shows the public part of one.
+//! `quorate key`: generates keys on the machine that uses them, and prints public keys.
 //!
-//! A key has no kind: a root, a draft or an operator's request says what it is for. Invariant: it never overwrites a file.
+//! All keys have the same format. A root, a draft or an operator's request assigns a key's role. Invariant:
+//! it never overwrites a file.
 
 use std::{
     fmt,
@@ -23,7 +24,7 @@ Examples:
 Each replica, owner, operator and agent has a key of its own, made on the machine that uses it. An owner's key signs \
 roots only: keep it offline.";
 
-/// Make a key, or show the public part of one
+/// Generate a key pair, or show a public key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -33,22 +34,22 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Make a new key
+    /// Generate a new key pair
     New {
-        /// The new file for the secret key; the public one goes to FILE.pub
+        /// The file to create for the secret key; the public key is written to FILE.pub
         file: PathBuf,
     },
-    /// Show the public key that a file holds, or that belongs to the secret in it
+    /// Show the public key for a public or secret key file
     Show {
-        /// The file
+        /// The key file
         file: PathBuf,
     },
 }
 
-/// Runs the command.
+/// Runs `quorate key`.
 ///
 /// # Errors
-/// [`Failure`] when a file exists already, or holds no key.
+/// Returns a [`Failure`] if an output file already exists, or the input file contains no key.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     match &arguments.what {
         What::New { file } => make(file, output),
@@ -65,10 +66,11 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Makes a key: the secret in a file, the public one beside it.
+/// Generates a key pair. Writes the secret key to `file`, and the public key to the same path with `.pub`
+/// appended.
 ///
 /// # Errors
-/// [`Failure`] when a file exists or cannot be written.
+/// Returns a [`Failure`] if a file already exists or cannot be written.
 pub(crate) fn make(file: &Path, output: Output) -> Result<ExitCode, Failure> {
     let public = generate_secret_key(file).map_err(Failure::failed)?.public();
     let public_file = PathBuf::from(format!("{}.pub", file.display()));

@@ -1,6 +1,6 @@
-//! `quorate root`: what a root says, in words; an owner's signature under it; and who has signed.
+//! `quorate root`: summarizes a root, adds an owner's signature to it, and reports which owners have signed.
 //!
-//! It asks nobody. Invariant: an owner signs only what has the fingerprint that it was given by hand.
+//! It works offline. Invariant: a root is signed only if it matches the fingerprint that the owner entered.
 
 use std::{
     fmt,
@@ -48,39 +48,40 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Say what a draft or a root means, with its fingerprint
+    /// Show a summary of a draft or a root, with its fingerprint
     Show {
-        /// The draft, or a root
+        /// The draft or root file
         file: PathBuf,
     },
-    /// Sign the root that a draft gives
+    /// Sign the root that is built from a draft
     Sign {
-        /// The draft
+        /// The draft file
         draft: PathBuf,
-        /// The root in force, if the draft is for the next epoch of a running cluster
+        /// The current root, if the draft is for the next epoch of a running cluster
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
         /// The owner's secret key
         #[arg(long, value_name = "KEY")]
         owner_key: PathBuf,
-        /// The root with the signatures so far
+        /// The root file to add the signature to; created if it does not exist
         #[arg(long, value_name = "FILE")]
         root: PathBuf,
-        /// The fingerprint that `root show` or `cluster propose` prints, as compared with the other owners
+        /// The fingerprint printed by `root show` or `cluster propose`; compare it with the other owners
+        /// first
         #[arg(long, value_name = "DIGITS", value_parser = digits)]
         fingerprint: String,
     },
-    /// Say whether enough owners have signed a root
+    /// Check whether enough owners have signed a root
     Check {
-        /// The root
+        /// The root file
         root: PathBuf,
     },
 }
 
-/// Runs the command.
+/// Runs `quorate root`.
 ///
 /// # Errors
-/// [`Failure`] when a file cannot be used, or a root is refused.
+/// Returns a [`Failure`] if a file is unusable or the root is refused.
 pub fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.what {
         What::Show { file } => {
@@ -184,7 +185,7 @@ impl fmt::Display for Signed {
     }
 }
 
-/// A root in words.
+/// A summary of a root for display.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "root")]
 struct Shown {
@@ -236,7 +237,7 @@ impl Shown {
         }
     }
 
-    /// Owners who run more replicas than may fail.
+    /// Returns the owners that run more replicas than the committee can tolerate losing.
     fn too_strong(&self) -> impl Iterator<Item = &str> {
         let faulty = CommitteeSize::new(self.replicas.len()).map_or(0, CommitteeSize::faults);
         let runs = |owner: &str| self.replicas.iter().filter(|replica| replica.owner == owner).count();

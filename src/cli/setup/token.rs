@@ -1,7 +1,7 @@
-//! `quorate token`: makes, lists and revokes the tokens that let clients in at one server.
+//! `quorate token`: creates, lists and revokes the access tokens of one server.
 //!
-//! It asks nobody: it changes the server's file, which the server reads again. Invariant: a token is shown once, when
-//! it is made, and never stored.
+//! It works offline: it edits the server's token file, which the server reloads. Invariant: a token is output
+//! once, at creation, and the token file stores only its hash.
 
 use serde::Serialize;
 use std::{fmt, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf};
@@ -28,7 +28,7 @@ second. Clients take their token from a file: --token-file, or OTEL_EXPORTER_OTL
 
 Exit codes: 0 done, 1 failed, 2 usage, 78 the file of tokens cannot be used.";
 
-/// Make, list and revoke the tokens that let clients in at a server
+/// Create, list and revoke a server's access tokens
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
@@ -38,17 +38,17 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Make a token; it is shown now and never again
+    /// Create a token; it is shown only once
     Create(Create),
-    /// Show the tokens' names, scopes and ends
+    /// List the tokens with their names, scopes and expiry times
     List(File),
-    /// Revoke a token: it no longer lets anyone in
+    /// Revoke a token, so that the server rejects it
     Revoke(Revoke),
 }
 
 #[derive(Debug, clap::Args)]
 struct File {
-    /// The server's file of tokens, as its configuration names it; made when there is none
+    /// The token file named in the server's configuration; created if it does not exist
     #[arg(long, env = "QUORATE_TOKENS", value_name = "FILE")]
     tokens: PathBuf,
 }
@@ -57,19 +57,19 @@ struct File {
 struct Create {
     #[command(flatten)]
     file: File,
-    /// Who will hold it
+    /// A name that identifies the token's holder
     #[arg(long, value_name = "NAME")]
     name: TokenName,
-    /// What it is for; several with commas
+    /// The token's scopes, separated by commas
     #[arg(long, value_enum, value_name = "SCOPE", required = true, value_delimiter = ',')]
     scope: Vec<Scope>,
-    /// Which source's telemetry it may post, by `service.name`; once for each, any when absent
+    /// A source (`service.name`) whose telemetry the token may send; may be repeated [default: any source]
     #[arg(long = "source", value_name = "NAME", value_parser = source)]
     sources: Vec<SourceId>,
-    /// How long it is valid, such as 12h or 90d; for ever when absent
+    /// How long the token is valid, such as 12h or 90d [default: no expiry]
     #[arg(long, value_name = "SPAN", value_parser = long_span)]
     expires: Option<Millis>,
-    /// A new file for the token, readable by its owner alone; standard output when absent
+    /// File to create for the token, readable only by its owner [default: standard output]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -87,10 +87,10 @@ fn source(name: &str) -> Result<SourceId, String> {
     SourceId::new(name).map_err(|error| error.to_string())
 }
 
-/// Runs the command.
+/// Runs `quorate token`.
 ///
 /// # Errors
-/// [`Failure`] when the file of tokens cannot be used, or holds no such token.
+/// Returns a [`Failure`] if the token file is unusable or does not contain the named token.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::Create(create) => make(create, output)?,
@@ -124,11 +124,12 @@ fn make(create: &Create, output: Output) -> Result<(), Failure> {
         sources: sources.iter().cloned().collect(),
         expires_ms: expires.map(|span| now.plus(span)),
     };
-    // The token is written first: one that is listed and that nobody has would only have to be revoked.
+    // Write the secret before registering it. If the write failed afterwards, the registered token would be
+    // unusable and need revoking.
     let written = out.as_ref().map(|path| write_new(path, &token)).transpose()?;
     if let Err(error) = add_token(&file.tokens, listed.clone()) {
         if let Some(path) = written {
-            // What is left of a failure is of no use and no harm.
+            // Cleanup is best effort, because an unregistered token is harmless.
             let _ = std::fs::remove_file(path);
         }
         return Err(failure(error));
@@ -179,7 +180,7 @@ struct Created<'a> {
 impl fmt::Display for Created<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.secret, self.out) {
-            // Alone in its line, so that it can be piped to where it is kept.
+            // Print only the token, so that it can be piped into a secret store.
             (Some(secret), _) => f.write_str(secret),
             (None, Some(path)) => write!(f, "{}: the token of {}", path.display(), self.token.name),
             (None, None) => Ok(()),

@@ -1,6 +1,7 @@
-//! `quorate analyze`: a detector over recorded series, row by row, with the code that replicas have.
+//! `quorate analyze`: runs a detector over recorded series row by row, using the same code as the replicas.
 //!
-//! Here is only where the scores go. Invariant: a recording never makes way for its own scores.
+//! This module only selects where the scores are written. Invariant: the scores never overwrite the input
+//! recording.
 
 mod many;
 mod recorded;
@@ -18,10 +19,10 @@ use crate::{
     output::{Output, is_stdout},
 };
 
-/// Runs the command.
+/// Runs `quorate analyze`.
 ///
 /// # Errors
-/// [`Failure`] when the recording is wrong, or a file cannot be read or written.
+/// Returns a [`Failure`] if the recording is invalid, or a file cannot be read or written.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let Some(out) = &arguments.out else { return suggest::run(arguments, output) };
     let input = &arguments.input;

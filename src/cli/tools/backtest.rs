@@ -1,7 +1,8 @@
-//! `quorate backtest`: the production loop on virtual time against a plant, and the built-in queue under other rules.
+//! `quorate backtest`: runs the production control loop on virtual time against a plant (a simulated system).
+//! For the built-in queue, it can also compare other scaling strategies.
 //!
-//! The loop is in [`quorate_backtest`]; here are flags, files and lines. Invariant: whatever ends it, the last state of
-//! the plant is told.
+//! The loop is in [`quorate_backtest`]. This module handles flags, files and output. Invariant: the plant's
+//! final state is always reported, however the run ends.
 
 use serde::Serialize;
 use std::{
@@ -47,67 +48,72 @@ Examples:
 
 Exit codes: 0 when the plant is done or the time is over, 1 when the plant failed.";
 
-/// The name that chooses the built-in plant.
+/// The `--plant` value that selects the built-in queue.
 const QUEUE: &str = "queue";
 
-/// How often metrics come in a comparison, in seconds: what SDKs and scrapers do by default.
+/// The metric export intervals that `--compare` tries, in seconds. These are the defaults of common SDKs and
+/// scrapers.
 const EXPORTS_S: [u64; 3] = [10, 30, 60];
 
-/// How much more than `max` workers is still looked at for a static pool that serves.
+/// The largest size tried in the search for a static pool without violations. It may exceed the target's
+/// `max`.
 const MOST_STATIC_WORKERS: u32 = 10_000;
 
-/// Run a policy against a plant on virtual time
+/// Test a policy against a simulated system on virtual time
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
     /// The policy file
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
-    /// A command line that speaks the plant's protocol, or `queue`, which is built in
+    /// The simulated system (plant): a command that implements the plant protocol, or the built-in `queue`
     #[arg(long, value_name = "COMMAND")]
     plant: String,
-    /// How many replicas decide
+    /// Number of replicas to simulate
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
-    /// How far time moves between two orders; it divides the window
+    /// Virtual time per simulation step; must divide the window length evenly
     #[arg(long, value_name = "SPAN", default_value = "1s", value_parser = span)]
     step: Millis,
-    /// When it ends at the latest, in virtual time
+    /// Maximum duration of the run, in virtual time
     #[arg(long = "max-time", alias = "at-most", value_name = "SPAN", default_value = "24h", value_parser = span)]
     at_most: Millis,
-    /// How long an answer of the plant is waited for
+    /// Timeout for each response from the plant
     #[arg(long = "timeout", alias = "time-out", value_name = "SPAN", default_value = "10s", value_parser = span)]
     time_out: Millis,
     #[command(flatten)]
     queue: QueueFlags,
 }
 
-/// What the built-in queue is like.
+/// Flags that configure the built-in queue.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --plant queue")]
 struct QueueFlags {
-    /// A table of arrivals, .gz or not: the time, and `count` or the columns of --job-time
+    /// CSV file of job arrivals, optionally gzipped, with a time column and either `count` or the columns
+    /// named in --job-time
     #[arg(long, value_name = "FILE")]
     arrivals: Option<PathBuf>,
-    /// How long a job takes: milliseconds, or COLUMN=MS for each of what a column counts; they add up
+    /// Job duration: a fixed number of milliseconds, or COLUMN=MS for milliseconds per unit of that column;
+    /// repeated values are added
     #[arg(long, value_name = "[COLUMN=]MS", value_parser = job_time)]
     job_time: Vec<JobTime>,
-    /// How long a worker starts
+    /// Time that a worker takes to start
     #[arg(long = "startup-time", alias = "start-up", value_name = "SPAN", default_value = "60s", value_parser = span)]
     start_up: Millis,
-    /// How long a job may wait; longer is a violation
+    /// Maximum time that a job may wait; a longer wait is a violation
     #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = span)]
     wait_bound: Millis,
-    /// The target that is the pool of workers; may be left out where the policy file has one pool
+    /// The target that represents the worker pool; optional if the policy file has only one pool
     #[arg(long, value_name = "NAME", value_parser = target)]
     target: Option<TargetId>,
-    /// How often the queue posts its metrics [default: at every step]
+    /// Interval between the queue's metric exports [default: every step]
     #[arg(long, value_name = "SPAN", value_parser = span)]
     export_every: Option<Millis>,
-    /// Also run the policy with metrics every 10, 30 and 60 s, static pools, target tracking and foresight over the same arrivals
+    /// Compare, on the same arrivals: the policy with metrics every 10, 30 and 60 s, static pools, target
+    /// tracking, and a schedule with perfect foresight
     #[arg(long)]
     compare: bool,
-    /// The target utilisation of target tracking, in per cent; several may be given
+    /// Target utilisation for target tracking, in percent; may be repeated
     #[arg(long, value_name = "PERCENT", default_value = "70", value_delimiter = ',',
           value_parser = clap::value_parser!(u8).range(1..=100))]
     tracking_target: Vec<u8>,
@@ -124,7 +130,7 @@ fn span(text: &str) -> Result<Millis, String> {
     parse_span(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
 }
 
-/// `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
+/// Parses a job time such as `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
 fn job_time(text: &str) -> Result<JobTime, String> {
     let (column, number) = text.rsplit_once('=').map_or((None, text), |(name, number)| (Some(name), number));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -137,10 +143,10 @@ fn job_time(text: &str) -> Result<JobTime, String> {
     Ok(JobTime { column: column.map(str::to_owned), micros })
 }
 
-/// Runs the command.
+/// Runs `quorate backtest`.
 ///
 /// # Errors
-/// [`Failure`] when a file is refused, the settings do not fit, or the plant failed.
+/// Returns a [`Failure`] if a file is invalid, the settings are inconsistent, or the plant fails.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let genesis = read_genesis(&arguments.policy, output)?;
     let settings = Settings {
@@ -163,7 +169,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
         wait_for(async {
             asked_to_end().await;
             stopper.stop();
-            // The loop tells how far it came, and ends the process.
+            // The main thread reports how far the loop got and then exits the process.
             std::future::pending::<Result<(), Failure>>().await
         })
     });
@@ -171,7 +177,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     end(&followed, output)
 }
 
-/// How the loop ran.
+/// The result of running the control loop.
 struct Followed {
     finished: Finished,
     /// The policies that made no plan.
@@ -182,11 +188,11 @@ struct Followed {
 #[derive(Debug, Serialize)]
 struct Idle {
     policy: String,
-    /// What it did or wanted last, or why it was quiet.
+    /// The policy's last action or attempted action, or the reason that it did not fire.
     why: String,
 }
 
-/// Runs the loop and tells each plan as it is logged.
+/// Runs the control loop and prints each plan when it is logged.
 fn follow(
     genesis: &Genesis,
     settings: Settings,
@@ -205,7 +211,7 @@ fn follow(
                 if matches!(decision, Decision::Fired { .. } | Decision::TookBack { .. }) {
                     planned.insert(policy.clone());
                 }
-                // What a policy did or wanted says more than that it was quiet again.
+                // Keep the last action or attempt, which is more informative than a later quiet decision.
                 let is_quiet = |decision: &Decision| matches!(decision, Decision::Quiet { .. });
                 if !is_quiet(decision) || decisions.get(policy).is_none_or(is_quiet) {
                     decisions.insert(policy.clone(), decision.clone());
@@ -289,14 +295,15 @@ fn measured(queue: &Queue, finished: &Finished) -> Measured {
     }
 }
 
-/// Says at a terminal what is being computed: a comparison takes minutes.
+/// Prints the current step if the output is a terminal, because a comparison takes minutes.
 fn progress(rule: &str) {
     if terminal_width().is_some() {
         complain(format_args!("... {rule}"));
     }
 }
 
-/// The rest of the table: static pools, target tracking, foresight, and the work alone.
+/// Prints the baseline rows of the comparison: target tracking, static pools, perfect foresight, and job time
+/// without idle time.
 fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result<(), Failure> {
     let tell = |rule: String, measured| output.event(&Row::of(rule, measured));
     for percent in targets {
@@ -327,7 +334,7 @@ fn compare(world: &World, pool: &Pool, targets: &[u8], output: Output) -> Result
     Ok(())
 }
 
-/// The target that the queue's workers are.
+/// The pool target that represents the queue's workers.
 struct Pool {
     target: TargetId,
     initial: u32,
@@ -411,7 +418,7 @@ impl fmt::Display for PlanLine {
     }
 }
 
-/// How it ended.
+/// The final output record of a backtest.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ended")]
 struct EndLine<'a> {
@@ -476,7 +483,7 @@ impl fmt::Display for EndLine<'_> {
     }
 }
 
-/// A line of the comparison.
+/// One row of the comparison table.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "row")]
 struct Row {
@@ -484,7 +491,7 @@ struct Row {
     violation_minutes: Option<u64>,
     worker_hours: f64,
     longest_wait_s: Option<u64>,
-    /// Why a figure is missing or not the whole.
+    /// The reason that a figure is missing or incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<&'static str>,
 }

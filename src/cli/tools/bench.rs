@@ -1,6 +1,6 @@
-//! `quorate bench`: figures of this machine, from the production code.
+//! `quorate bench`: benchmarks the production code on this machine.
 //!
-//! It shows what the drivers measured and judges nothing.
+//! It prints the measurements and applies no pass or fail thresholds.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -43,37 +43,38 @@ enum What {
     Ingest(IngestArguments),
     Lineage(LineageArguments),
     Cycle(CycleArguments),
-    /// Processors and memory of a whole cluster without telemetry
+    /// Measure the CPU and memory use of a cluster that receives no telemetry
     Idle(FootprintArguments),
-    /// Processors and memory of a whole cluster with 10,000 series a window
+    /// Measure the CPU and memory use of a cluster with 10,000 series per window
     Memory(FootprintArguments),
     Fleet(FleetArguments),
     History(HistoryArguments),
-    /// The novelty detector over clean series: time a sample, bytes of state, false alarms
+    /// Measure the novelty detector on anomaly-free series: time per sample, state size and false alarms
     Detectors,
-    /// What it costs to decide whether something may be tried, and to note how it ended
+    /// Measure the cost of checking a circuit breaker and recording a call's outcome
     #[command(name = "dependencies", alias = "edges")]
     Edges,
-    /// What it costs to verify evidence against a replica
+    /// Measure the cost of verifying evidence against a replica
     Evidence,
-    /// One replica of `bench consensus`
+    /// Run one replica process for `bench consensus`
     #[command(hide = true)]
     Replica(ReplicaArguments),
-    /// The telemetry door of `bench ingest`
+    /// Run the ingest endpoint for `bench ingest`
     #[command(hide = true)]
     Door,
 }
 
-/// Processes of this program on loopback with TLS and journals agree on commands of one client
+/// Measure consensus throughput and latency with one client and replica processes on loopback, using TLS and
+/// journals
 #[derive(Debug, clap::Args)]
 struct ConsensusArguments {
-    /// How many replicas
+    /// Number of replicas
     #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
-    /// By which protocol they agree
+    /// The consensus protocol
     #[arg(long, value_name = "NAME", value_parser = protocol::by_name(), default_value = Protocol::default().name())]
     protocol: Protocol,
-    /// How many commands the client keeps under way; one measurement for each
+    /// Number of commands that the client keeps in flight; each value is measured separately
     #[arg(
         long,
         value_name = "COUNT,..",
@@ -82,30 +83,31 @@ struct ConsensusArguments {
         value_parser = clap::value_parser!(u16).range(1..=16_384)
     )]
     outstanding: Vec<u16>,
-    /// How long each measurement takes, in seconds, after two of warming up
+    /// Duration of each measurement in seconds, after a 2 s warm-up
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=600))]
     seconds: u16,
-    /// The size of a command
+    /// Size of each command, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 512, value_parser = clap::value_parser!(u32).range(8..=1_048_576))]
     command_bytes: u32,
-    /// End the last replica first, so that its turns as leader fail; needs four replicas or more
+    /// Stop the last replica first, so that its turns as leader fail; needs at least four replicas
     #[arg(long)]
     one_down: bool,
-    /// Where the journals lie while it runs: on the disk that is to be measured
+    /// Directory for the temporary journals; put it on the disk that you want to measure
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     dir: PathBuf,
 }
 
-/// Telemetry into windows: by the decoder and the monitor alone, through the HTTP door, and at given rates
+/// Measure telemetry ingestion: the decoder and monitor alone, through the HTTP endpoint, and at fixed
+/// request rates
 #[derive(Debug, clap::Args)]
 struct IngestArguments {
-    /// How long each measurement takes, in seconds
+    /// Duration of each measurement, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=600))]
     seconds: u16,
-    /// Connections to the door, each with one request at a time
+    /// Number of connections to the ingest endpoint, each with one request in flight
     #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=64))]
     connections: u16,
-    /// Requests a second that come whether earlier ones were answered or not; one measurement for each
+    /// Open-loop request rates per second, independent of responses; each value is measured separately
     #[arg(
         long,
         value_name = "COUNT,..",
@@ -114,29 +116,29 @@ struct IngestArguments {
         value_parser = clap::value_parser!(u32).range(1..=100_000)
     )]
     rates: Vec<u32>,
-    /// Points of each of twenty metrics in those requests; 1 is what a short process posts
+    /// Data points for each of the 20 metrics in a fixed-rate request; 1 is typical of a short-lived process
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rate_points: u16,
 }
 
-/// OpenLineage events through the HTTP door into hazard series, by processor time
+/// Measure the CPU time to turn OpenLineage events, sent over HTTP, into hazard series
 #[derive(Debug, clap::Args)]
 struct LineageArguments {
-    /// How long events are posted, in seconds; 22 more pass until all have counted
+    /// How long to send events, in seconds; it takes another 22 s until all are counted
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u16).range(1..=600))]
     seconds: u16,
-    /// Events a second, at most
+    /// Maximum number of events per second
     #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     rate: u32,
 }
 
-/// From a window's last sample to the plan's certificate, its logging and the agent's application
+/// Measure the latency from a window's last sample until the plan is certified, logged and applied
 #[derive(Debug, clap::Args)]
 struct CycleArguments {
-    /// How many windows are measured
+    /// Number of windows to measure
     #[arg(long, value_name = "COUNT", default_value_t = 200, value_parser = clap::value_parser!(u16).range(1..))]
     cycles: u16,
-    /// How many times shorter than the default all times are: 10 makes windows of a second
+    /// Factor by which all default durations are shortened; 10 gives 1 s windows
     #[arg(long, value_name = "FACTOR", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=50))]
     speed: u16,
     /// Kill the last replica first
@@ -148,23 +150,23 @@ struct CycleArguments {
 
 #[derive(Debug, clap::Args)]
 struct FootprintArguments {
-    /// How long is measured, in seconds, after 30 of settling
+    /// Duration of the measurement in seconds, after a 30 s warm-up
     #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u16).range(10..))]
     seconds: u16,
     #[command(flatten)]
     cluster: ClusterArguments,
 }
 
-/// What one committee carries: thousands of targets, series and plans
+/// Measure the capacity of one committee with thousands of targets, series and plans
 #[derive(Debug, clap::Args)]
 struct FleetArguments {
-    /// Which rows of the table; each takes about a minute [default: all]
+    /// The scenarios (table rows) to run; each takes about a minute [default: all]
     #[arg(long, value_name = "ROW,..", value_delimiter = ',')]
     rows: Vec<fleet::Row>,
-    /// How many targets; series and plans follow from it
+    /// Number of targets, which also determines the number of series and plans
     #[arg(long, value_name = "COUNT", default_value_t = 5_000, value_parser = clap::value_parser!(u16).range(5..=5_000))]
     targets: u16,
-    /// Over how many windows of 10 s processor time is taken, at rest and with series
+    /// Number of 10 s windows over which CPU time is measured, both idle and with series
     #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..))]
     windows: u16,
     #[command(flatten)]
@@ -191,19 +193,19 @@ struct HistoryArguments {
     dir: PathBuf,
 }
 
-/// A private cluster like that of `quorate dev`
+/// Flags for a temporary cluster like that of `quorate dev`
 #[derive(Debug, clap::Args)]
 struct ClusterArguments {
-    /// How many replicas
+    /// Number of replicas
     #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
-    /// The first of the replicas' ports; each takes two
+    /// First port for the replicas; each replica uses two ports
     #[arg(long, value_name = "PORT", default_value_t = 7900)]
     base_port: u16,
     /// The relay's port
     #[arg(long, value_name = "PORT", default_value_t = 4918)]
     otlp_port: u16,
-    /// Below which folder the cluster lies while it runs: on the disk that is to be measured
+    /// Parent directory for the temporary cluster; put it on the disk that you want to measure
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
     dir: PathBuf,
 }
@@ -220,10 +222,10 @@ struct ReplicaArguments {
     journal: PathBuf,
 }
 
-/// Measures and shows.
+/// Runs the selected benchmark and prints its results.
 ///
 /// # Errors
-/// [`Failure`] when something cannot be measured.
+/// Returns a [`Failure`] if the benchmark cannot run.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.what {
         What::Consensus(arguments) => measure_consensus(arguments, output).await,
@@ -413,7 +415,7 @@ async fn measure_fleet(arguments: FleetArguments, output: Output) -> Result<Exit
     output.say(format_args!(
         "{replicas} replicas with default times, a relay and Postgres; a row takes about a minute"
     ))?;
-    // A row that cannot be written ends nothing halfway: the clusters are stopped in order first.
+    // Defer output errors until the clusters have shut down cleanly.
     let mut shown = Ok(());
     let show = |figures: &fleet::Figures| {
         if shown.is_ok() {

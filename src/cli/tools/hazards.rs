@@ -1,6 +1,7 @@
-//! `quorate hazards`: races and waiting circles in recorded OpenLineage events, offline.
+//! `quorate hazards`: finds races and deadlocks in recorded OpenLineage events, offline.
 //!
-//! It reads with the door's decoder and sends nothing. Invariant: a line that is no event is counted and named, and stops nothing.
+//! It uses the ingest endpoint's decoder and sends nothing. Invariant: a line that is not a valid event is
+//! counted and reported, and processing continues.
 
 use anyhow::{Context as _, anyhow};
 use flate2::bufread::MultiGzDecoder;
@@ -30,21 +31,22 @@ Examples:
 A hazard is `proven` when both runs began from one version of a table and wrote, `observed` when they did something harmful at the \
 same time, and otherwise `possible`. How to record events, and what counts as harmful: docs/hazards.md.";
 
-/// The most bytes of a line, or of a file that is one indented document.
+/// The maximum size of one line, or of a file that is a single pretty-printed document.
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The flaws that leave events, runs or pairs of runs out.
+/// The input flaws that exclude events, runs or pairs of runs from the analysis, and so may hide a hazard.
 const HIDE_HAZARDS: [Flaw; 5] =
     [Flaw::BadEvent, Flaw::EndBeforeStart, Flaw::ClockOff, Flaw::ReusedRunId, Flaw::TooManyAtOnce];
 
-/// Find races and waiting circles between workflows in recorded OpenLineage events.
+/// Find races and deadlocks between workflows in recorded OpenLineage events
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// Events, one a line or as JSON documents, gzipped or not: files, directories with their subdirectories, or - for standard input.
+    /// Event files, directories (searched recursively), or - for standard input. Files contain JSON lines or
+    /// JSON documents, optionally gzipped.
     #[arg(long = "in", value_name = "FILE", required = true, num_args = 1..)]
     inputs: Vec<PathBuf>,
-    /// Also show hazards that are only possible.
+    /// Also show hazards with confidence `possible`.
     #[arg(long)]
     all: bool,
     /// Exit with 3 when a hazard is shown, or when input was skipped or not compared.
@@ -52,10 +54,10 @@ pub struct Arguments {
     check: bool,
 }
 
-/// Runs the command.
+/// Runs `quorate hazards`.
 ///
 /// # Errors
-/// [`Failure`] when a file cannot be read or none holds an event.
+/// Returns a [`Failure`] if a file cannot be read or the input contains no event.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let mut recording = Recording::default();
     arguments.inputs.iter().try_for_each(|input| recording.read_all(input)).map_err(Failure::failed)?;
@@ -99,7 +101,7 @@ struct Page<'a> {
 struct Recording {
     events: Vec<Event>,
     skipped: Flaws,
-    /// Links may lead to one of them twice, or in a circle.
+    /// The directories already visited. Symbolic links can lead to a directory twice or form a cycle.
     directories: BTreeSet<PathBuf>,
 }
 
@@ -174,7 +176,8 @@ impl Recording {
                 Some(documents) => {
                     documents.iter().for_each(|it| self.add(it.get().as_bytes(), &path.display()));
                 }
-                // Also a first line that was only cut short.
+                // Parse line by line. This also handles a truncated first line that looked like the start of
+                // a document.
                 None => {
                     for (line, text) in (line..).zip(text.split(|byte| *byte == b'\n')) {
                         self.add(text, &format_args!("{}:{line}", path.display()));
@@ -190,7 +193,7 @@ impl Recording {
             return;
         }
         let mut skip = |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{place}: {why}"));
-        // Marquez answers with an object around the list.
+        // Marquez wraps the event list in an object.
         let page = document
             .trim_ascii_start()
             .starts_with(b"{")

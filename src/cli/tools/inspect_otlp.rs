@@ -1,7 +1,7 @@
-//! `quorate inspect-otlp`: what the telemetry door would count from a recording, offline.
+//! `quorate inspect-otlp`: shows the series that the ingest endpoint would extract from a recording, offline.
 //!
-//! It decodes and counts with the door's own code, over the whole recording at once. It sends nothing and
-//! decides nothing. Invariant: one line for each series and kind, in the order of their names.
+//! It uses the endpoint's own decoding and aggregation code, over the whole recording at once. It sends
+//! nothing and makes no decisions. Invariant: it prints one line per series and kind, sorted by name.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, path::PathBuf};
@@ -27,11 +27,11 @@ values; `p99` is what all but a hundredth of them do not exceed; `last` is the n
 that may fall. Points and requests that do not count are told on standard error with their reasons. How counting \
 works: docs/telemetry.md.";
 
-/// Show what the telemetry door would count from a recording.
+/// Show the series that a replica would ingest from an OTLP recording
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// A packed recording, or a folder with index.jsonl.
+    /// A compressed recording, or a directory that contains index.jsonl.
     #[arg(value_name = "DIR_OR_FILE")]
     recording: PathBuf,
     /// Also show each series' source and resource attributes.
@@ -39,10 +39,10 @@ pub struct Arguments {
     identity: bool,
 }
 
-/// Runs the command.
+/// Runs `quorate inspect-otlp`.
 ///
 /// # Errors
-/// [`Failure`] when the recording cannot be read or the output not written.
+/// Returns a [`Failure`] if the recording cannot be read or the output cannot be written.
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let requests = recording::read(&arguments.recording).map_err(Failure::failed)?;
     let totals = totals::totals(&requests);
@@ -161,7 +161,7 @@ const fn type_name(kind: MetricKind) -> &'static str {
     }
 }
 
-/// A whole number where the value is whole, otherwise the nearest double.
+/// Converts a quantity to a JSON integer if it is whole, and to the nearest `f64` otherwise.
 fn number(value: Quantity) -> serde_json::Number {
     let double = || serde_json::Number::from_f64(value.to_f64());
     value.to_i64().map(Into::into).or_else(double).unwrap_or_else(|| 0.into())

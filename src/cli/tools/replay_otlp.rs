@@ -1,9 +1,9 @@
-//! `quorate replay-otlp`: sends a recording to a telemetry door again, as if it happened at this moment,
-//! faster or slower than it did.
+//! `quorate replay-otlp`: replays a recording to an ingest endpoint as if it were happening now, at a chosen
+//! speed.
 //!
-//! Start and sample times are moved to `t0 + (t - first) / speed`, where t0 is when the replay begins and
-//! `first` is the recording's clock when its first request arrived; requests are sent at the same pace. It
-//! changes nothing else of a body. Invariant: no sample is sent before its new time.
+//! Start and sample times are shifted to `t0 + (t - first) / speed`, where `t0` is the start of the replay
+//! and `first` is the recorded time at which the first request arrived. Requests are sent at the same pace.
+//! The rest of each body is unchanged. Invariant: no sample is sent before its shifted time.
 
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
@@ -21,13 +21,13 @@ use quorate_runtime::{
 };
 use quorate_types::Millis;
 
-/// How long an answer may take, and how large it may be: those of a door are a few bytes.
+/// The timeout and size limit for a response. An ingest endpoint's responses are only a few bytes.
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
-/// How many requests wait for their answers at once: as many as one engine's processes do.
+/// The maximum number of requests in flight, which matches the concurrency of one engine's processes.
 const IN_FLIGHT: usize = 16;
 
-/// After so many requests in a row without an answer nobody is there.
+/// The number of consecutive unanswered requests after which the endpoint is considered down.
 const GIVE_UP_AFTER: u64 = 20;
 
 const EXAMPLES: &str = "\
@@ -41,24 +41,24 @@ Start and sample times are moved, so that the recording happens now: a time t be
 Windows are cut by the moved times: at speed 20, half a second of windows is ten recorded seconds.
 Exit codes: 0 all was taken, 1 nothing was, 2 usage, 3 some requests were not taken.";
 
-/// Send a recording to a telemetry door as if it happened now.
+/// Replay an OTLP recording to a relay or replica as if it were happening now
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// A packed recording, or a folder with index.jsonl.
+    /// A compressed recording, or a directory that contains index.jsonl.
     #[arg(value_name = "FILE")]
     recording: PathBuf,
-    /// The door's address; /v1/metrics is added when it has no path.
+    /// URL of the ingest endpoint; /v1/metrics is added if it has no path.
     #[arg(long, value_name = "URL", value_parser = door_address)]
     to: String,
-    /// How many times faster than it was recorded.
+    /// Replay speed, as a multiple of the recorded speed.
     #[arg(long, value_name = "X", default_value = "1", value_parser = Speed::parse)]
     speed: Speed,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
-/// A factor of time, in thousandths.
+/// The replay speed factor, stored in thousandths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Speed {
     milli: u32,
@@ -97,25 +97,27 @@ pub(crate) fn door_address(text: &str) -> Result<String, String> {
     Ok(if uri.path() == "/" { format!("{base}/v1/metrics") } else { text.to_owned() })
 }
 
-/// How the recording's times become new ones.
+/// The mapping from recorded timestamps to replay timestamps.
 #[derive(Clone, Copy, Debug)]
 struct Shift {
-    /// The recording's clock when its first request arrived, in nanoseconds.
+    /// The recorded time at which the first request arrived, in nanoseconds.
     first: u64,
-    /// When the replay began, in nanoseconds.
+    /// The start time of the replay, in nanoseconds.
     began: u64,
     speed: Speed,
 }
 
 impl Shift {
-    /// A time before 1970 becomes the first nanosecond after it: zero would mean "unknown".
+    /// Maps a recorded timestamp to replay time. A result before 1970 is clamped to 1 ns, because zero means
+    /// "unknown".
     fn map(self, time: u64) -> u64 {
         let span = self.speed.shorten_nanos(i128::from(time) - i128::from(self.first));
         u64::try_from((i128::from(self.began) + span).max(1)).unwrap_or(u64::MAX)
     }
 }
 
-/// The recording's clock when its first request arrived: no sample is newer than its request's arrival.
+/// Estimates when the first request arrived on the recording's clock, using the fact that no sample is newer
+/// than its request's arrival.
 fn first_arrival(requests: &[RecordedRequest]) -> Option<u64> {
     let arrival = |request: &RecordedRequest| {
         let batch = decode_recorded(request).ok()?;
@@ -129,10 +131,10 @@ fn decode_recorded(request: &RecordedRequest) -> Result<Batch, quorate_ingest::b
     decode(&request.body, request.content_type.as_deref(), request.content_encoding.as_deref())
 }
 
-/// Runs the command.
+/// Runs `quorate replay-otlp`.
 ///
 /// # Errors
-/// [`Failure`] when the recording cannot be read, or nobody answers.
+/// Returns a [`Failure`] if the recording cannot be read or the endpoint does not respond.
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let Arguments { recording, to, speed, reach } = arguments;
     let client = reach.client(std::slice::from_ref(&to))?;
@@ -170,7 +172,7 @@ struct Replay {
     unanswered: u64,
 }
 
-/// What became of one request.
+/// The outcome of sending one request.
 enum Sent {
     Answered(u16),
     Unanswered(HttpError),
@@ -221,7 +223,8 @@ impl Replay {
             Sent::Unanswered(error) => {
                 self.summary.unanswered += 1;
                 self.unanswered += 1;
-                // The first request tells whether anybody is there at all.
+                // Fail fast if the first request gets no response, because the endpoint is probably not
+                // running.
                 if self.summary.requests == 1 || self.unanswered >= GIVE_UP_AFTER {
                     let next = "is `quorate dev`, a relay or a replica running there?";
                     return Err(Failure::failed(error).next(next));
@@ -248,7 +251,7 @@ async fn send(client: &HttpClient, to: &str, request: &RecordedRequest, shift: S
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "replay_progress")]
 struct Progress {
-    /// Where in the recording.
+    /// The position in the recording, in seconds.
     recorded_s: u64,
     sent: usize,
     of: usize,
@@ -264,11 +267,11 @@ impl fmt::Display for Progress {
 #[serde(tag = "event", rename = "replay_done")]
 struct Summary {
     requests: u64,
-    /// How many answers had each status.
+    /// The number of responses with each HTTP status.
     answers: BTreeMap<u16, u64>,
-    /// Requests that nobody answered.
+    /// The number of requests that got no response.
     unanswered: u64,
-    /// Requests that are not metrics, and so were not sent.
+    /// The number of requests that could not be decoded as metrics and were not sent.
     unreadable: u64,
     seconds: u64,
 }

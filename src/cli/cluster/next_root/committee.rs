@@ -10,7 +10,7 @@ use quorate_documents::{
 };
 use quorate_types::{CommitteeSize, Epoch, Protocol, TargetId, Utc};
 
-/// A replica in words.
+/// A replica's details, formatted for output.
 #[derive(Clone, Serialize, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Replica {
     name: String,
@@ -26,7 +26,7 @@ impl fmt::Display for Replica {
     }
 }
 
-/// Who takes part.
+/// The members and parameters of an epoch, formatted for output.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "committee")]
 pub(super) struct Committee {
@@ -46,7 +46,7 @@ pub(super) struct Committee {
 }
 
 impl Committee {
-    /// Lists the replicas that leave, those that join, and what changes for those that stay.
+    /// Lists the replicas that are removed or added, and the changed fields of those that remain.
     pub(super) fn replica_changes(&self, next: &Self) -> Vec<String> {
         let mut changes = Vec::new();
         for old in &self.replicas {
@@ -127,12 +127,12 @@ impl fmt::Display for Committee {
     }
 }
 
-/// Who takes part now.
+/// The output of `quorate cluster show`: the current committee.
 #[derive(Serialize)]
 pub(super) struct Shown {
     #[serde(flatten)]
     pub(super) committee: Committee,
-    /// The targets whose agents could not follow the next root.
+    /// The targets whose agents would be unable to follow the next root.
     pub(super) unheard: Vec<TargetId>,
 }
 
@@ -146,7 +146,9 @@ impl fmt::Display for Shown {
     }
 }
 
-/// Agents of the first release tell no replica their name, and know one root only.
+/// Returns a warning about targets whose agent has not identified itself to any replica, if there are any.
+///
+/// Agents from the first release do not identify themselves, and support only one root.
 pub(super) fn without_agent(unheard: &[TargetId]) -> Option<String> {
     (!unheard.is_empty()).then(|| {
         format!(

@@ -15,20 +15,23 @@ use quorate_api::{OutdatedAgents, client::Surroundings};
 use quorate_config::{Completion, PolicyFile, ReplicaConfig};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
-/// Extra time to read the rules in force, because a replica that is down can use up `--timeout` first.
+/// Extra time for reading the current rules version, because a replica that is down can use up all of
+/// `--timeout`.
 const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The epoch that a draft follows.
 pub(super) struct CurrentEpoch {
     pub(super) root: VerifiedRoot,
     pub(super) around: Surroundings,
-    /// The rules in force. A first root does not state them, so they are unknown if no replicas were reached.
+    /// The current rules version. A first root does not record it, so it is unknown if no replica was
+    /// reached.
     pub(super) rules: Option<u32>,
-    /// The agents that are too old for the draft's rules. `None` if the draft needs no upgrade of agents, or no replica was asked.
+    /// The agents that are too old for the draft's rules. `None` if the draft needs no agent upgrade, or no
+    /// replica was queried.
     pub(super) outdated: Option<OutdatedAgents>,
 }
 
-/// The root in force, and what replicas know of each other and of agents.
+/// Fetches the current root, the replicas' peer addresses and the targets whose agents have not been seen.
 pub(super) async fn in_force(
     arguments: ReplicaArguments,
     output: Output,
@@ -38,7 +41,7 @@ pub(super) async fn in_force(
     Ok((root, around))
 }
 
-/// Reads the current epoch from the replicas. `wanted` are the rules of the draft.
+/// Reads the current epoch from the replicas. `wanted` is the draft's rules version.
 async fn fetch_current(
     wanted: Option<u32>,
     arguments: ReplicaArguments,
@@ -48,7 +51,7 @@ async fn fetch_current(
     let around = client.surroundings(&root, progress(output)).await;
     let mut rules = root.root().rules;
     if rules.is_none() {
-        // A failure is not fatal: a cluster that has lost most of its replicas needs a next root most of all.
+        // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client.extended(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
         let genesis = file.and_then(|file| file.genesis(&Completion::default()).ok());
@@ -62,7 +65,8 @@ async fn fetch_current(
     Ok(CurrentEpoch { root, around, rules, outdated })
 }
 
-/// Reads the current epoch from the root file `after`, or else from the replicas. `wanted` are the rules of the draft.
+/// Reads the current epoch from the root file `after` if given, otherwise from the replicas. `wanted` is the
+/// draft's rules version.
 pub(super) fn before(
     wanted: Option<u32>,
     after: Option<&Path>,
@@ -73,7 +77,8 @@ pub(super) fn before(
     let root = read_root(after)?;
     let stated = || root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
     let addresses = configured_addresses(after, &root).unwrap_or_else(stated);
-    // A first root does not state its rules, but it has the digest of the genesis, which `init` writes beside it.
+    // A first root does not record its rules version. It does contain the digest of the genesis, which `init`
+    // writes to the same directory.
     let beside = || {
         let genesis = PolicyFile::read(&after.with_file_name("genesis.toml"))
             .ok()?
@@ -85,7 +90,8 @@ pub(super) fn before(
     Ok(CurrentEpoch { root, around: Surroundings { addresses, unheard: Vec::new() }, rules, outdated: None })
 }
 
-/// Returns the addresses of a first root's replicas from a configuration that `init` or `join` wrote beside it. The root states none.
+/// Reads the replica addresses from a configuration file that `init` or `join` wrote next to the root file. A
+/// first root contains no addresses.
 fn configured_addresses(file: &Path, root: &VerifiedRoot) -> Option<Vec<String>> {
     ["replica.toml", "replicas/r0/replica.toml"].into_iter().find_map(|name| {
         let (root_file, peers) = ReplicaConfig::founding_peers(&file.with_file_name(name))?;

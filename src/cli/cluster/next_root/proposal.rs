@@ -22,10 +22,10 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Height, TargetId, span_text};
 
-/// The most targets that a warning names. One agent may serve thousands.
+/// The maximum number of targets listed in a warning. One agent may serve thousands.
 const MAX_NAMED: usize = 10;
 
-/// Checks that a cluster can move from the rules in force, if they are known, to the requested ones.
+/// Checks that the cluster can move from its current rules version, if known, to the requested one.
 pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
     let (oldest, newest) = (Rules::OLDEST.number(), Rules::NEWEST.number());
     anyhow::ensure!(
@@ -50,7 +50,8 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
             draft
         }
     };
-    // `root sign` works offline, so the draft must state a default that the root in force does not imply.
+    // `root sign` works offline, so write the default rules version into the draft if it cannot be derived
+    // from the current root.
     let default = Draft::default_rules(rules);
     if draft.rules().is_none() && default != Draft::default_rules(root.root().rules) {
         draft.set_rules(default);
@@ -67,7 +68,8 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: Output) -> Res
     Ok(ExitCode::Done)
 }
 
-/// Returns a warning if the number of owners changes and the draft fixes a threshold that a new cluster of that size would not get.
+/// Returns a warning if the number of owners changes and the draft's signature threshold differs from the
+/// default for the new number.
 fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
     let (owners, needed) = (next.owners.len(), next.owner_threshold);
     let usual = Draft::default_threshold(owners);
@@ -76,7 +78,7 @@ fn unusual_threshold(before: &Root, next: &Root) -> Option<String> {
     })
 }
 
-/// What a draft would change.
+/// The output of `quorate cluster propose`: the changes that a draft would make.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "proposal")]
 struct Proposal {
@@ -84,23 +86,25 @@ struct Proposal {
     fingerprint: String,
     before: Committee,
     after: Committee,
-    /// The newest height that is left, when the epoch before has lost its quorum.
+    /// The highest surviving height, from which the new epoch starts. Set only if the previous epoch has lost
+    /// its quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     begins_at: Option<Height>,
-    /// Each change in words.
+    /// A human-readable description of each change.
     changes: Vec<String>,
-    /// The rules in force, if they are known.
+    /// The current rules version, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules_in_force: Option<u32>,
-    /// The newest rules, if this root could move to them and does not.
+    /// The newest rules version, if this root could upgrade to it but does not.
     #[serde(skip_serializing_if = "Option::is_none")]
     newer_rules: Option<u32>,
-    /// The targets whose agents could not follow it.
+    /// The targets whose agents would be unable to follow the new root.
     unheard: Vec<TargetId>,
-    /// The active agents that are too old for its rules, if it needs upgraded agents and the replicas were asked.
+    /// The active agents that are too old for the new root's rules. Set only if those rules need upgraded
+    /// agents and the replicas were queried.
     #[serde(skip_serializing_if = "Option::is_none")]
     outdated_agents: Option<OutdatedAgents>,
-    /// What the owners should change before they sign.
+    /// Problems that the owners should fix before they sign.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -108,7 +112,8 @@ struct Proposal {
 impl Proposal {
     fn of(file: &Path, before: &Root, known: &[String], rules_in_force: Option<u32>, next: &Root) -> Self {
         let fingerprint = spaced(&Digest::of(&next.to_bytes()).to_string());
-        // A first root states no addresses. Where no replica has named one either, the draft's is the only one known.
+        // A first root contains no addresses. If no replica has reported an address either, use the one in
+        // the draft.
         let address = |(place, old): (usize, &RootReplica)| {
             let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
             let known = known.get(place).filter(|it| !it.is_empty()).cloned();
@@ -249,7 +254,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// Warns of agents for which `quorate cluster submit` would refuse the root.
+/// Writes warnings about outdated agents, which would make `quorate cluster submit` refuse the root.
 fn write_outdated(f: &mut fmt::Formatter<'_>, outdated: &OutdatedAgents, rules: u32) -> fmt::Result {
     let OutdatedAgents { targets, count, unnamed, complete } = outdated;
     let mut names: Vec<String> = targets.iter().take(MAX_NAMED).map(ToString::to_string).collect();

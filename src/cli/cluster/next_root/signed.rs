@@ -7,15 +7,15 @@ use serde::Serialize;
 use quorate_documents::root::{Root, VerifiedRoot};
 use quorate_types::{Envelope, PublicKey};
 
-/// Who has signed the next root.
+/// The owners who have signed the next root, and the number of signatures still needed.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "next_root_signed")]
 pub(super) struct Signed {
     file: String,
     signed_by: Vec<String>,
-    /// How many of the present owners are missing.
+    /// The number of signatures still needed from the current owners.
     missing: usize,
-    /// How many of the next root's are.
+    /// The number of signatures still needed from the next root's owners.
     missing_next: usize,
 }
 

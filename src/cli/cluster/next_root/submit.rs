@@ -59,7 +59,7 @@ pub(super) async fn submit(
     Ok(ExitCode::Done)
 }
 
-/// Hands over a standby root, and waits until it stands by or has begun its epoch.
+/// Submits a standby root, and waits until it is on standby or its epoch has started.
 async fn stand_by(envelope: &Envelope, replicas: &Replicas, output: Output) -> Result<ExitCode, Failure> {
     let digest = Digest::of(envelope.unverified_body());
     let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
@@ -73,7 +73,8 @@ async fn stand_by(envelope: &Envelope, replicas: &Replicas, output: Output) -> R
     Ok(ExitCode::Done)
 }
 
-/// Refusals of single replicas. They are printed only after a success, because the error of a failure lists them.
+/// Buffered refusals from individual replicas. They are printed only on success, because on failure the error
+/// already lists them.
 struct Refusals {
     held: Vec<(String, Handed)>,
     output: Output,
@@ -84,7 +85,7 @@ impl Refusals {
         Self { held: Vec::new(), output }
     }
 
-    /// Returns a progress callback that holds refusals back and prints everything else.
+    /// Returns a progress callback that buffers refusals and prints all other responses.
     fn collect(&mut self) -> impl FnMut(&str, &Handed) {
         let mut print = progress(self.output);
         move |replica, response| match response {

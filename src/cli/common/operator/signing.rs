@@ -1,8 +1,9 @@
-//! Signs an operator's request and gets it committed.
+//! Signs an operator's request and waits until it is committed.
 //!
-//! The counters of one key must rise along the log (FOLD-O2), so of several concurrent requests some are refused as old. Such a request
-//! had no effect and never can have one, so a stop or a resume is signed again with a higher counter. Other requests are not, because the one that
-//! overtook them may have been meant to cancel them. A counter from `--counter` is never replaced.
+//! A key's request counters must increase in log order (FOLD-O2), so some concurrent requests are refused for
+//! a stale counter. Such a request can never take effect, so a stop or a resume is signed again with a higher
+//! counter. Other requests are not retried, because the request that overtook them may have been meant to
+//! cancel them. A counter given with `--counter` is never replaced.
 
 use std::time::Duration;
 
@@ -16,17 +17,19 @@ use quorate_knowledge::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, Envelope, Millis, UnixMillis};
 
-/// How long a request may still be ordered: long enough for clocks that differ and a cluster that is slow, short enough
-/// that nobody gains by holding it back.
+/// How long a signed request stays valid. It is long enough for clock skew and a slow cluster, and short
+/// enough that an attacker gains nothing by delaying the request.
 const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
 
-/// How long a signature for other policies or a motion counts: operators of other owners have a working day to look at them.
+/// How long a signature on a policy change or a motion stays valid. It gives the other owners' operators a
+/// working day to review.
 const POLICIES_LIFETIME: Millis = Millis::from_secs(86_400);
 
-/// The limit of the first backoff. It doubles with each refusal, up to [`MAX_BACKOFF`].
+/// The upper bound of the first backoff. It doubles after each refusal, up to [`MAX_BACKOFF`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Long enough to spread out hundreds of concurrent commands, and short enough for an emergency stop.
+/// The maximum backoff: long enough to spread out hundreds of concurrent commands, and short enough for an
+/// emergency stop.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Session {
@@ -93,7 +96,7 @@ impl Session {
             v: 1,
             cluster: committee.cluster(),
             epoch: committee.epoch(),
-            // An earlier request may have been signed where the clock was ahead.
+            // An earlier request may have been signed on a machine whose clock was ahead.
             counter: self
                 .counter
                 .unwrap_or_else(|| now.as_millis().max(newest.max(refused_counter).saturating_add(1))),
@@ -112,11 +115,15 @@ impl Session {
     }
 }
 
-/// How far this machine's clock may be from the cluster's before a request is dated by the latter: agreed time moves once a window,
-/// and stands still while there is no telemetry.
+/// The maximum difference between the local clock and the cluster's agreed time. Beyond it, requests use the
+/// agreed time.
+///
+/// The tolerance is needed because agreed time advances only once per window, and not at all without
+/// telemetry.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 
-/// The time by which a request expires: this machine's, unless that is far from the replicas'.
+/// Returns the time from which a request's expiry is computed: the local time, or the agreed time if the two
+/// are far apart.
 fn now_by(agreed: UnixMillis, wall: UnixMillis, output: Output) -> Result<UnixMillis, Failure> {
     let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {

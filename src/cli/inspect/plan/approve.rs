@@ -1,6 +1,7 @@
-//! `quorate plan approve` and `quorate plan reject`: an operator's word on a plan that waits for approvals.
+//! `quorate plan approve` and `quorate plan reject`: submit an operator's decision on a plan that is waiting
+//! for approval.
 //!
-//! Invariant: what is signed for is a plan whose certificate was verified, and it is shown before.
+//! Invariant: the plan's certificate is verified and the plan is printed before the decision is signed.
 
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt};
@@ -23,19 +24,20 @@ use quorate_documents::{
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_types::{Digest, Utc};
 
-/// What an operator says of a plan.
+/// An operator's decision on a pending plan.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Word {
-    /// It may be applied.
+    /// Allow agents to apply the plan.
     Approve,
-    /// It is withdrawn.
+    /// Withdraw the plan.
     Reject,
 }
 
-/// Shows the plan, then orders the operator's word on it.
+/// Prints the plan, then signs and submits the operator's decision.
 ///
 /// # Errors
-/// [`Failure`] with code 4 when no such plan waits or the request is refused, and 1 when its end is not known.
+/// Returns [`Failure`] with code 4 if no such plan is pending or the request is refused, and 1 if the outcome
+/// is unknown.
 pub(super) async fn run(
     name: PlanName,
     word: Word,
@@ -77,14 +79,14 @@ fn not_one(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> 
     })
 }
 
-/// What an operator is about to sign for.
+/// The pending plan, printed before the operator's decision is signed.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "awaiting")]
 struct Shown<'a> {
     digest: Digest,
     plan: &'a Plan,
     awaits: &'a AwaitedApprovals,
-    /// The owners whose operators may approve it after this one.
+    /// The other owners whose operators can still approve the plan.
     others: BTreeSet<&'a str>,
 }
 

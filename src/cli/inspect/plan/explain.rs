@@ -1,7 +1,7 @@
-//! `quorate plan explain`: what a cycle saw and what each policy made of it, in words.
+//! `quorate plan explain`: describes the inputs of a control cycle and each policy's decision.
 //!
-//! Everything it says is read from the bundle or computed from it. Invariant: each policy has its lines, whether it acted or
-//! not.
+//! All output is read or computed from the evidence bundle. Invariant: every policy is reported, whether or
+//! not it acted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,7 +66,7 @@ pub(super) fn run(gathered: &Gathered, targets: Option<&str>, output: Output) ->
     Ok(ExitCode::Done)
 }
 
-/// What the cycle is about.
+/// A summary of the control cycle: its window, reporters and evidence digest.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "cycle")]
 struct CycleAccount {
@@ -75,14 +75,15 @@ struct CycleAccount {
     closes_at: UnixMillis,
     agreed_time: UnixMillis,
     confirmed: bool,
-    /// Whose reports were logged.
+    /// The replicas whose reports were logged and counted.
     reporters: Vec<String>,
-    /// Those of them that missed a part of the window: they did not count.
+    /// The replicas whose reports were logged but not counted, because they missed part of the window.
     partial: Vec<String>,
-    /// Those that counted for all sources but these.
+    /// For each replica that missed data from some sources only, the sources for which its report was not
+    /// counted.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     missed: BTreeMap<String, Vec<String>>,
-    /// What was found and is not a policy's.
+    /// The findings that do not belong to any policy.
     findings: Vec<String>,
     evidence: Digest,
 }
@@ -137,7 +138,7 @@ impl fmt::Display for CycleAccount {
     }
 }
 
-/// What one policy read, found and did.
+/// The inputs, findings and decision of one policy.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "policy")]
 struct PolicyAccount {
@@ -145,7 +146,7 @@ struct PolicyAccount {
     reads: String,
     condition: String,
     saw: String,
-    /// Of an expression, each comparison and each finding that it asks for, and whether it holds.
+    /// For an expression, the result of each comparison and of each finding that it refers to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     parts: Vec<String>,
     findings: Vec<String>,
@@ -193,16 +194,16 @@ impl fmt::Display for PolicyAccount {
     }
 }
 
-/// A plan of the cycle, or the one that an advice would have been, with what bounds it.
+/// A plan from this cycle, or the plan that an advice proposes, with the limits that apply to it.
 #[derive(Debug, Serialize)]
 struct PlanAccount {
     event: &'static str,
     target: TargetId,
     change: String,
-    /// Other policies that wanted to change the target in this cycle, and what they wanted.
+    /// The other policies that tried to change the target in this cycle, with their desired states.
     over: Vec<String>,
     digest: Digest,
-    /// `None` where there is no plan to compare with.
+    /// Whether the recomputed plan equals the certified one. `None` if there is no plan to compare with.
     equals_the_certified: Option<bool>,
     limits: String,
     history: String,
@@ -218,7 +219,8 @@ impl PlanAccount {
         certified: Option<&[u8]>,
     ) -> Self {
         let body = plan.to_bytes();
-        // Of the cycle's plans and advice, the named one is this policy's for this target.
+        // A cycle can produce several plans and advice. Compare only the one with the certified plan's policy
+        // and target.
         let certified = certified.filter(|certified| {
             let named = from_strict_json::<Plan>(certified);
             named.is_ok_and(|named| (&named.target, named.policy) == (&plan.target, plan.policy))
@@ -266,7 +268,7 @@ impl fmt::Display for PlanAccount {
     }
 }
 
-/// What is said of each series that the policy reads, by its name where there are several.
+/// Formats each input of the policy with `say`. If there are several inputs, each is prefixed with its name.
 fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String {
     let names: Vec<&str> = match &policy.condition {
         Condition::Expression { expression, .. } if expression.names().is_empty() => {
@@ -301,7 +303,8 @@ fn inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -> String 
     said.join("; ")
 }
 
-/// Whether the parts of an expression hold: its comparisons, with their numbers, and the findings that it asks for.
+/// Describes whether each part of an expression holds: its comparisons, with their values, and the findings
+/// that it refers to.
 fn parts(
     condition: &Condition,
     readings: &[Reading],
@@ -338,7 +341,8 @@ fn parts(
     parts
 }
 
-/// The policies that wanted a target that another had taken, by that one's name.
+/// Returns the policies that lost their target to another policy in this cycle, keyed by the winning policy's
+/// name.
 fn passed_over(report: &PlanningReport) -> BTreeMap<&String, Vec<String>> {
     let mut passed: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for PolicyReport { policy, decision } in &report.policies {
@@ -422,7 +426,7 @@ fn detector(detection: &Detection) -> String {
         Detection::Novelty | Detection::Tuned { unusual: Tunable::Novelty, .. } => {
             "unlike every earlier value, alone or beside the mean of the last 300".to_owned()
         }
-        // Rules 1 and 2 expect it by different means.
+        // Rules 1 and 2 compute the expected value with different methods.
         Detection::Holt | Detection::Range => "far from what was expected".to_owned(),
         Detection::Outlier | Detection::Tuned { unusual: Tunable::Outlier, .. } => {
             "farther from its level than usual, also at this time of day".to_owned()

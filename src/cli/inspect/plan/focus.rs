@@ -1,6 +1,7 @@
-//! Which instances an explanation shows: a cycle may have thousands, and a plan concerns one target.
+//! Selects the policy instances that an explanation shows. A cycle may have thousands of instances, but a
+//! plan concerns only one target.
 //!
-//! Invariant: a policy without `for_each` is always shown, and every instance is shown or counted.
+//! Invariant: a policy without `for_each` is always shown, and every instance is either shown or counted.
 
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt};
@@ -11,18 +12,20 @@ use quorate_documents::{
 };
 use quorate_plan::{Decision, PlanningReport};
 
-/// The instances of one template that are not shown.
+/// A count of one template's instances that are omitted from the explanation.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "instances")]
 pub(super) struct LeftOut {
     policy: String,
     left_out: usize,
-    /// How many of those found nothing.
+    /// The number of omitted instances that have no finding.
     quiet: usize,
 }
 
-/// The places of the instances that are not shown, and what is said of them instead. Shown are those whose targets match the
-/// pattern, or else those for the target of the policy that is `meant`, or else those that found something.
+/// Returns the indices of the instances to omit, and a count of them for each template.
+///
+/// An instance is shown if its target matches `pattern`. Without a pattern, the instances for the target of
+/// the policy `meant` are shown. Without either, the instances that have a finding are shown.
 pub(super) fn left_out(
     genesis: &Genesis,
     report: &PlanningReport,

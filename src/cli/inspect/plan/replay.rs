@@ -1,6 +1,8 @@
-//! `quorate plan replay`: the plans that follow from a bundle, compared with a certified one to the byte.
+//! `quorate plan replay`: recomputes the plans from an evidence bundle and compares them with a certified
+//! plan, byte for byte.
 //!
-//! Invariant: exit code 0 with a plan to compare with means that its bytes are those that the planner gives.
+//! Invariant: if a plan is given for comparison, exit code 0 means that the planner produces exactly its
+//! bytes.
 
 use std::fmt;
 
@@ -16,13 +18,13 @@ use quorate_types::{CycleNumber, Digest, TargetId, from_strict_json};
 
 pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failure> {
     let planned = gathered.bundle.replay();
-    // An advice's body is the plan that it advises.
+    // The body of an advice is the plan that it proposes.
     let advised = planned.advice.values().map(Advice::plan);
     let plans = planned.plans.iter().chain(advised).map(|plan| (plan, plan.to_bytes()));
     let chosen: Vec<(&Plan, Vec<u8>)> = match (&gathered.certified, &gathered.name) {
         (Some(certified), _) => {
             let certified = read(certified)?;
-            // A plan and the advice of policies in shadow may be about one target.
+            // One target may have both a plan and advice from policies in shadow mode.
             let is_same = |plan: &Plan| (&plan.target, plan.policy) == (&certified.target, certified.policy);
             plans.filter(|(plan, _)| is_same(plan)).collect()
         }
@@ -34,7 +36,7 @@ pub(super) fn run(gathered: &Gathered, output: Output) -> Result<ExitCode, Failu
         return Err(Failure::refused(anyhow::anyhow!("no such plan follows from the evidence {evidence}")));
     }
     if let Some(certified) = &gathered.certified {
-        // A policy has one action, so it makes one plan a cycle.
+        // A policy has one action, so it produces at most one plan per cycle.
         for (_, body) in &chosen {
             compare(body, certified)?;
         }
@@ -50,7 +52,7 @@ fn read(body: &[u8]) -> Result<Plan, Failure> {
     from_strict_json(body).map_err(|error| Failure::refused(anyhow::anyhow!("not a plan: {error}")))
 }
 
-/// Names the first field that differs.
+/// Checks that the two plans are byte-identical. The error names the first field that differs.
 fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
     if replayed == certified {
         return Ok(());
@@ -70,7 +72,7 @@ fn compare(replayed: &[u8], certified: &[u8]) -> Result<(), Failure> {
         .next("look at `evidence` first: a plan follows from its own bundle alone"))
 }
 
-/// A plan that was computed again.
+/// A plan recomputed from an evidence bundle.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "replayed")]
 struct Replayed {
@@ -80,7 +82,7 @@ struct Replayed {
     desired: DesiredState,
     digest: Digest,
     evidence: Digest,
-    /// Whether the bytes were compared with a plan's; they are equal then.
+    /// Whether the bytes were compared with a certified plan. If true, they were equal.
     compared: bool,
     /// The plan's exact bytes.
     body: String,

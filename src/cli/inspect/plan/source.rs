@@ -1,6 +1,6 @@
-//! Where an evidence bundle and the plan that it is compared with come from: files, or a replica.
+//! Loads an evidence bundle, and the plan to compare with, from files or from a replica.
 //!
-//! Invariant: a bundle from a replica is the one that the plan names, by its digest, or it is refused.
+//! Invariant: a bundle from a replica is rejected unless it has the digest that the plan refers to.
 
 use std::{
     fmt, fs,
@@ -21,15 +21,15 @@ use quorate_documents::plan::Plan;
 use quorate_plan::{EvidenceBundle, MAX_BUNDLE_BYTES};
 use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, from_strict_json};
 
-/// The fewest digits that name a plan by its digest: any fewer might be a cycle's number or another plan.
+/// The minimum length of a digest prefix. A shorter one could be a cycle number or match another plan.
 const DIGEST_DIGITS_MIN: usize = 6;
 
-/// A plan as people name it.
+/// A reference to a plan, as given on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PlanName {
-    /// The beginning of its digest.
+    /// A prefix of the plan's digest.
     Digest(String),
-    /// The control cycle that it was derived in.
+    /// The control cycle that produced the plan.
     Cycle(CycleNumber),
 }
 
@@ -73,20 +73,20 @@ impl PlanName {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Source {
-    /// Which plan: the beginning of its digest, or its control cycle's number
+    /// The plan, identified by a prefix of its digest or by its control cycle number
     #[arg(value_name = "PLAN", required_unless_present = "bundle")]
     name: Option<PlanName>,
-    /// What it was derived from, as `quorate plan evidence` writes it: nobody is asked then
+    /// Read the evidence bundle from this file, as written by `quorate plan evidence`, and work offline
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
-    /// The replica that is asked, unless there is a --bundle
+    /// The replica to query, unless --bundle is given
     #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = one_replica, default_value = DEV_REPLICAS[0])]
     replica: String,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
-/// A bundle, and which of the plans that follow from it is meant.
+/// An evidence bundle, with the plan that the user selected.
 #[derive(Debug)]
 pub(super) struct Gathered {
     pub(super) bundle: EvidenceBundle,
@@ -97,7 +97,7 @@ pub(super) struct Gathered {
 }
 
 impl Source {
-    /// From the file, or from the replica.
+    /// Loads the bundle from the `--bundle` file if given, otherwise from the replica.
     pub(super) fn get(self, plan: Option<&Path>) -> Result<Gathered, Failure> {
         let Some(path) = &self.bundle else {
             let mut fetched = None;
@@ -120,7 +120,7 @@ impl Source {
 }
 
 impl Gathered {
-    /// Keeps the bundle's bytes.
+    /// Writes the bundle's bytes to `path` or to standard output.
     pub(super) fn write(&self, path: &Path, output: Output) -> Result<ExitCode, Failure> {
         if is_stdout(path) {
             output.document(&self.bytes)?;
@@ -139,7 +139,7 @@ impl Gathered {
     }
 }
 
-/// Asks a replica for a plan and for what it was derived from.
+/// Fetches a plan and its evidence bundle from a replica.
 pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     let name = source
         .name
@@ -149,7 +149,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     let url = replica.url();
     let (plans, advice) = (plans::served(&replica).await?, replica.advice().await?);
     let mut meant = Vec::new();
-    // An advice's body is the plan that it advises.
+    // The body of an advice is the plan that it proposes.
     for envelope in plans.into_iter().chain(advice) {
         let body = envelope.unverified_body();
         let plan: Plan = from_strict_json(body)
@@ -160,7 +160,7 @@ pub(super) async fn fetch(source: &Source) -> Result<Gathered, Failure> {
     }
     let (plan, body) = match meant.as_slice() {
         [one] => one,
-        // Plans of one cycle have one bundle.
+        // All plans from one cycle share the same bundle.
         [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
         [] => {
             return Err(Failure::failed(anyhow::anyhow!("{url} serves no plan {name}"))

@@ -1,6 +1,6 @@
-//! What replicas answer, and what that comes to: how much works, and the exit code.
+//! Fetches the replicas' status responses, and derives the overall health and the exit code from them.
 //!
-//! A replica's word is unsigned, so nothing is decided on it.
+//! Status responses are unsigned, so they are only displayed and never acted on.
 
 use std::collections::BTreeSet;
 
@@ -20,10 +20,12 @@ use quorate_api::{
 use quorate_runtime::{causes::with_causes, edges::EdgeStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
-/// How long the other replicas are awaited at least, once most have answered. A stalled one must not hide the status.
+/// The minimum time to wait for the remaining replicas after a majority has responded. A stalled replica must
+/// not block the output.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The same while only a minority has answered. It is longer, so that one fast replica cannot cut the others off.
+/// The minimum time to wait while only a minority has responded. It is longer than [`GRACE`], so that one
+/// fast replica cannot cut off the others.
 const MINORITY_GRACE: Duration = Duration::from_secs(20);
 
 pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<Vec<Line>, Failure> {
@@ -52,19 +54,19 @@ pub(super) async fn ask_all(client: &HttpClient, replicas: &[String]) -> Result<
     }
 }
 
-/// What a relay or an agent says of its edges.
+/// The dependency status that a relay or an agent reports.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Neighbour {
-    /// An agent's target; a relay has none.
+    /// The agent's target. `None` for a relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) target: Option<TargetId>,
     pub(super) edges: Vec<EdgeStatus>,
 }
 
-/// Asks a relay or an agent.
+/// Fetches the dependency status of a relay or an agent.
 ///
 /// # Errors
-/// Why it said nothing, in a line.
+/// Returns a one-line description of why the request failed.
 pub(super) async fn ask_neighbour(client: &HttpClient, url: &str) -> Result<Neighbour, String> {
     ReplicaClient::new(client.clone(), url).status_as().await.map_err(|error| with_causes(&error))
 }
@@ -75,7 +77,8 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Whether the replica is ready and has seen a whole window since its start, so that another one may be restarted.
+    /// Returns whether the replica is ready and has seen a complete window since it started. If so, another
+    /// replica can be restarted safely.
     pub(super) fn is_whole(&self) -> bool {
         self.said.as_ref().is_ok_and(|said| said.is_ready() && said.windows.whole.is_some())
     }
@@ -99,13 +102,13 @@ pub(super) fn verdict(lines: &[Line]) -> ExitCode {
     }
 }
 
-/// How much works, as these replicas say together, and without what.
+/// Returns the overall health according to these replicas, and the components that are unavailable.
 pub(super) fn works(lines: &[Line]) -> (Working, BTreeSet<String>) {
     let said: Vec<_> = lines.iter().filter_map(|line| line.said.as_ref().ok()).collect();
     let silent = lines.iter().filter(|line| line.said.is_err());
     let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();
     for one in &said {
-        // What only one replica lacks is its own.
+        // If only one replica reports a component as unavailable, name that replica.
         let is_shared = |missing: &String| {
             said.len() == 1 || said.iter().filter(|other| other.without.contains(missing)).count() > 1
         };

@@ -1,6 +1,7 @@
-//! What replicas, relays and agents depend on, and whether it answers: `quorate status --dependencies`.
+//! `quorate status --dependencies`: lists the dependencies of replicas, relays and agents, and whether they
+//! are reachable.
 //!
-//! Invariant: a replica that does not answer has a line of its own.
+//! Invariant: every replica that does not respond gets its own line.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use super::answers::{Line, Neighbour};
 use quorate_runtime::edges::EdgeStatus;
 use quorate_types::Utc;
 
-/// What each replica depends on, and each relay and agent that was asked, for people.
+/// Displays the dependencies of each queried replica, relay and agent.
 pub(super) struct Edges<'a>(pub(super) &'a [Line], pub(super) &'a [(String, Result<Neighbour, String>)]);
 
 impl fmt::Display for Edges<'_> {

@@ -1,6 +1,7 @@
-//! What people see of all replicas: a row for each, then what they say together, each fact once.
+//! The human-readable output of `quorate status`: one row per replica, followed by the cluster-wide facts
+//! without duplicates.
 //!
-//! Invariant: where replicas say different things, both stand there, each with the replicas that say it.
+//! Invariant: if replicas disagree, every version is printed with the replicas that report it.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -19,10 +20,10 @@ use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
 use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
-/// How long before its end something is told of: people get new certificates and keys in less.
+/// How long before an expiry the warning starts. This leaves enough time to get new certificates and keys.
 const EXPIRES_SOON: Millis = Millis::from_secs(21 * 86_400);
 
-/// All replicas, for people.
+/// Displays the status of all replicas as a table.
 pub(super) struct Table<'a>(pub(super) &'a [Line]);
 
 const HEADING: [&str; 10] =
@@ -58,7 +59,7 @@ impl fmt::Display for Table<'_> {
         if !rows.is_empty() {
             let (word, without) = works(self.0);
             let mut without = Vec::from_iter(without);
-            // Many targets must not bury a replica.
+            // List quorum and replica problems first, so that a long list of targets cannot hide them.
             without.sort_by_key(|it| {
                 !["a quorum", "replica ", "the replica "].iter().any(|first| it.starts_with(first))
             });
@@ -89,7 +90,8 @@ impl fmt::Display for Table<'_> {
     }
 }
 
-/// The first lines of a part that has some for each target of a fleet.
+/// Writes the first [`MAX_LISTED`] lines of a section that can have lines for every target, then counts the
+/// rest.
 fn write_some(
     f: &mut fmt::Formatter<'_>,
     what: &str,
@@ -129,7 +131,7 @@ fn write_troubles(f: &mut fmt::Formatter<'_>, said: &StatusSnapshot) -> fmt::Res
     Ok(())
 }
 
-/// What expires within three weeks, at each replica.
+/// Writes each replica's certificates, keys and other items that expire within three weeks.
 fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
         for Expiry { what, at_ms } in &said.expires {
@@ -148,7 +150,8 @@ fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// Each newest checkpoint once, with the replicas that have it; and what is missing in a database for good.
+/// Writes each distinct newest checkpoint with the replicas that have it, and any permanent gaps in their
+/// databases.
 fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let said = || lines.iter().filter_map(|line| line.said.as_ref().ok());
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
@@ -170,7 +173,7 @@ fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result 
     Ok(())
 }
 
-/// What the newest windows show of the engines, each symptom once, with the replicas that found it.
+/// Writes each distinct finding from the newest windows, with the replicas that report it.
 fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let mut findings: BTreeMap<_, (&FindingStatus, Vec<&str>)> = BTreeMap::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
@@ -189,7 +192,7 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// Each proof once, with the replicas that know it.
+/// Writes each distinct piece of evidence, with the replicas that hold it.
 fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let mut proofs: BTreeMap<Digest, (&EvidenceStatus, Vec<&str>)> = BTreeMap::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
@@ -205,7 +208,8 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// The margin, and what is held against replicas.
+/// Writes the fault tolerance margin, the threat level, the measures taken against replicas, and any running
+/// drill.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let mut said_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
@@ -229,11 +233,12 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     said_by.iter().try_for_each(|(fact, replicas)| writeln!(f, "{fact}{}", only(replicas, lines)))
 }
 
-/// Of more targets than this only those are listed that need a look, and no more idle policies.
+/// The maximum number of lines in a section. With more targets than this, only those that need attention are
+/// listed.
 const MAX_LISTED: usize = 40;
 
-/// Each target's newest plan and mode once, with the replicas that name them; more than one line for a target means
-/// that some replica is behind.
+/// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
+/// target mean that a replica is lagging.
 fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let mut targets: BTreeMap<(&str, u64, Mode), (&TargetStatus, Vec<&str>)> = BTreeMap::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
@@ -273,7 +278,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     })
 }
 
-/// Which policies are in force and who signed for others, once for all replicas that say the same.
+/// Writes the active policies and the signatures for pending changes, grouping replicas that report the same.
 fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let mut told: Vec<(&PoliciesStatus, Vec<&str>)> = Vec::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
@@ -296,7 +301,7 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// What policies do nothing, and why, as the replica says that has seen most.
+/// Writes the policies that are idle or imprecise and the reason, according to the most up-to-date replica.
 fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     for HinderedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
@@ -310,7 +315,8 @@ fn write_hindered(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// Which sources send more than their share, or what does not count, to each replica by itself.
+/// Writes the sources that exceed their quota, whose points are mostly rejected, or whose silence cannot be
+/// confirmed, as each replica reports them.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let mut unknown: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for said in lines.iter().filter_map(|line| line.said.as_ref().ok()) {
@@ -338,18 +344,20 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// Which replicas say it, where not all of those do that answer.
+/// Returns a suffix such as ` (only r0)`, or an empty string if `replicas` includes every replica that
+/// responded.
 fn only(replicas: &[&str], lines: &[Line]) -> String {
     let answered = lines.iter().filter(|line| line.said.is_ok()).count();
     if replicas.len() == answered { String::new() } else { format!(" (only {})", replicas.join(", ")) }
 }
 
-/// The replica that has seen most: all that are not behind say the same of policies and targets.
+/// Returns the status with the highest cycle number. All up-to-date replicas report the same policies and
+/// targets.
 fn newest(lines: &[Line]) -> Option<&StatusSnapshot> {
     lines.iter().filter_map(|line| line.said.as_ref().ok()).max_by_key(|said| said.cycle)
 }
 
-/// A target's mode, and who stopped it.
+/// Describes a target's mode and the operators who stopped it.
 fn mode_of(target: &TargetStatus) -> String {
     let mode = word(target.mode);
     let stop = |stop: &StopStatus| match stop.since_ms {
@@ -365,7 +373,8 @@ fn mode_of(target: &TargetStatus) -> String {
     }
 }
 
-/// Which agents are silent or contradicted, as the replica says that has seen most.
+/// Writes the targets whose agents are silent, failing or contradicted by telemetry, according to the most
+/// up-to-date replica.
 fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     let mut targets = newest.targets.iter().filter(|it| {
@@ -413,7 +422,7 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     Ok(())
 }
 
-/// What became of plans and advice, as the same replica says.
+/// Writes the outcomes of plans and advice, according to the most up-to-date replica.
 fn write_records(f: &mut fmt::Formatter<'_>, lines: &[Line]) -> fmt::Result {
     let Some(newest) = newest(lines) else { return Ok(()) };
     for target in &newest.targets {

@@ -1,7 +1,8 @@
-//! `quorate policy check`: is a policy file correct, and does the cluster know the series that it names.
+//! `quorate policy check`: validates a policy file, and checks that the cluster has the series that it refers
+//! to.
 //!
-//! It contacts only a replica that `--replica` or `QUORATE_REPLICAS` names. Invariant: an unknown series is a warning and no error: an engine may not have posted it
-//! yet.
+//! The command contacts a replica only if `--replica` or `QUORATE_REPLICAS` names one. Invariant: an unknown
+//! series is a warning, not an error, because an engine may not have sent it yet.
 
 use serde::Serialize;
 use std::{
@@ -27,9 +28,9 @@ use quorate_knowledge::windows::selection::SeriesLookup;
 use quorate_runtime::config_file::did_you_mean;
 use quorate_types::Millis;
 
-/// How many series are listed for one instance: a DAG has one for each of its tasks.
+/// The maximum number of series listed per instance. A DAG has one series for each of its tasks.
 const SERIES_TOLD: usize = 20;
-/// For how many targets it is said why their series are missing.
+/// The maximum number of targets for which the reason for missing series is printed.
 const REASONS_TOLD: usize = 10;
 
 /// Check a policy file
@@ -37,25 +38,26 @@ const REASONS_TOLD: usize = 10;
 pub(super) struct Arguments {
     /// The policy file
     file: PathBuf,
-    /// A replica's address: lists each instance with the series that it finds there [default: the first of QUORATE_REPLICAS
-    /// that responds; if none does, that is only a warning]
+    /// A replica's address; each policy instance is listed with the series that it matches there [default:
+    /// the first of QUORATE_REPLICAS that responds, or a warning if none does]
     #[arg(long, value_name = "URL")]
     replica: Option<String>,
     #[command(flatten)]
     reach: ClientFlags,
 }
 
-/// Checks the file.
+/// Checks the policy file and prints the result.
 ///
 /// # Errors
-/// [`Failure`] with code 78 when the file is wrong, and 1 when the replica does not answer.
+/// Returns [`Failure`] with code 78 if the file is invalid, and 1 if the replica does not respond.
 pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
     let genesis = file.outline();
     let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
     if let Some((served, list)) = fetch(&arguments, !genesis.templates().is_empty(), &mut warnings).await? {
         in_force = served;
-        // Of rules that this program does not know, the newest that it knows are the nearest.
+        // If the replica runs a rules version that this binary does not support, use the newest supported
+        // one.
         let rules = Rules::numbered(list.rules).unwrap_or(Rules::NEWEST);
         let posted: Vec<Posted> = list.series.into_iter().map(Posted::from).collect();
         let known = Known::new(rules, &posted);
@@ -88,7 +90,8 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     Ok(ExitCode::Done)
 }
 
-/// Fetches a replica's series, and its policies if they are needed. Replicas that only the environment names may be down.
+/// Fetches a replica's series, and its policies if needed. If the replicas come from `QUORATE_REPLICAS`, a
+/// failure is only a warning.
 async fn fetch(
     arguments: &Arguments,
     needs_policies: bool,
@@ -118,13 +121,14 @@ async fn fetch(
     Ok(None)
 }
 
-/// The genesis that a replica serves.
+/// Parses the genesis from the policy text that a replica serves.
 pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
     let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::failed)?;
     text.genesis(&Completion::default()).map_err(Failure::failed)
 }
 
-/// What speaks against a policy, or against the instances of a template. What holds of many is said once.
+/// Returns the warnings for a policy or for the instances of a template. A problem that affects many
+/// instances is reported once.
 fn doubts(name: &str, policies: &[Policy], known: &Known<'_>) -> Vec<String> {
     let blind: Vec<&Policy> = policies.iter().filter(|policy| known.lacks(policy.selectors())).collect();
     let mut doubts = Vec::new();
@@ -144,7 +148,8 @@ fn doubts(name: &str, policies: &[Policy], known: &Known<'_>) -> Vec<String> {
     doubts
 }
 
-/// Warns of a threshold that the buckets of the policy's histogram cannot decide.
+/// Returns a warning if the policy's threshold lies inside a histogram bucket, so that the comparison cannot
+/// be decided.
 fn inside_bucket(
     name: &str,
     policy: &Policy,
@@ -162,7 +167,8 @@ fn inside_bucket(
     Some(format!("policy {name}: {why}"))
 }
 
-/// Targets whose `seen` selects nothing. Finding the reason takes a pass over all series, so only the first few get one.
+/// Returns warnings for targets whose `seen` selector matches no series. Only the first few include a reason,
+/// because finding it scans all series.
 fn unseen(file: &PolicyFile, known: &Known<'_>) -> Vec<String> {
     let mut targets = file.seen().filter(|(_, selectors)| known.lacks(*selectors));
     let mut told = Vec::new();
@@ -174,13 +180,13 @@ fn unseen(file: &PolicyFile, known: &Known<'_>) -> Vec<String> {
     told
 }
 
-/// An instance that there would be, and the series that it would read.
+/// A policy instance that the file would create, and the series that it would read.
 #[derive(Debug, Serialize)]
 struct Instance {
     name: String,
-    /// How many.
+    /// The number of matching series.
     finds: usize,
-    /// The first of them.
+    /// The first matching series, at most [`SERIES_TOLD`].
     series: Vec<String>,
 }
 
@@ -201,11 +207,11 @@ impl Instance {
     }
 }
 
-/// A series that the cluster knows.
+/// A series that the cluster has received.
 struct Posted {
     key: SeriesKey,
     statistics: Vec<String>,
-    /// How long its last samples lie apart.
+    /// The interval between the most recent samples.
     apart: Option<Millis>,
 }
 
@@ -215,7 +221,7 @@ impl From<ServedSeries> for Posted {
     }
 }
 
-/// What the cluster knows.
+/// The series that the cluster has received, indexed for lookup by selector.
 struct Known<'a> {
     series: &'a [Posted],
     lookup: SeriesLookup<'a, Posted>,
@@ -235,7 +241,7 @@ impl<'a> Known<'a> {
     }
 }
 
-/// What is named and nobody posts.
+/// Returns a warning for each selector that matches no series.
 fn unknown<'a>(
     what: &str,
     selectors: impl IntoIterator<Item = &'a Selector>,
@@ -245,7 +251,8 @@ fn unknown<'a>(
     missing.map(move |selector| format!("{what} selects nothing: {}", reason(selector, known)))
 }
 
-/// What a policy reads of series that have no such thing: the newest value of a counter, for example.
+/// Returns a warning for each statistic that the policy reads but its series lack, such as the last value of
+/// a counter.
 fn unfit(what: &str, policy: &Policy, known: &Known<'_>) -> impl Iterator<Item = String> {
     let read = std::iter::once(&policy.indicator).chain(policy.condition.further_indicators());
     read.filter_map(move |Indicator { selector, statistic, .. }| {
@@ -258,7 +265,8 @@ fn unfit(what: &str, policy: &Policy, known: &Known<'_>) -> impl Iterator<Item =
     })
 }
 
-/// What a policy promises that samples so far apart cannot give.
+/// Returns a warning if the samples are too far apart for the policy's hold time, or make its detector slow
+/// to learn.
 fn slow(what: &str, policy: &Policy, known: &Known<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
     let apart = known.selected(selector).filter_map(|posted| posted.apart).min()?;
@@ -318,7 +326,7 @@ fn reason(selector: &Selector, known: &Known<'_>) -> String {
 struct Report {
     file: String,
     policies: usize,
-    /// How many series the cluster knows, when a replica was asked.
+    /// The number of series that the cluster has. Absent if no replica was queried.
     #[serde(skip_serializing_if = "Option::is_none")]
     series: Option<usize>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -419,7 +427,7 @@ mod tests {
         let rows: [(&[&str], &[&str]); 4] = [
             (&["last", "max", "mean", "min"], &[]),
             (&["increase"], &["it reads `last` of queue, which has only increase"]),
-            // Of a distribution without values nothing is known yet.
+            // A distribution without values has no known statistics yet.
             (&[], &[]),
             (&["increase", "mean"], &["it reads `last` of queue, which has only increase, mean"]),
         ];

@@ -1,6 +1,6 @@
-//! The ranking of all replicas and the case of one, as people read them.
+//! Formats the ranking of all replicas and the case of a single replica for display.
 //!
-//! Invariant: a response that is only shown says so wherever it stands.
+//! Invariant: a response that is reported but not enforced is marked as such wherever it appears.
 
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt};
@@ -12,7 +12,7 @@ use quorate_knowledge::conduct::{
 };
 use quorate_types::{Millis, ReplicaIndex, UnixMillis, Utc, span_text};
 
-/// How many of the threat level's newest changes people see.
+/// The number of recent threat level changes in human-readable output.
 const SHOWN_CHANGES: usize = 8;
 
 #[derive(Debug, Serialize)]
@@ -20,7 +20,8 @@ const SHOWN_CHANGES: usize = 8;
 pub(super) struct Ranking {
     #[serde(flatten)]
     overview: Overview,
-    /// Whom each replica says that it has no link to now. Without a quorum nothing is agreed, and only this is new.
+    /// The peers that each replica currently reports as disconnected. Without a quorum the agreed state
+    /// cannot advance, so only this field stays up to date.
     links: Reach,
 }
 
@@ -111,7 +112,7 @@ fn judged(at: UnixMillis) -> String {
     }
 }
 
-/// The matrix, where it has anything to say.
+/// Writes the connectivity matrix if there is a connectivity problem, and a one-line summary otherwise.
 fn write_reach(f: &mut fmt::Formatter<'_>, reach: &Reach) -> fmt::Result {
     let troubles = reach.troubles();
     if troubles.is_empty() {

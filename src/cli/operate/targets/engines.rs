@@ -1,6 +1,8 @@
-//! Lists what can be a target in Airflow, Prefect, Dagster and Kubernetes, by their public APIs. It only reads.
+//! Lists candidate targets in Airflow, Prefect, Dagster and Kubernetes through their public APIs. It is
+//! read-only.
 //!
-//! Invariant: a listing is whole or there is none, because what it lacks would be proposed for removal.
+//! Invariant: a listing is either complete or an error, because any missing item would be proposed for
+//! removal.
 
 use anyhow::{Context as _, bail, ensure};
 use axum::http::{HeaderMap, HeaderValue, Method, header};
@@ -13,11 +15,12 @@ use quorate_agent::actuator::{Secret, percent_encoded, said};
 use quorate_config::{Found, Listing, MetricLabel};
 use quorate_runtime::http::client::{Bounds, HttpClient};
 
-/// A page of Deployments has all their pod templates.
+/// The request limits. They are generous because a page of Deployments includes all their pod templates.
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(60), body_bytes: 64 * 1024 * 1024 };
-/// The most that Airflow gives at once by default.
+/// The page size, which is Airflow's default maximum.
 const PAGE: usize = 100;
-/// Far more than one cluster carries: an engine that goes on beyond it would never end.
+/// The page limit, which guards against endless pagination. It allows far more targets than one cluster
+/// supports.
 const MAX_PAGES: usize = 1000;
 
 const CHANGED: &str = "the list changed while it was read; run the command again";
@@ -28,7 +31,7 @@ const AIRFLOW_POOL_NAME: MetricLabel = MetricLabel { key: "pool_name", value: ai
 
 type Things = BTreeMap<Vec<String>, Found>;
 
-/// Where targets come from.
+/// An engine in which targets can be discovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
 pub(super) enum Engine {
@@ -42,13 +45,13 @@ pub(super) enum Engine {
     Kubernetes,
 }
 
-/// An engine's API.
+/// A client for an engine's API.
 pub(super) struct Api {
     engine: Engine,
     client: HttpClient,
     url: String,
     headers: HeaderMap,
-    /// What an error must not repeat.
+    /// The secrets to redact from error messages.
     secrets: Vec<Secret>,
 }
 
@@ -59,7 +62,8 @@ impl Api {
         Self { engine, client, url: url.trim_end_matches('/').to_owned(), headers, secrets: Vec::new() }
     }
 
-    /// From now on it sends this token, or what this user's password gives.
+    /// Sets the credentials for later requests. `secret` is the password if `user` is given, and a bearer
+    /// token otherwise.
     pub(super) async fn log_in(&mut self, user: Option<&str>, secret: Secret) -> anyhow::Result<()> {
         self.secrets.push(secret.clone());
         let (scheme, credential) = match user {
@@ -77,7 +81,7 @@ impl Api {
         Ok(())
     }
 
-    /// Everything of the kinds whose names `may_match`, below this prefix.
+    /// Lists the resources of every kind that `may_match` accepts. Target names start with `prefix`.
     pub(super) async fn list(
         &self,
         prefix: &str,
@@ -132,7 +136,7 @@ impl Api {
     }
 
     async fn prefect(&self) -> anyhow::Result<Vec<Value>> {
-        // Prefect's own setting for its address ends in /api, or goes on from there to a workspace.
+        // Prefect's own API URL setting already contains /api, optionally followed by a workspace path.
         let api = if self.url.split('/').skip(3).any(|part| part == "api") { "" } else { "/api" };
         let mut all = Vec::new();
         let total: usize = field(&self.call(&format!("{api}/work_pools/count"), Some(json!({}))).await?, "")?;
@@ -173,14 +177,14 @@ impl Api {
         Err(endless())
     }
 
-    /// Gets a path, or posts a body to it.
+    /// Sends a GET request to `path`, or a POST if there is a body, and returns the JSON response.
     async fn call(&self, path: &str, body: Option<Value>) -> anyhow::Result<Value> {
         let address = format!("{}{path}", self.url);
         let (method, body) =
             body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
         let answer = self.client.send(method, &address, self.headers.clone(), body.into(), BOUNDS).await?;
         match serde_json::from_slice::<Value>(&answer.body) {
-            // GraphQL answers 200 with errors and a part of the data.
+            // GraphQL can return status 200 with errors and partial data.
             Ok(value) if answer.status.is_success() && value["errors"][0].is_null() => Ok(value),
             Ok(_) | Err(_) => {
                 bail!("{address} answers {}: {}", answer.status, said(&answer, self.secrets.iter()))
@@ -210,13 +214,14 @@ fn endless() -> anyhow::Error {
     anyhow::anyhow!("the list does not end after {MAX_PAGES} pages")
 }
 
-/// The value at a JSON pointer.
+/// Deserializes the value at a JSON pointer.
 fn field<T: DeserializeOwned>(value: &Value, pointer: &str) -> anyhow::Result<T> {
     let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
     found.with_context(|| format!("the answer is not this engine's: it has no usable {pointer:?}"))
 }
 
-/// Pools, with their labels and their slots at these pointers. Engines write -1 or null for no limit.
+/// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an
+/// unlimited pool.
 fn pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<Things> {
     let mut found = Things::new();
     for item in items {

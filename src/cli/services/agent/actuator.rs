@@ -1,7 +1,8 @@
-//! The flags that say what changes the target, and the actuator that they describe.
+//! Defines the flags that configure an actuator (the component that changes the target), and builds the
+//! actuator from them.
 //!
-//! It asks no replica. Invariant: a secret is named by its file or its variable, and is never an argument, which
-//! everybody on the machine could read.
+//! It contacts no replica. Invariant: secrets come from files or environment variables, never from arguments,
+//! which every user on the machine can read.
 
 use std::{
     fs,
@@ -22,10 +23,10 @@ use quorate_types::TargetId;
 
 const LOG_TARGET: &str = "quorate::cli::agent::actuator";
 
-/// What changes the target
+/// Flags that select and configure the actuator
 #[derive(Debug, clap::Args)]
 pub(super) struct ActuatorArguments {
-    /// What changes the target
+    /// How the agent reads and changes the target
     #[arg(long = "actuator", value_enum, value_name = "KIND", required_unless_present = "config")]
     kind: Option<ActuatorKind>,
     #[command(flatten)]
@@ -42,13 +43,13 @@ pub(super) struct ActuatorArguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum ActuatorKind {
-    /// A command of yours
+    /// Run your own command
     Exec,
-    /// Requests to an engine, which a file describes
+    /// Send the HTTP requests defined in a file
     Http,
-    /// A pool, a DAG or a DAG's failed tasks of an Apache Airflow 3
+    /// Control a pool, a DAG or a DAG's failed tasks in Apache Airflow 3
     Airflow,
-    /// A pool of workers inside this process
+    /// Resize a worker pool inside the agent process
     WorkerPool,
 }
 
@@ -56,22 +57,22 @@ enum ActuatorKind {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator exec")]
 struct ExecArguments {
-    /// The command
+    /// The program that reads and changes the target
     #[arg(long, value_name = "PROGRAM", required_if_eq("kind", "exec"))]
     command: Option<String>,
-    /// An argument of the command, before the verb; once for each
+    /// An argument to pass before the verb (read, apply or rollback); may be repeated
     #[arg(long = "command-arg", value_name = "TEXT", allow_hyphen_values = true)]
     command_args: Vec<String>,
-    /// How long the command may take, in seconds, before it is killed
+    /// Timeout in seconds, after which the command is killed
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     command_timeout: u64,
 }
 
-/// Flags of actuators that talk to an engine
+/// Flags of actuators that connect to an engine
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator http or airflow")]
 struct EngineArguments {
-    /// Certificates (PEM) that sign the engine's certificate [default: the system's authorities]
+    /// CA certificates (PEM) for verifying the engine's certificate [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     engine_ca: Option<PathBuf>,
 }
@@ -80,7 +81,7 @@ struct EngineArguments {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator http")]
 struct HttpArguments {
-    /// The requests that read and set the target; docs/actuators.md states the format
+    /// File that defines the requests to read and set the target; see docs/actuators.md for the format
     #[arg(long, value_name = "FILE", required_if_eq("kind", "http"))]
     http_file: Option<PathBuf>,
 }
@@ -89,31 +90,31 @@ struct HttpArguments {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator airflow")]
 struct AirflowArguments {
-    /// Where Airflow's API server is, such as http://127.0.0.1:8080
+    /// URL of Airflow's API server, such as http://127.0.0.1:8080
     #[arg(long, value_name = "URL", required_if_eq("kind", "airflow"))]
     airflow: Option<String>,
-    /// The target is this pool's slots
+    /// Control the number of slots in this pool
     #[arg(long, value_name = "NAME", group = "airflow_target")]
     airflow_pool: Option<String>,
-    /// The target is whether this DAG is paused, which freezes its running work too
+    /// Pause and unpause this DAG; pausing also freezes its running work
     #[arg(long, value_name = "ID", group = "airflow_target")]
     airflow_dag: Option<String>,
-    /// The target is this DAG's failed tasks, which are told to run again
+    /// Rerun the failed tasks of this DAG
     #[arg(long, value_name = "ID", group = "airflow_target")]
     airflow_failed_tasks: Option<String>,
-    /// The user that changes pools and DAGs
+    /// Airflow user with permission to change pools and DAGs
     #[arg(long, value_name = "NAME", conflicts_with = "airflow_token_file")]
     airflow_user: Option<String>,
-    /// The user's password [default: the variable QUORATE_AIRFLOW_PASSWORD]
+    /// File containing the user's password [default: the environment variable QUORATE_AIRFLOW_PASSWORD]
     #[arg(long, value_name = "FILE", requires = "airflow_user")]
     airflow_password_file: Option<PathBuf>,
-    /// A token instead of a user; read again whenever Airflow no longer accepts it
+    /// File containing a token to use instead of a user; reread whenever Airflow rejects the token
     #[arg(long, value_name = "FILE")]
     airflow_token_file: Option<PathBuf>,
-    /// Let the password or token go over http:// to another machine
+    /// Allow sending the password or token to another machine over unencrypted http://
     #[arg(long = "airflow-allow-http", alias = "airflow-in-clear")]
     airflow_in_clear: bool,
-    /// How long one request may take, in seconds
+    /// Timeout for each request, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
     airflow_timeout: u64,
 }
@@ -122,25 +123,26 @@ struct AirflowArguments {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --actuator worker-pool")]
 struct PoolArguments {
-    /// Slots before the first plan; the target's `initial`
+    /// Number of slots before the first plan; use the target's `initial` value
     #[arg(long, value_name = "COUNT", required_if_eq("kind", "worker-pool"))]
     slots: Option<u32>,
-    /// A job arrives every so many milliseconds; none when absent
+    /// Interval between job arrivals, in milliseconds [default: no jobs]
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..))]
     job_every: Option<u64>,
     /// How long a job runs, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 1000)]
     job_takes: u64,
-    /// Where the pool posts its metrics over OTLP/HTTP; nowhere when absent
+    /// OTLP/HTTP endpoint for the pool's metrics [default: no export]
     #[arg(long, value_name = "URL")]
     otlp: Option<String>,
-    /// How often it posts them, in milliseconds
+    /// Interval between metric exports, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     metrics_every: u64,
 }
 
 impl ActuatorArguments {
-    /// Makes the actuator. An engine that is away is waited for; one that refuses is told at once.
+    /// Builds the actuator. An unreachable engine is retried later, but an engine that rejects the agent
+    /// causes an immediate error.
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         let ca = self.engine.engine_ca.clone();
         let settings = ClientSettings { ca, token_file: None, is_for_engines: true };
@@ -238,7 +240,8 @@ fn unusable(error: AirflowSettingsError) -> Failure {
     }
 }
 
-/// Whether Airflow lets the agent read its target. One that is away may come back, so that is only a warning.
+/// Fails if Airflow rejected the startup check or returned an invalid response. An unreachable Airflow may
+/// recover, so that only logs a warning.
 pub(super) fn reachable(checked: Result<(), ActuatorError>) -> Result<(), Failure> {
     match checked {
         Ok(()) => Ok(()),

@@ -1,7 +1,8 @@
-//! `quorate agent clear`: lets an agent go on that had stopped because the quorum contradicted itself.
+//! `quorate agent clear`: lets an agent continue after it stopped because a quorum signed conflicting
+//! documents.
 //!
-//! It reads no replica and touches no target. Invariant: it takes back only the stop that the caller names, and
-//! keeps every high-water mark and both documents.
+//! It contacts no replica and changes no target. Invariant: it clears only the contradiction that the caller
+//! names, and keeps every high-water mark and both documents.
 
 use serde::Serialize;
 use std::{fmt, path::PathBuf};
@@ -28,28 +29,28 @@ The agent's marks stay, so it goes on only with a head or a plan past the number
 
 Exit codes: 0 cleared, 1 failed, 2 usage, 4 refused: there is no such contradiction.";
 
-/// Let an agent go on that had stopped over a contradiction
+/// Unblock an agent that stopped because a quorum signed conflicting documents
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
-    /// The pinned root, as the owners handed it over
+    /// The trusted root file, as provided by the owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
     root: PathBuf,
-    /// The target's name, as in the policy file; none for an agent that runs with --config
+    /// The target's name, as in the policy file; omit it for an agent that runs with --config
     #[arg(long, value_name = "NAME", value_parser = target)]
     target: Option<TargetId>,
-    /// Where the agent remembers what it has done
+    /// The agent's state directory
     #[arg(long, value_name = "DIR")]
     state_dir: PathBuf,
-    /// The contradiction that you have looked into, as the agent names it
+    /// Digest of the contradiction that you have investigated, as reported by the agent
     #[arg(long, value_name = "DIGEST")]
     contradiction: Digest,
 }
 
-/// Clears it.
+/// Clears the given contradiction from the agent's state.
 ///
 /// # Errors
-/// [`Failure`] when the state cannot be used, or no such contradiction is in it.
+/// Returns a [`Failure`] if the state is unusable or does not contain that contradiction.
 pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let Arguments { root, target, state_dir, contradiction } = arguments;
     let root = read_root(root)?;
@@ -91,7 +92,7 @@ impl fmt::Display for Cleared {
     }
 }
 
-/// How a command of the agent ends that cannot use its folder.
+/// Converts an error in the agent's state directory into a [`Failure`] with an exit code and a hint.
 pub(super) fn state_failure(error: StateFileError) -> Failure {
     match &error {
         StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refused(error).next(

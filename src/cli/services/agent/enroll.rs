@@ -1,6 +1,7 @@
-//! `quorate agent enroll`: an operator of the target's owner binds an agent's key, or takes a binding back.
+//! `quorate agent enroll`: lets an operator of the target's owner bind an agent's key to the target, or
+//! unbind it.
 //!
-//! Invariant: only public keys go over the wire.
+//! Invariant: only public keys are sent over the network.
 
 use std::{
     collections::BTreeMap,
@@ -34,19 +35,19 @@ shows the identifiers of the bound keys.
 
 Exit codes: 0 committed, 1 nobody took it or it was not committed in time, 4 the key or the request is refused.";
 
-/// So many of the longest names fit into a document.
+/// The number of maximum-length target names that fit into one request document.
 const TARGETS_PER_REQUEST: usize = 480;
 
-/// Bind an agent's key to targets, so that its receipts count
+/// Bind an agent's key to targets, so that replicas accept its receipts
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
-    /// A target's name, in which `*` stands for any text; once for each
+    /// A target name, in which `*` matches any text; may be repeated
     #[arg(long = "target", value_name = "NAME", required = true)]
     targets: Vec<Pattern>,
     #[command(flatten)]
     what: What,
-    /// The identifier of the bound key whose place the new one takes
+    /// ID of the bound key that the new key replaces
     #[arg(long, value_name = "KEYID", requires = "agent_key")]
     replaces: Option<KeyId>,
     #[command(flatten)]
@@ -64,10 +65,10 @@ struct What {
     unbind: Option<KeyId>,
 }
 
-/// Orders the binding.
+/// Submits the requests that bind or unbind the key.
 ///
 /// # Errors
-/// [`Failure`] when it is refused, or its end is not known.
+/// Returns a [`Failure`] if a request is refused or its outcome is unknown.
 pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let Arguments { targets, what, replaces, operator } = arguments;
     let keys = Keys {
@@ -100,7 +101,7 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
     Ok(ExitCode::Done)
 }
 
-/// The raw key to bind, and the one to unbind.
+/// The raw public key to bind and the ID of the key to unbind.
 #[derive(Clone, Copy)]
 struct Keys {
     bind: Option<Digest>,
@@ -115,7 +116,8 @@ impl Keys {
         }
     }
 
-    /// The requests for those of the matching targets that are not as wanted. Rules 1 need one for each.
+    /// Builds the requests for the matching targets whose keys need to change. Rules version 1 needs one
+    /// request per target.
     fn requests(
         self,
         patterns: &[Pattern],
@@ -170,7 +172,8 @@ fn public_key(text: &str) -> Result<Digest, Failure> {
     Ok(Digest::from_bytes(key.to_bytes()))
 }
 
-/// A secret key's seed may by chance be a public key as well: its file's mode tells them apart.
+/// Returns whether the file looks like a secret key. A secret seed can also parse as a valid public key, so
+/// the file mode is used to distinguish them.
 fn looks_secret(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)

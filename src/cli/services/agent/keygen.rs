@@ -1,6 +1,7 @@
-//! `quorate agent keygen`: makes an agent's key where the agent runs, so that the secret never travels.
+//! `quorate agent keygen`: generates an agent's key on the agent's machine, so that the secret key never
+//! leaves it.
 //!
-//! It binds the key to nothing. Invariant: it never overwrites a file.
+//! It does not bind the key to any target. Invariant: it never overwrites a file.
 
 use std::path::PathBuf;
 
@@ -13,19 +14,19 @@ Examples:
 Writes the secret key to FILE, which only you can read, and the public key to FILE.pub. The public key alone goes to \
 the operators of the target's owner, who bind it to the target with `quorate agent enroll`.";
 
-/// Make a new key for an agent
+/// Generate a new key for an agent
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
-    /// The new file for the secret key
+    /// The file to create for the secret key
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }
 
-/// Makes the key.
+/// Generates the key pair and writes it to two files.
 ///
 /// # Errors
-/// [`Failure`] when a file exists or cannot be written.
+/// Returns a [`Failure`] if a file already exists or cannot be written.
 pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     key::make(&arguments.out, output)
 }

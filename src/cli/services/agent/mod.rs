@@ -1,4 +1,5 @@
-//! `quorate agent`: agents and their keys. One file a subcommand; this one only joins them.
+//! `quorate agent`: runs agents and manages their keys. Each subcommand has its own file, and this module
+//! only dispatches.
 
 mod actuator;
 mod clear;
@@ -25,10 +26,10 @@ enum Action {
     Clear(clear::Arguments),
 }
 
-/// Runs the command.
+/// Runs `quorate agent`.
 ///
 /// # Errors
-/// [`Failure`] as the subcommand says.
+/// Returns the subcommand's [`Failure`].
 pub async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     match arguments.action {
         Action::Run(arguments) => Box::pin(run::run(*arguments, output)).await,

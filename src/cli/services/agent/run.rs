@@ -1,7 +1,8 @@
-//! `quorate agent run`: runs next to its targets, verifies what the replicas serve, and acts on them.
+//! `quorate agent run`: runs an agent next to its targets. The agent verifies the plans that the replicas
+//! serve and applies them.
 //!
-//! It wires nothing but flags and a file to the agent. Invariant: it ends with code 0 only when it was asked
-//! to end, and a change of the target that has begun is finished first.
+//! This module only passes the flags and the configuration file to the agent. Invariant: it exits with code 0
+//! only after a shutdown request, and first finishes any change to a target that is in progress.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -59,7 +60,7 @@ than may be faulty. It keeps what it has done in the state folder: never delete 
 Exit codes: 0 asked to end, 1 failed, 2 usage, 4 the root, the key or a certificate is refused, 78 the agent's file, \
 a file that describes an engine, or a secret for it cannot be used.";
 
-/// Flags, and groups of them, that describe one target.
+/// The flags and flag groups that configure a single target, and so conflict with `--config`.
 const ONE_TARGET_FLAGS: [&str; 8] = [
     "target",
     "shard",
@@ -71,23 +72,23 @@ const ONE_TARGET_FLAGS: [&str; 8] = [
     "PoolArguments",
 ];
 
-/// How many events wait to be written; a terminal that stands still then holds the agent up.
+/// The capacity of the event queue. When it is full, a blocked terminal applies backpressure to the agent.
 const EVENTS: usize = 64;
 
-/// The default of `--clock-tolerance`, and of `--stale-after` until the cluster's is known.
+/// The default for `--clock-tolerance`, and for `--stale-after` until the cluster's value is known.
 const DEFAULT_SPAN: Millis = Millis::from_secs(30);
 
-/// Run an agent: of many targets by a file, or of one by flags
+/// Run an agent for many targets (with --config) or for one target (with flags)
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Arguments {
-    /// The file that says which targets to serve, and how; flags override its keys
+    /// Configuration file that lists the targets and their actuators; flags override its settings
     #[arg(long, value_name = "FILE", conflicts_with_all = ONE_TARGET_FLAGS)]
     config: Option<PathBuf>,
-    /// The pinned root, as the owners handed it over
+    /// The trusted root file, as provided by the owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE", required_unless_present = "config")]
     root: Option<PathBuf>,
-    /// A replica's address, such as https://HOST:PORT; once for each replica
+    /// A replica's URL, such as https://HOST:PORT; repeat for each replica
     #[arg(
         long = "replica",
         env = "QUORATE_REPLICAS",
@@ -100,28 +101,30 @@ pub(super) struct Arguments {
     /// The target's name, as in the policy file
     #[arg(long, value_name = "NAME", value_parser = target, required_unless_present = "config")]
     target: Option<TargetId>,
-    /// The shard that the target is in [default: the agent finds it]
+    /// The target's shard [default: detected automatically]
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u16>,
     /// The agent's secret key, which signs its receipts
     #[arg(long, value_name = "FILE", required_unless_present = "config")]
     key: Option<PathBuf>,
-    /// Where the agent remembers what it has done
+    /// Directory in which the agent records its actions
     #[arg(long, value_name = "DIR", required_unless_present = "config")]
     state_dir: Option<PathBuf>,
-    /// Where root.json, head.json, plan.json and receipt.json are kept as received and sent
+    /// Directory for exact copies of the documents received and sent: root.json, head.json, plan.json and
+    /// receipt.json
     #[arg(long, value_name = "DIR")]
     envelopes: Option<PathBuf>,
-    /// How long heads may stand still before they are stale, in seconds [default and minimum: the cluster's `stale_after`]
+    /// Seconds without a new head after which the current head is stale [default and minimum: the cluster's
+    /// `stale_after`]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     stale_after: Option<u64>,
-    /// How far the clock may be from the quorum's time, in seconds [default: 30]
+    /// Maximum difference between the local clock and the cluster's agreed time, in seconds [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     clock_tolerance: Option<u64>,
-    /// Where the agent posts its traces (OTLP over HTTP); nowhere when absent
+    /// OTLP/HTTP endpoint for the agent's traces [default: no export]
     #[arg(long, env = "QUORATE_OTLP_TRACES", value_name = "URL")]
     otlp_traces: Option<String>,
-    /// Where the agent says how it is: /v1/status, /metrics, /livez and /readyz; nowhere when absent
+    /// Address on which to serve /v1/status, /metrics, /livez and /readyz [default: not served]
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     #[command(flatten)]
@@ -132,10 +135,10 @@ pub(super) struct Arguments {
     reach: ClientFlags,
 }
 
-/// Runs the command until it is asked to end.
+/// Runs the agent until shutdown is requested.
 ///
 /// # Errors
-/// [`Failure`] when it cannot start, or ends by itself.
+/// Returns a [`Failure`] if the agent cannot start or stops unexpectedly.
 pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode, Failure> {
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
     let file = file.map_err(Failure::configuration)?.unwrap_or_default();
@@ -194,7 +197,7 @@ pub(super) async fn run(arguments: Arguments, output: Output) -> Result<ExitCode
 }
 
 impl Arguments {
-    /// Each setting by its flag, or else by the file.
+    /// Resolves the agent's settings. Flags take precedence over the configuration file.
     fn settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
         let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
             let missing = || Failure::configuration(anyhow::anyhow!("give {names} in the agent's file"));
@@ -225,7 +228,7 @@ fn of_one_target(settings: FleetSettings, target: TargetId, shard: Shard) -> Age
     AgentSettings { trust, key, replicas, state_folder, envelopes_folder }
 }
 
-/// Serves the agent's status for as long as it runs.
+/// Runs the agent and its event output, and serves its status endpoints until it stops.
 async fn serve(
     insight: Insight,
     served: Option<(Entrance, TcpListener)>,
@@ -238,7 +241,8 @@ async fn serve(
         tokio::spawn(entrance.serve(listener, routes, stopped))
     });
     tell_ready();
-    // The events end with the agent; when they cannot be written any more, the agent hears that and ends.
+    // The event stream closes when the agent stops. If events can no longer be written, the agent detects the
+    // closed channel and stops.
     let (ended, shown) = tokio::join!(running, showing);
     stop.send_replace(true);
     if let Some(server) = server {

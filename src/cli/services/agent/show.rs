@@ -1,6 +1,7 @@
-//! Writes an agent's events, and feeds its traces.
+//! Prints an agent's events and records them in its traces.
 //!
-//! Programs get every event. People get one line for all targets that become idle for one reason at about the same time.
+//! JSON output has every event. Human-readable output has one line for all targets that become idle for the
+//! same reason at about the same time.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,7 +15,7 @@ use quorate_agent::{AgentTrace, Event, TargetEvent};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::TargetId;
 
-/// For how long idle targets are gathered.
+/// How long idle events are batched before they are printed.
 const GATHERED_FOR: Duration = Duration::from_secs(1);
 
 pub(super) async fn show(

@@ -1,7 +1,8 @@
-//! What people and programs see of a development cluster.
+//! Prints the events of a development cluster.
 //!
-//! Programs get every event of every process. People get what is new: a window's end is told once, not by every
-//! replica; each replica's own plan is told by each, because that they are equal is the point.
+//! JSON output has every event of every process. Human-readable output omits duplicates: a finalized window
+//! is printed once, not once per replica. Each replica's derived plan is still printed, to show that the
+//! plans are identical.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -19,14 +20,14 @@ use quorate_replica::ReplicaEvent;
 
 const LOG_TARGET: &str = "quorate::cli::dev::show";
 
-/// How many things that were told once are remembered.
+/// The maximum number of printed events that are remembered for deduplication.
 const REMEMBERED: usize = 4_096;
 
 pub(super) struct Screen {
     output: Output,
     events: File,
     told: BTreeSet<String>,
-    /// Why the last of many targets was idle.
+    /// The reason in the most recent idle event of the multi-target agent.
     idle: Option<String>,
 }
 
@@ -44,7 +45,7 @@ struct Step<'a> {
 }
 
 impl Screen {
-    /// Shows what comes, and keeps every event in a file.
+    /// Creates a printer that writes to `output` and also appends every event to the `events` file.
     pub(super) const fn new(output: Output, events: File) -> Self {
         Self { output, events, told: BTreeSet::new(), idle: None }
     }
@@ -71,7 +72,8 @@ impl Screen {
 
     fn show_event(&mut self, name: &str, json: &str) -> Result<(), OutputError> {
         if let Ok(event) = serde_json::from_str::<AgentEvent>(json) {
-            // The agent of many targets names one in each event; of those that are idle alike, the first is enough.
+            // Events of the multi-target agent name a target. Print only the first of consecutive idle events
+            // with the same reason.
             let event = serde_json::from_str(json).unwrap_or_else(|_| TargetEvent::from(event));
             if let (Some(_), AgentEvent::Idle { why }) = (&event.target, &event.event)
                 && self.idle.replace(why.clone()).as_ref() == Some(why)
@@ -84,13 +86,13 @@ impl Screen {
             Ok(event) => {
                 self.line_of(&event).map_or(Ok(()), |line| self.say(&format!("{} {line}", time_of_day())))
             }
-            // What a process writes that is not an event is for people all the same.
+            // Output that is not an event is still printed as text.
             Err(_) if json.starts_with(name) => self.say(json),
             Err(_) => self.say(&format!("{name}: {json}")),
         }
     }
 
-    /// A line for people, broken where their terminal ends. What goes elsewhere stays one line.
+    /// Prints a human-readable line, wrapped to the terminal's width. Redirected output is not wrapped.
     fn say(&self, text: &str) -> Result<(), OutputError> {
         match terminal_width() {
             Some(width) => self.output.say(wrapped(text, width)),
@@ -98,7 +100,8 @@ impl Screen {
         }
     }
 
-    /// The line for people, unless another replica told the same.
+    /// Returns the human-readable line for an event, or `None` if it is suppressed, for example as a
+    /// duplicate from another replica.
     fn line_of(&mut self, event: &ReplicaEvent) -> Option<String> {
         let line = event.to_string();
         let once = match event {
@@ -106,7 +109,7 @@ impl Screen {
             | ReplicaEvent::Ready { .. }
             | ReplicaEvent::Installed { .. }
             | ReplicaEvent::Alarm { .. } => return Some(line),
-            // They come with every window while a pattern lasts.
+            // Standing updates repeat in every window while a fault pattern persists.
             ReplicaEvent::Conduct { fact: Fact::Standing { .. }, .. } => return None,
             ReplicaEvent::WindowFinal { .. }
             | ReplicaEvent::Found { .. }
@@ -135,7 +138,8 @@ impl Screen {
         self.told.insert(what.to_owned())
     }
 
-    /// Keeps an event for whoever looks later. A disk that is full must not end the cluster.
+    /// Appends an event to the event file. Errors are only logged, because a full disk must not stop the
+    /// cluster.
     fn keep(&mut self, name: &str, json: &str) {
         if let Ok(event) = serde_json::from_str::<Value>(json)
             && let Ok(mut line) = serde_json::to_vec(&Line { process: name, event })
@@ -148,7 +152,7 @@ impl Screen {
     }
 }
 
-/// Where everything is, and what to do next.
+/// Returns the startup summary: the cluster's addresses and paths, and the commands to try next.
 fn ready_text(info: &ReadyInfo) -> String {
     let first = info.replicas.first().map_or("nowhere", String::as_str);
     let last = info.replicas.last().filter(|last| *last != first);

@@ -1,12 +1,11 @@
-//! Lines that fit a terminal: broken between words, what follows the first part indented.
+//! Wraps text to the terminal's width at word boundaries, and indents continuation lines.
 //!
-//! Only for people who watch: a line that goes to a file or a program stays whole. Invariant: nothing but blanks
-//! and line ends differs from the text.
+//! Output to a file or a pipe is not wrapped. Invariant: wrapping changes only whitespace.
 
-/// By how much what follows the first part of a line is indented.
+/// The indentation of continuation lines.
 const INDENT: &str = "    ";
 
-/// The text in lines of at most so many characters; a word that is longer has a line of its own.
+/// Wraps `text` to at most `width` characters per line. A longer word is put on a separate line.
 pub(super) fn wrapped(text: &str, width: usize) -> String {
     text.lines().map(|line| wrapped_line(line, width)).collect::<Vec<_>>().join("\n")
 }
@@ -17,7 +16,7 @@ fn wrapped_line(line: &str, width: usize) -> String {
     }
     let (mut lines, mut current) = (String::new(), String::new());
     let mut length = 0;
-    // What stands before the first word stays there: a table's second column is not a second word.
+    // Leading and repeated spaces are preserved, so that table columns stay aligned.
     for word in line.split_inclusive(' ') {
         let longer = length + word.trim_end().chars().count();
         if longer > width && !current.trim().is_empty() {

@@ -12,12 +12,13 @@ use quorate_runtime::{
     http::client::{Bounds, HttpClient},
 };
 
-/// The most characters of a replica's error that are shown.
+/// The maximum number of characters to show from a replica's error response.
 const MAX_MESSAGE: usize = 200;
 
 const BOUNDS: Bounds = Bounds { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
 
-/// Sends the request to every replica, and fails if one of them did not take it or none knew the relay.
+/// Sends the request to every replica. Fails if any replica does not accept it, or if no replica was waiting
+/// for the relay.
 pub(super) async fn run(
     relay: &str,
     replicas: &[Replica],

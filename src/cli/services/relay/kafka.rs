@@ -1,6 +1,7 @@
-//! The flags by which the relay reads a Kafka topic. Every build knows them, so that one without the feature can say what it lacks.
+//! The flags that make the relay consume a Kafka topic. Every build accepts them, so that a build without the
+//! `kafka` feature can report a helpful error.
 //!
-//! Invariant: no password is an argument.
+//! Invariant: passwords are never passed as arguments.
 
 use std::path::PathBuf;
 
@@ -11,19 +12,20 @@ use quorate_relay::Relay;
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Reading Kafka (in builds with the feature `kafka`)")]
 pub(super) struct KafkaFlags {
-    /// Read all partitions of this topic too; each record is one body
+    /// Also consume all partitions of this topic; each record is treated as one request body
     #[arg(long, value_name = "NAME", requires = "kafka_brokers")]
     kafka_topic: Option<String>,
-    /// Brokers to begin with, separated by commas
+    /// Bootstrap brokers, separated by commas
     #[arg(long, value_name = "HOST:PORT", requires = "kafka_topic")]
     kafka_brokers: Option<String>,
-    /// What the records are
+    /// Format of the records
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "otlp-proto", requires = "kafka_topic")]
     kafka_format: RecordFormat,
-    /// librdkafka's properties, such as those for TLS and SASL: lines of key=value, readable by its user alone
+    /// File of librdkafka properties, such as TLS and SASL settings, as key=value lines; must be readable
+    /// only by its owner
     #[arg(long, value_name = "FILE", requires = "kafka_topic")]
     kafka_properties: Option<PathBuf>,
-    /// How far in the past reading begins; at least a window and its grace
+    /// How many seconds in the past to start reading; use at least one window plus its grace period
     #[arg(long, value_name = "SECONDS", default_value_t = 30, requires = "kafka_topic")]
     kafka_rewind: u32,
 }
@@ -39,7 +41,7 @@ enum RecordFormat {
 }
 
 impl KafkaFlags {
-    /// Lets the relay read the topic, if there is one.
+    /// Makes the relay consume the Kafka topic, if one is configured.
     #[cfg(feature = "kafka")]
     pub(super) fn attach(self, relay: &mut Relay) -> Result<(), Failure> {
         use quorate_relay::kafka::{Topic, TopicSettings};

@@ -1,7 +1,7 @@
-//! `quorate analyze` over a folder: thousands of recordings on all cores.
+//! Runs `quorate analyze` over a directory of recordings, in parallel on all cores.
 //!
-//! Each thread takes files of its own, by their places, and writes their results itself. It shares nothing while it runs. Invariant: the
-//! results are the same whatever the number of threads.
+//! Files are assigned to threads round-robin. Each thread writes its own results and shares no mutable state.
+//! Invariant: the results do not depend on the number of threads.
 
 use std::{
     collections::BTreeMap,
@@ -20,16 +20,18 @@ use crate::{
 };
 use quorate_analyze::series::Detector;
 
-/// A recording, and where its scores go.
+/// The input and output paths for one recording.
 struct Job {
     input: PathBuf,
     out: PathBuf,
 }
 
-/// Scores every recording of the folder `--in` into one of the same name in the folder `out`.
+/// Scores every recording in the `--in` directory, and writes each result to a file of the same name in
+/// `out`.
 ///
 /// # Errors
-/// [`Failure`] when a folder cannot be read or written, or a recording is wrong. The others are scored all the same.
+/// Returns a [`Failure`] if a directory cannot be read or written, or a recording is invalid. The valid
+/// recordings are still scored.
 pub(super) fn run(
     arguments: &Arguments,
     detector: &Detector,
@@ -56,7 +58,7 @@ pub(super) fn run(
             .map(|thread| thread.join().expect("no recording makes a detector panic"))
             .collect()
     });
-    // In the files' order again.
+    // Report the results in file order.
     let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
     let mut wrong = 0;
     for place in 0..jobs.len() {
@@ -81,7 +83,7 @@ fn score_one(arguments: &Arguments, detector: Detector, job: &Job) -> anyhow::Re
     Ok(done)
 }
 
-/// The folder's tables, by name.
+/// Returns a job for each `.csv` or `.csv.gz` file in the directory, sorted by name.
 fn jobs(folder: &Path, out: &Path) -> anyhow::Result<Vec<Job>> {
     let cannot = || format!("cannot read the folder {}", folder.display());
     let mut jobs: BTreeMap<PathBuf, Job> = BTreeMap::new();

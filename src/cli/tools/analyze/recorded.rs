@@ -1,25 +1,28 @@
-//! Recorded series as tables with a time and a value. It reads no file and detects nothing.
+//! Parses a recorded series from a table with a time column and a value column. It does no file I/O and no
+//! detection.
 //!
-//! Invariant: samples come in the order of the rows, and their times never fall.
+//! Invariant: samples are produced in row order, and their timestamps never decrease.
 
 use quorate_analyze::series::Sample;
 use quorate_tables::{Table, TableError};
 use quorate_types::{Quantity, UnixMillis};
 
-/// What the column of values is called, unless it is the only one beside the time.
+/// The name of the value column. Any name is accepted if there is only one column besides the time.
 const VALUE: &str = "value";
 
-/// How many rows a recording has.
+/// The row counts of a recording.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counted {
     pub(super) rows: usize,
-    /// How many rows have no value.
+    /// The number of rows without a value.
     pub(super) empty: usize,
-    /// How many rows are older than one above them. Samples count in the order of the lines, so these count at its time.
+    /// The number of rows that are older than an earlier row. Samples are processed in row order, so these
+    /// get the newest timestamp seen so far.
     pub(super) older: usize,
 }
 
-/// Gives each row's time as it is written, and its sample if there is a value. What was given before an error is void.
+/// Calls `each` with every row's original timestamp text and its sample, if it has a value. On error, the
+/// caller must discard the rows it has received.
 pub(super) fn read(bytes: &[u8], mut each: impl FnMut(&str, Option<Sample>)) -> Result<Counted, TableError> {
     let table = Table::parse(bytes, &[VALUE], &[])?;
     let column = value_column(&table)?;

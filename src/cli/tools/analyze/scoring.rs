@@ -1,7 +1,8 @@
-//! One recording under one detector: what `quorate analyze` is asked for, and the table of scores.
+//! Defines the arguments of `quorate analyze`, and scores one recording with one detector.
 //!
-//! It reads the whole recording first, so that a wrong line leaves no half a result; the detector is still shown one
-//! sample at a time and nothing of what follows. Invariant: one row out for each row in, in its order.
+//! The whole recording is read before any output is written, so an invalid line never leaves a partial
+//! result. The detector still receives one sample at a time, with no lookahead. Invariant: there is one
+//! output row per input row, in the same order.
 
 use std::{
     fmt,
@@ -42,28 +43,28 @@ Exit codes: 0 done, whatever was found; 1 the recording is wrong or a file canno
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// The recorded series, a CSV file, or a folder of such
+    /// The recorded series: a CSV file, or a directory of CSV files
     #[arg(long = "in", value_name = "FILE.csv")]
     pub(super) input: PathBuf,
-    /// Where the scores go, a CSV file or a folder; files that are there are replaced
+    /// The output CSV file or directory; existing files are overwritten
     #[arg(long, value_name = "FILE.csv", required_unless_present = "suggest")]
     pub(super) out: Option<PathBuf>,
-    /// Say what each detector would have found, at each sensitivity, and write no scores
+    /// Show what each detector would have found at each sensitivity, instead of writing scores
     #[arg(long, conflicts_with = "out")]
     pub(super) suggest: bool,
-    /// How many threads score a folder [default: one for each core]
+    /// Number of threads for scoring a directory [default: one per core]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(super) threads: Option<u16>,
-    /// Which detector
+    /// The detector to run
     #[arg(long, value_name = "NAME", value_enum, default_value = "novelty")]
     pub(super) detector: Method,
-    /// How readily `novelty` and `outlier` speak
+    /// Sensitivity of the `novelty` and `outlier` detectors
     #[arg(long, value_name = "HOW", value_enum, default_value = "normal")]
     pub(super) sensitivity: Sensitivity,
-    /// What the series must not reach from below, for `limit`
+    /// The upper limit that the series must not reach, for the `limit` detector
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true, value_parser = quantity, required_if_eq("detector", "limit"))]
     pub(super) limit: Option<Quantity>,
-    /// The share of successes that is promised, for `burn-rate`
+    /// The success ratio objective (SLO), for the `burn-rate` detector
     #[arg(long, value_name = "SHARE", value_parser = quantity, default_value = "0.999")]
     pub(super) objective: Quantity,
 }
@@ -80,11 +81,11 @@ pub(super) struct Done {
     detector: &'static str,
     rows: usize,
     findings: usize,
-    /// Rows without a value, which no detector was shown.
+    /// The number of rows without a value, which were not passed to the detector.
     empty: usize,
-    /// Rows that are older than one above them.
+    /// The number of rows that are older than an earlier row.
     older: usize,
-    /// How many samples the detector only learns from at first.
+    /// The number of initial samples that the detector uses only for training.
     learned_from: u64,
 }
 
@@ -111,7 +112,7 @@ impl fmt::Display for Done {
     }
 }
 
-/// The table of a recording's scores, and what is told of it.
+/// Scores a recording, and returns the CSV table of scores with a summary.
 pub(super) fn score(
     arguments: &Arguments,
     mut detector: Detector,

@@ -1,5 +1,5 @@
-//! `quorate analyze --suggest`: what each detector would have found in a recording, at each sensitivity. It chooses none: only people know
-//! which of these were incidents.
+//! `quorate analyze --suggest`: shows what each detector would have found in a recording, at each
+//! sensitivity. It recommends none, because only the user knows which findings were real incidents.
 
 use serde::Serialize;
 use std::fmt;
@@ -13,16 +13,16 @@ use crate::{ExitCode, Failure, common::table_file, output::Output};
 use quorate_analyze::series::{Method, Sample};
 use quorate_types::{Sensitivity, UnixMillis, Utc};
 
-/// How many alarms a line for people names.
+/// The maximum number of alarm times in a human-readable line.
 const NAMED: usize = 5;
 
-/// What one detector would have found.
+/// The alarms that one detector would have raised at one sensitivity.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "suggestion")]
 struct Suggestion {
     detector: &'static str,
     sensitivity: Sensitivity,
-    /// When each of its findings began.
+    /// The start time of each finding.
     alarms_at_ms: Vec<UnixMillis>,
     alarms_a_day: f64,
 }
@@ -38,10 +38,10 @@ impl fmt::Display for Suggestion {
     }
 }
 
-/// Tells what each detector would have found.
+/// Prints what each detector would have found.
 ///
 /// # Errors
-/// [`Failure`] when the recording is wrong.
+/// Returns a [`Failure`] if the recording is invalid.
 pub(super) fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Failure> {
     let bytes = table_file::read(&arguments.input).map_err(Failure::failed)?;
     let mut samples: Vec<Sample> = Vec::new();
